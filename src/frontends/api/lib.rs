@@ -4,6 +4,9 @@
 //!
 //! A request passes through `routes.rs` or `admin.rs`, then `call.rs`, and then a handler in `methods/`. All of them
 //! share the [`Api`] of `state.rs`.
+//!
+//! The *state machines* implement ownership and delivery. The node's *engine* runs them, and receives requests through
+//! an `EngineSender`.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

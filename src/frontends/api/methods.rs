@@ -63,8 +63,8 @@ type Handler = for<'a> fn(&'a Api, Params<'a>) -> BoxFuture<'a, Result<Box<RawVa
 
 /// Wraps a method of [`Api`], or of one of its fields, as a [`Handler`].
 macro_rules! run {
-    ($($work:ident).+) => {
-        |api, fields| Box::pin(async { Ok($crate::results::to_raw(&api.$($work).+(fields).await?)) })
+    ($($path:ident).+) => {
+        |api, fields| Box::pin(async { Ok($crate::results::to_raw(&api.$($path).+(fields).await?)) })
     };
 }
 use run;

@@ -32,7 +32,8 @@ impl Api {
         params: &[u8],
         key: &str,
     ) -> Result<(), ApiError> {
-        // Otherwise the row could be deleted although the last node stops without its message on disk.
+        // A drain must wait for this call. Otherwise the row could be deleted although the last node stops without its
+        // message on disk.
         let Some(_call) = self.drain_state.begin_call() else { return Err(ApiError::Busy) };
         let result = match method {
             "publish" | "broadcast" | "send" => self.publish_row(method, params, key).await,
@@ -76,11 +77,12 @@ impl Api {
         let skip_history = content.skip_history;
         let (message, keys) = content.into_message(self.message_bytes_max, self.wall_clock)?;
         let futures = channels.into_iter().map(|name| {
-            let (message, own_keys) = (message.clone(), keys.clone());
+            let (message, row_keys) = (message.clone(), keys.clone());
             async move {
-                let idempotency = Some(own_keys.idempotency.unwrap_or_else(|| Arc::from(key)));
-                let keyed = (message.clone(), PublicationKeys { idempotency, ..own_keys });
-                self.publish_to(&name, skip_history, keyed).await.map(drop)
+                let idempotency = Some(row_keys.idempotency.unwrap_or_else(|| Arc::from(key)));
+                let message_with_keys =
+                    (message.clone(), PublicationKeys { idempotency, ..row_keys });
+                self.publish_to(&name, skip_history, message_with_keys).await.map(drop)
             }
         });
         let errors = run_buffered(futures).await.into_iter().filter_map(Result::err);

@@ -33,7 +33,7 @@ object! {
     // The remaining under-replicated slots wait for more nodes.
     #[serde(default)]
     slots_unrepaired: u32 = required(Unsigned, "Under-replicated slots for which enough nodes are up.");
-    // The node has data that the owner hasn't confirmed to have.
+    // Orphaned replicas: the node has data that the owner hasn't confirmed to have.
     #[serde(default)]
     slots_astray: u32 = required(Unsigned, "Slots of other owners for which it may have the only replica.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ object! {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     channels: Option<u64> = optional(Unsigned, "Channels with subscribers on the node.");
     uptime_s: u64 = required(Unsigned, "Uptime in seconds.");
-    // Excludes the periods in which all nodes were down.
+    // The cluster time. It excludes the periods in which all nodes were down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lived_ms: Option<u64> = optional(Unsigned, "The age of the cluster, in milliseconds.");
     // Only nodes with `data_dir` report it.
@@ -149,7 +149,7 @@ pub enum NodeState {
 }
 
 object! {
-    /// Slots whose latest values are stored only on missing nodes.
+    /// Slots whose latest values are stored only on unreachable nodes.
     #[derive(Default)]
     pub MissingSlots, MISSING_SLOTS:
     waiting: u32 = required(Unsigned, "Slots that refuse requests for values until a replica is back.");
@@ -176,7 +176,7 @@ impl MissingSlots {
         Self { nodes: nodes.into_iter().cloned().collect(), ..sum }
     }
 
-    /// Lists the missing replicas for use in a message. A slot may also wait for nodes that know its replica set.
+    /// Lists the unreachable replicas for use in a message. A slot may also wait for nodes that know its replica set.
     pub fn node_names(&self) -> String {
         match self.nodes.is_empty() {
             true => "other nodes".to_owned(),

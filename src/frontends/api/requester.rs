@@ -32,7 +32,9 @@ const RECV_BATCH_LEN: usize = 256;
 #[derive(Debug)]
 pub struct Requester {
     engine: EngineSender,
+    /// The id of the mailbox to which the engine sends the replies.
     shard: ShardId,
+    /// The number of the next request. A reply carries the number of its request.
     next_number: AtomicU64,
     pending: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
     /// The readers of `/api/tail`.
@@ -94,7 +96,7 @@ impl Requester {
                         self.tails.deliver(&delivery);
                         continue;
                     }
-                    // Only client connections get barriers.
+                    // Barriers, which confirm that earlier deliveries were handled, go only to gateway shards.
                     ShardMessage::Barrier { .. } => continue,
                 };
                 if let Some(sender) = lock(&self.pending).remove(&number) {

@@ -58,16 +58,17 @@ pub(super) const fn optional(
 /// Defines a result object: its struct, and the schema of its fields.
 macro_rules! object {
     (
-        $(#[$about:meta])* $vis:vis $name:ident, $fields:ident:
-        $($(#[$how:meta])* $field:ident: $type:ty = $spec:ident($kind:expr, $says:literal);)+
+        $(#[$struct_attribute:meta])* $vis:vis $name:ident, $fields:ident:
+        $($(#[$field_attribute:meta])* $field:ident: $type:ty =
+            $spec:ident($kind:expr, $description:literal);)+
     ) => {
-        $(#[$about])*
+        $(#[$struct_attribute])*
         #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
         $vis struct $name {
-            $(#[doc = $says] $(#[$how])* $vis $field: $type),+
+            $(#[doc = $description] $(#[$field_attribute])* $vis $field: $type),+
         }
 
-        pub(super) const $fields: &[FieldSpec] = &[$($spec(stringify!($field), $kind, $says)),+];
+        pub(super) const $fields: &[FieldSpec] = &[$($spec(stringify!($field), $kind, $description)),+];
     };
 }
 pub(super) use object;

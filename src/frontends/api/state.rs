@@ -28,7 +28,7 @@ pub const BODY_BYTES_MAX: usize = 1024 * 1024;
 pub struct EngineAccess {
     /// Takes requests about channels and users.
     pub engine: EngineSender,
-    /// The shard that the API uses as the sender of its requests.
+    /// The id of the API's mailbox, to which the engine sends replies. Gateway threads have such ids, too.
     pub shard: ShardId,
     /// Takes requests about values.
     pub store: Store,
@@ -37,6 +37,7 @@ pub struct EngineAccess {
 /// The HTTP frontend of a node, except for client connections.
 pub struct Api {
     pub(super) keys: Vec<ApiKey>,
+    /// Sends requests to the owners of channels and users.
     pub(super) owners: OwnerClient,
     pub(super) values: ApiValues,
     /// Maximum size of a publication in bytes.
@@ -47,10 +48,12 @@ pub struct Api {
     pub(super) drain_state: DrainState,
     pub(super) metrics: ApiMetrics,
     pub(super) memory: MemoryBudget,
+    /// Logs the callers that lack a valid key or a right.
     pub(super) refused_callers: RefusedCallers,
     pub(super) tracer: Tracer,
     pub(super) wall_clock: WallClock,
     pub(super) welcome_text: String,
+    /// The login sessions of the admin page.
     pub(super) sessions: AdminSessions,
     pub(super) login_limiter: Arc<LoginLimiter>,
     /// Whether browsers reach the admin page over TLS.

@@ -92,7 +92,7 @@ fn report() -> NodeReport {
     }
 }
 
-/// A fake node context. The node is ready if `reasons` is empty.
+/// A fake node context. `reasons` says why the node isn't ready; it is empty if the node is ready.
 struct FakeContext {
     reasons: Vec<String>,
     registry: Arc<Registry>,

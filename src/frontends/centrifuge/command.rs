@@ -125,7 +125,7 @@ pub struct ConnectRequest<'a> {
     /// Application data.
     #[serde(borrow, deserialize_with = "payload")]
     pub data: Option<&'a RawValue>,
-    /// Positions of previous server-side subscriptions, and the channels that a unidirectional client subscribes to.
+    /// Positions of previous server-side subscriptions, and the channels that a receive-only client subscribes to.
     #[serde(borrow, deserialize_with = "optional")]
     pub subs: BTreeMap<String, SubscribeRequest<'a>>,
     /// The SDK's name, unless the application set another.

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use orbweb_protocol::payload::BINARY_MARKER;
 
 /// The minimum length of a match. Shorter matches save little more than their instruction costs.
-const BLOCK: usize = 16;
+const BLOCK_BYTES: usize = 16;
 /// Maximum number of offsets in the old payload that are indexed for identical blocks. Without a limit, a payload of
 /// identical bytes would take quadratic time.
 const OFFSETS_MAX: usize = 8;
@@ -30,7 +30,7 @@ fn encode_delta(old: &[u8], new: &[u8]) -> Vec<u8> {
     delta.push(b'\n');
     let blocks = index_blocks(old);
     let (mut index, mut written) = (0, 0);
-    while index + BLOCK <= new.len() {
+    while index + BLOCK_BYTES <= new.len() {
         match longest_match(old, new, (written, index), &blocks) {
             Some(matched) => {
                 write_insert(&mut delta, &new[written..matched.to]);
@@ -53,7 +53,9 @@ fn encode_delta(old: &[u8], new: &[u8]) -> Vec<u8> {
 /// A range of bytes that is identical in both payloads.
 #[derive(Clone, Copy)]
 struct Match {
+    /// The offset in the old payload.
     from: usize,
+    /// The offset in the new payload.
     to: usize,
     len: usize,
 }
@@ -61,11 +63,11 @@ struct Match {
 /// Indexes the offsets of each block of the old payload. Blocks don't overlap, so a match of twice the block length
 /// always contains a complete block.
 fn index_blocks(old: &[u8]) -> HashMap<&[u8], Vec<usize>> {
-    let mut blocks: HashMap<&[u8], Vec<usize>> = HashMap::with_capacity(old.len() / BLOCK);
-    for (number, block) in old.chunks_exact(BLOCK).enumerate() {
+    let mut blocks: HashMap<&[u8], Vec<usize>> = HashMap::with_capacity(old.len() / BLOCK_BYTES);
+    for (number, block) in old.chunks_exact(BLOCK_BYTES).enumerate() {
         let offsets = blocks.entry(block).or_default();
         if offsets.len() < OFFSETS_MAX {
-            offsets.push(number * BLOCK);
+            offsets.push(number * BLOCK_BYTES);
         }
     }
     blocks
@@ -78,7 +80,7 @@ fn longest_match(
     (written, index): (usize, usize),
     blocks: &HashMap<&[u8], Vec<usize>>,
 ) -> Option<Match> {
-    let offsets = blocks.get(&new[index..index + BLOCK])?;
+    let offsets = blocks.get(&new[index..index + BLOCK_BYTES])?;
     let candidates = offsets.iter().map(|&offset| {
         let before =
             common_prefix_len(old[..offset].iter().rev(), new[written..index].iter().rev());
@@ -88,7 +90,7 @@ fn longest_match(
     candidates
         .map(|matched| trim_to_char_boundaries(new, matched))
         .max_by_key(|matched| matched.len)
-        .filter(|matched| matched.len >= BLOCK)
+        .filter(|matched| matched.len >= BLOCK_BYTES)
 }
 
 fn common_prefix_len<'a>(

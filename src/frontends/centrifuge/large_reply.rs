@@ -60,11 +60,11 @@ impl Format {
         match self {
             Self::Json => {
                 let mut reply = begin_json_reply(frame, id);
-                write_top(&mut Object::open(reply.field("history")), position);
+                write_latest_position(&mut Object::open(reply.field("history")), position);
             }
             Self::Protobuf => {
                 let mut first_fields = Vec::with_capacity(64);
-                write_top(&mut Encoder(&mut first_fields), position);
+                write_latest_position(&mut Encoder(&mut first_fields), position);
                 protobuf::write_reply_prefix(frame, id, HISTORY, &first_fields, suffix_len);
             }
         }
@@ -99,7 +99,7 @@ fn begin_json_reply(frame: &mut Vec<u8>, id: u32) -> Object<'_> {
     reply
 }
 
-fn write_top<W: Writer>(writer: &mut W, position: Position) {
+fn write_latest_position<W: Writer>(writer: &mut W, position: Position) {
     writer.display(("epoch", 2), position.epoch);
     writer.number(("offset", 3), position.offset);
 }

@@ -1,5 +1,5 @@
-//! Frames of the Centrifuge client protocol v2: client commands, and the server's replies and pushes. The gateway
-//! decodes and encodes them. The code here has no connection state and no session logic.
+//! Frames of the Centrifuge client protocol v2: client commands, and the server's replies and pushes (unsolicited
+//! messages). The gateway decodes and encodes them. The code here has no connection state and no session logic.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -122,7 +122,7 @@ pub struct ConnectResult<'a> {
     pub ping: u64,
     /// Whether the client must respond to pings.
     pub pong: bool,
-    /// The session id, which identifies the connection in emulated transports.
+    /// The session id, which identifies the connection in the HTTP requests that carry its commands.
     pub session: ClientId,
     /// The node's name.
     pub node: &'a str,
@@ -180,8 +180,8 @@ pub enum Push<'a> {
         /// The reason, from which the SDK decides whether to resubscribe.
         reason: UnsubscribeCode,
     },
-    /// A unidirectional client, which gets no replies, may not subscribe to a channel that it requested. The client
-    /// receives this as an unsubscribe push.
+    /// A unidirectional (receive-only) client, which gets no replies, may not subscribe to a channel that it requested.
+    /// The client receives this as an unsubscribe push.
     Refused {
         /// The channel.
         channel: &'a str,

@@ -19,6 +19,7 @@ pub(super) trait Writer {
     /// Writes a number even if it is 0, because JavaScript applications read it directly.
     fn required_number(&mut self, field: Field, value: u64);
 
+    /// Writes a boolean field if it is true.
     fn flag(&mut self, field: Field, value: bool);
 
     /// Writes a payload, as [`orbweb_protocol::payload`] describes it.
@@ -30,6 +31,7 @@ pub(super) trait Writer {
     /// Writes a nested message, even if it has no fields.
     fn message(&mut self, field: Field, write: impl FnOnce(&mut Self));
 
+    /// Writes a repeated field of nested messages.
     fn messages<T>(&mut self, field: Field, items: &[T], write: impl Fn(&mut Self, &T));
 
     /// Writes a map from untrusted keys to messages.

@@ -89,7 +89,7 @@ impl<L: Listener> AdmissionPolicy for Frontend<L> {
 }
 
 /// Checks a client's origin. All origins are allowed unless the operator lists some: these applications conventionally
-/// listen on a separate port, so their pages are always cross-origin.
+/// listen on a separate port, so their web pages are always cross-origin.
 fn check_listed_origin(rules: &Rules, headers: &HeaderMap) -> Result<(), RefusedRequest> {
     match &rules.origins {
         Origins::SameHost => Ok(()),

@@ -46,18 +46,18 @@ impl DropPolicy {
     /// A reply to this client only. It is never dropped.
     const REPLY: Self = Self(2);
     /// A continuation of the preceding reply. Its bytes are shared with other clients.
-    const REPLY_TAIL: Self = Self(3);
+    const REPLY_SUFFIX: Self = Self(3);
 
-    /// A publication that the next one of its topic supersedes; `topic` is a hash of the channel name.
-    pub fn keep_latest(topic: u64) -> Self {
-        Self(topic | 4)
+    /// A publication that the next one of its channel supersedes.
+    pub fn keep_latest(channel_hash: u64) -> Self {
+        Self(channel_hash | 4)
     }
 
     fn is_reply(self) -> bool {
-        matches!(self, Self::REPLY | Self::REPLY_TAIL)
+        matches!(self, Self::REPLY | Self::REPLY_SUFFIX)
     }
 
-    /// Whether the next publication of its topic supersedes the frame.
+    /// Whether the next publication of its channel supersedes the frame.
     pub fn is_keep_latest(self) -> bool {
         self.0 >= 4
     }
@@ -129,16 +129,16 @@ impl Backlog {
     /// Appends a reply in three parts. The second is shared with other clients, and the third may be empty.
     pub fn try_push_shared_reply(
         &mut self,
-        head: Bytes,
-        tail: Bytes,
+        prefix: Bytes,
+        suffix: Bytes,
         trailer: Bytes,
     ) -> Result<(), Full> {
-        self.reserve_for_reply(head.len() + tail.len() + trailer.len())?;
-        self.exclusive += head.len();
-        self.push(head, DropPolicy::REPLY);
-        self.push(tail, DropPolicy::REPLY_TAIL);
+        self.reserve_for_reply(prefix.len() + suffix.len() + trailer.len())?;
+        self.exclusive += prefix.len();
+        self.push(prefix, DropPolicy::REPLY);
+        self.push(suffix, DropPolicy::REPLY_SUFFIX);
         if !trailer.is_empty() {
-            self.push(trailer, DropPolicy::REPLY_TAIL);
+            self.push(trailer, DropPolicy::REPLY_SUFFIX);
         }
         Ok(())
     }
@@ -216,9 +216,9 @@ impl Backlog {
     pub fn replace_with_final(&mut self, last: Bytes) {
         // A TLS socket may have sent a one-byte frame (a ping) without yet reporting it as written.
         self.first.take_if(|first| !self.partially_written && first.bytes.len() > 1);
-        let tail_parts =
-            self.rest.iter().take_while(|next| next.policy == DropPolicy::REPLY_TAIL).count();
-        self.rest.truncate(if self.first.is_some() { tail_parts } else { 0 });
+        let suffix_parts =
+            self.rest.iter().take_while(|next| next.policy == DropPolicy::REPLY_SUFFIX).count();
+        self.rest.truncate(if self.first.is_some() { suffix_parts } else { 0 });
         self.bytes = self.sum_bytes(|_| true);
         self.reply_bytes = self.sum_bytes(DropPolicy::is_reply);
         self.exclusive = self.sum_bytes(|policy| policy == DropPolicy::REPLY);
@@ -307,7 +307,7 @@ impl Backlog {
             self.exclusive_written = 0;
             self.first = self.rest.pop_front();
             self.partially_written =
-                self.first.as_ref().is_some_and(|next| next.policy == DropPolicy::REPLY_TAIL);
+                self.first.as_ref().is_some_and(|next| next.policy == DropPolicy::REPLY_SUFFIX);
         }
         self.rest.shrink_to(IDLE_CAPACITY);
     }

@@ -76,8 +76,9 @@ pub(super) struct Connection<S> {
 /// The shard's write queues that a connection is in.
 #[derive(Debug, Default)]
 pub(super) struct QueueFlags {
+    /// Whether it is written at the end of the current batch of mailbox messages.
     pub(super) batch: bool,
-    /// One bit for each size class of large channels.
+    /// One bit for each size class of large channels. A size class is a range of subscriber counts.
     pub(super) size_classes: u16,
     pub(super) large_backlog: bool,
 }

@@ -78,17 +78,17 @@ pub(super) fn append(buffer: &mut Vec<u8>, commands: &[u8], format: Format) {
 }
 
 /// The end offset of the commands in a frame that a session queues in one batch: only complete commands from the given
-/// start offset, and at least one. `stream` has already read the first.
-pub(super) fn batch_end(frame: &[u8], start: usize, mut stream: Commands<'_>) -> usize {
+/// start offset, and at least one. `parser` has already read the first.
+pub(super) fn batch_end(frame: &[u8], start: usize, mut parser: Commands<'_>) -> usize {
     if frame.len() - start <= HOOK_QUEUE_BYTES {
         return frame.len();
     }
-    let mut end = stream.byte_offset();
-    while stream.next().is_some() {
-        if stream.byte_offset() - start > HOOK_QUEUE_BYTES {
+    let mut end = parser.byte_offset();
+    while parser.next().is_some() {
+        if parser.byte_offset() - start > HOOK_QUEUE_BYTES {
             return end;
         }
-        end = stream.byte_offset();
+        end = parser.byte_offset();
     }
     frame.len()
 }

@@ -1,5 +1,5 @@
-//! The HTTP endpoints for clients: WebSocket handshakes, streaming responses and emulation. Each parses a request, and
-//! asks the [`Frontend`] to admit the client or to forward its commands.
+//! The HTTP endpoints for clients: WebSocket handshakes, streaming responses, and emulation (commands in POST
+//! requests). Each parses a request, and asks the [`Frontend`] to admit the client or to forward its commands.
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ struct UrlParameters {
     cf_ws_frame_ping_pong: Option<String>,
     /// The client's connect command, if it has no other way to send it.
     cf_connect: Option<String>,
-    /// The id of the last event that the predecessor of a new `EventSource` received.
+    /// The id of the last event that the client's previous `EventSource` received.
     last_event_id: Option<String>,
 }
 

@@ -17,7 +17,7 @@ pub(super) const BODY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX + 1024;
 pub struct ForwardedCommands {
     /// The connection.
     pub client: ClientId,
-    /// The secret that the client received in its connect reply. Its low 16 bits identify the shard.
+    /// The secret session id that the client received in its connect reply. Its low 16 bits identify the shard.
     pub session: ClientId,
     /// The commands, as the client sent them. Empty if they were too long: the connection is then closed, as a
     /// WebSocket would be.

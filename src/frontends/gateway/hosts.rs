@@ -1,6 +1,6 @@
 //! Checks the `Host` header in development mode, where any client can act as any user. This prevents DNS rebinding: if
-//! another site's name resolves to this machine, a browser treats that site's pages as same-origin, and only the host
-//! name reveals the attack.
+//! another site's name resolves to this machine, a browser treats that site's web pages as same-origin, and only the
+//! host name reveals the attack.
 use std::net::IpAddr;
 
 use axum::http::uri::Authority;

@@ -1,4 +1,4 @@
-//! The HTTP/1 server: accepts connections and serves the caller's routes. A route can take a connection over with an
+//! The HTTP/1 server: accepts connections and serves the caller's routes. A route can take a connection over with a
 //! [`Hijack`]. At capacity, a new connection gets an overload response. Each listener has its own [`HttpServer`] with
 //! separate permits, so that overload on one doesn't block the other.
 use std::convert::Infallible;

@@ -181,6 +181,7 @@ impl HttpState {
     }
 
     /// Whether the connection is idle, and how long it has waited for its client; `None` if it can't be evicted.
+    /// `has_excess` means that its address has at least two connections more than the new client's.
     fn eviction_rank(&self, has_excess: bool) -> Option<(bool, Duration)> {
         let (phase, since) = *lock(&self.phase);
         let waited = since.elapsed();
@@ -233,7 +234,7 @@ mod tests {
 
     use super::*;
 
-    const GREEDY: [u8; 4] = [10, 0, 0, 1];
+    const HEAVY_CLIENT: [u8; 4] = [10, 0, 0, 1];
     const OTHER: [u8; 4] = [10, 0, 0, 2];
 
     async fn at_capacity(
@@ -271,11 +272,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_address_with_the_most_connections_is_evicted_for_others() {
-        let reading = (GREEDY, HttpPhase::ReadingRequest);
+        let reading = (HEAVY_CLIENT, HttpPhase::ReadingRequest);
         let (connections, mut all) =
             at_capacity(&[(OTHER, HttpPhase::ReadingRequest), reading, reading, reading]).await;
         assert_eq!(
-            admit_by_eviction(&connections, &mut all, GREEDY).await,
+            admit_by_eviction(&connections, &mut all, HEAVY_CLIENT).await,
             None,
             "not for the same address"
         );
@@ -288,18 +289,18 @@ mod tests {
         );
         tokio::time::advance(EVICTION_GRACE).await;
         assert!(
-            admit_by_eviction(&connections, &mut all, GREEDY).await.is_some(),
+            admit_by_eviction(&connections, &mut all, HEAVY_CLIENT).await.is_some(),
             "the grace period is over"
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn idle_connections_are_evicted_first_and_processing_ones_never() {
-        let processing = (GREEDY, HttpPhase::Processing);
+        let processing = (HEAVY_CLIENT, HttpPhase::Processing);
         let (connections, mut all) = at_capacity(&[
             processing,
             processing,
-            (GREEDY, HttpPhase::WritingResponse),
+            (HEAVY_CLIENT, HttpPhase::WritingResponse),
             (OTHER, HttpPhase::Idle),
         ])
         .await;
@@ -320,7 +321,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_proxied_connection_counts_against_the_client_address() {
-        let reading = (GREEDY, HttpPhase::ReadingRequest);
+        let reading = (HEAVY_CLIENT, HttpPhase::ReadingRequest);
         let (connections, mut all) = at_capacity(&[reading, reading, reading]).await;
         for (client, connection) in (0..).zip(&all) {
             connection

@@ -40,10 +40,10 @@ impl LargeReads {
         self.queue.push_back(request);
     }
 
-    /// The next request that may be sent to the state machines, given `unsent` bytes of replies in the client's
+    /// The next request that may be sent to the state machines, given the bytes of replies in the client's
     /// backlog.
-    pub(super) fn start_next(&mut self, unsent: usize) -> Option<OutboundRequest> {
-        if unsent + self.in_flight * self.expected_bytes >= READ_AHEAD_BYTES {
+    pub(super) fn start_next(&mut self, queued_reply_bytes: usize) -> Option<OutboundRequest> {
+        if queued_reply_bytes + self.in_flight * self.expected_bytes >= READ_AHEAD_BYTES {
             return None;
         }
         let request = self.queue.pop_front()?;

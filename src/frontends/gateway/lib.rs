@@ -1,6 +1,10 @@
 //! Serves clients over WebSocket and HTTP: accepts connections, implements the client protocol, sends requests to the
 //! state machines on behalf of clients, and writes deliveries directly to their sockets. The composition root starts
 //! it. All decisions about channels are left to the state machines.
+//!
+//! Terms: a *shard* is an event loop that serves a subset of the connections; it has nothing to do with slots. A *tick*
+//! is one step of a shard's timer wheel. The *state machines* implement ownership and delivery, and the node's *engine*
+//! runs them. A *hook* is a call to the operator's backend. A *one-way* or *unidirectional* client only receives.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -164,7 +168,7 @@ impl<L: Listener> Gateway<L> {
         config: GatewayConfig,
         (listener, admin): (L, Option<L>),
         routes: Routes,
-        (state_machines, forwarder): (EngineSender, Arc<dyn CommandForwarder>),
+        (engine, forwarder): (EngineSender, Arc<dyn CommandForwarder>),
         mailboxes: Vec<ShardReceiver>,
         threads: Threads,
     ) -> Result<Self, StartError> {
@@ -185,11 +189,11 @@ impl<L: Listener> Gateway<L> {
                 incarnation: forwarder.local_node(),
                 rules: rules.clone(),
                 stats: stats.clone(),
-                state_machines: state_machines.clone(),
+                engine: engine.clone(),
                 mailbox,
                 commands: commands_rx,
                 load: loads.get(usize::from(n)),
-                migrations: rebalancer.clone(),
+                rebalancer: rebalancer.clone(),
             };
             match threads.runs_locally(n) {
                 true => run_locally(parts, alive.clone()),
@@ -200,7 +204,7 @@ impl<L: Listener> Gateway<L> {
             permits: ConnectionPermits::new(rules.limits.connections_max),
             stats: stats.clone(),
             dispatch: Box::new(dispatcher(shards.clone(), loads)),
-            is_overloaded: Box::new(overload_check(shards.clone(), state_machines)),
+            is_overloaded: Box::new(overload_check(shards.clone(), engine)),
             command_sink: command_sink(shards.clone()),
             forwarder,
             rules: ArcSwap::new(rules.clone()),
@@ -274,7 +278,7 @@ impl<L: Listener> Gateway<L> {
         self.frontend.permits.in_use()
     }
 
-    /// The handle with which the node moves clients to other nodes.
+    /// The handle with which the node migrates clients to other nodes.
     pub fn rebalancer(&self) -> Arc<Rebalancer> {
         self.rebalancer.clone()
     }
@@ -376,12 +380,12 @@ fn command_sink<T: Transport>(shards: Vec<mpsc::Sender<ShardCommand<T>>>) -> Com
 /// machines have long queues. Each new client sends a request to the state machines.
 fn overload_check<T: Transport>(
     shards: Vec<mpsc::Sender<ShardCommand<T>>>,
-    state_machines: EngineSender,
+    engine: EngineSender,
 ) -> impl Fn() -> bool + Send + Sync {
     move || {
         let is_backlogged =
             |shard: &mpsc::Sender<ShardCommand<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
-        state_machines.queued() > STATE_MACHINE_QUEUE_MAX || shards.iter().all(is_backlogged)
+        engine.queued() > STATE_MACHINE_QUEUE_MAX || shards.iter().all(is_backlogged)
     }
 }
 

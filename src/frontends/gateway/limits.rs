@@ -75,6 +75,7 @@ struct ActiveLimits {
 #[derive(Debug, Default)]
 struct UsageTable {
     entries: HashMap<QuotaKey, Arc<Usage>>,
+    /// The number of entries at which idle ones are next removed.
     sweep_len: usize,
 }
 
@@ -99,7 +100,7 @@ struct TrafficLimiters {
 enum QuotaKey {
     User(Arc<str>),
     Address(IpAddr),
-    /// An app whose clients use a dialect.
+    /// An application whose clients use a dialect, such as a Pusher app.
     App(Arc<str>),
 }
 
@@ -161,7 +162,7 @@ impl QuotaTracker {
     /// Counts a connection against an app's `connections_max`; 0 = no limit.
     pub(super) fn acquire_for_app(
         self: &Arc<Self>,
-        allowance: &mut ConnectionQuota,
+        connection_quota: &mut ConnectionQuota,
         app: &str,
         connections_max: u32,
     ) -> Result<(), LimitExceeded> {
@@ -176,7 +177,7 @@ impl QuotaTracker {
                     app: None,
                 })
             };
-            allowance.0.get_or_insert_with(empty).app = Some(usage);
+            connection_quota.0.get_or_insert_with(empty).app = Some(usage);
         }
         Ok(())
     }

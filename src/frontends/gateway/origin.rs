@@ -51,7 +51,7 @@ pub(super) fn check_origin(
     Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, message))
 }
 
-/// Adds the CORS headers that let the requesting page read the response. Credentials are allowed, because reverse
+/// Adds the CORS headers that let the requesting web page read the response. Credentials are allowed, because reverse
 /// proxies may need cookies. Call this only for allowed origins.
 pub(super) fn with_cors(request: &HeaderMap, mut response: Response) -> Response {
     if let Some(origin) = request.get(header::ORIGIN) {

@@ -78,7 +78,7 @@ async fn read_head(io: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>) -> std
     Ok(())
 }
 
-/// The overload response to a request. It reveals nothing that a cross-origin page must not read.
+/// The overload response to a request. It reveals nothing that a cross-origin web page must not read.
 fn raw_response(request: &str) -> String {
     let field = |name: &str| {
         let mut fields = request.lines().skip(1).filter_map(|line| line.split_once(':'));

@@ -1,6 +1,6 @@
-//! Memory accounting for buffered client input: incomplete messages, and commands that wait for a response about their
-//! client. Unauthenticated connections and authenticated ones have separate shares of the node's memory. When a share
-//! is exhausted, the connection with the oldest incomplete message is evicted, because legitimate clients finish
+//! Memory accounting for buffered client input: incomplete messages, and commands that wait for the connect reply
+//! or for a hook. Unauthenticated connections and authenticated ones have separate shares of the node's memory. When a
+//! share is exhausted, the connection with the oldest incomplete message is evicted, because legitimate clients finish
 //! quickly.
 use std::collections::{BTreeMap, HashMap};
 
@@ -39,8 +39,8 @@ struct PendingQueue {
 }
 
 impl PendingQueue {
-    fn new(memory: &MemoryBudget, part: MemoryCategory) -> Self {
-        Self { tracker: memory.tracker(part), keys: BTreeMap::new() }
+    fn new(memory: &MemoryBudget, category: MemoryCategory) -> Self {
+        Self { tracker: memory.tracker(category), keys: BTreeMap::new() }
     }
 
     /// The connection to evict, if any. A shard with low usage leaves eviction to the others.
@@ -68,14 +68,14 @@ impl PendingInput {
         }
     }
 
-    /// Updates the size of a connection's buffered input. The last argument says whether a message was completed since
-    /// the previous update.
+    /// Updates the size of a connection's buffered input. `message_completed` says whether a message was completed
+    /// since the previous update.
     pub(super) fn update(
         &mut self,
         key: ConnectionKey,
         authenticated: bool,
         bytes: usize,
-        restarted: bool,
+        message_completed: bool,
     ) {
         if bytes <= UNTRACKED_BYTES_MAX && self.entries.is_empty() {
             return;
@@ -85,7 +85,7 @@ impl PendingInput {
             let queue = self.queue(before.authenticated);
             queue.tracker.sub(before.bytes);
             queue.keys.remove(&before.sequence);
-            sequence = Some(before.sequence).filter(|_| !restarted);
+            sequence = Some(before.sequence).filter(|_| !message_completed);
         }
         if bytes > UNTRACKED_BYTES_MAX {
             let sequence = sequence.unwrap_or_else(|| {

@@ -11,20 +11,20 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The client address of a request. This is the socket's peer address, unless that is a trusted proxy. Then it is the
 /// last address in `X-Forwarded-For` or `Forwarded` that isn't a trusted proxy. A client can spoof all entries before
 /// that one.
-pub(super) fn client_address(socket: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> IpAddr {
+pub(super) fn client_address(peer: IpAddr, headers: &HeaderMap, trusted: &[Network]) -> IpAddr {
     let is_trusted = |address: &IpAddr| trusted.iter().any(|proxy| proxy.contains(*address));
-    if !is_trusted(&socket) {
-        return socket;
+    if !is_trusted(&peer) {
+        return peer;
     }
     let client_from =
-        |name, extract| last_untrusted(socket, hops(headers, name, extract), is_trusted);
+        |name, extract| last_untrusted(peer, hops(headers, name, extract), is_trusted);
     let x_forwarded_for = client_from(X_FORWARDED_FOR, |hop| hop);
     let forwarded = client_from(FORWARDED, forwarded_for);
     match (x_forwarded_for, forwarded) {
         // A proxy sets one of the headers and passes the other through unchanged. The gateway can't know which is
         // which.
-        (Some(x_forwarded_for), Some(forwarded)) if x_forwarded_for != forwarded => socket,
-        (x_forwarded_for, forwarded) => x_forwarded_for.or(forwarded).unwrap_or(socket),
+        (Some(x_forwarded_for), Some(forwarded)) if x_forwarded_for != forwarded => peer,
+        (x_forwarded_for, forwarded) => x_forwarded_for.or(forwarded).unwrap_or(peer),
     }
 }
 
@@ -43,11 +43,11 @@ fn hops<'a>(
 }
 
 fn last_untrusted(
-    socket: IpAddr,
+    peer: IpAddr,
     hops: Option<Vec<Option<IpAddr>>>,
     is_trusted: impl Fn(&IpAddr) -> bool,
 ) -> Option<IpAddr> {
-    let mut last = socket;
+    let mut last = peer;
     for hop in hops? {
         // Nothing beyond a hop without an address can be trusted.
         let Some(hop) = hop else { break };
@@ -77,13 +77,13 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn client(socket: &str, lines: &[(&'static str, &str)]) -> String {
+    fn client(peer: &str, lines: &[(&'static str, &str)]) -> String {
         let mut headers = HeaderMap::new();
         for &(name, line) in lines {
             headers.append(HeaderName::from_static(name), line.parse().expect("a header value"));
         }
         let trusted = ["10.0.0.0/8", "fd00::/8"].map(|it| it.parse().expect("a network"));
-        client_address(socket.parse().expect("an address"), &headers, &trusted).to_string()
+        client_address(peer.parse().expect("an address"), &headers, &trusted).to_string()
     }
 
     #[test]

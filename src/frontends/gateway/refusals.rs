@@ -121,6 +121,7 @@ pub struct Refusals {
     counts: Vec<AtomicU64>,
     throttle: Mutex<LogThrottle<Cause, Sample>>,
     incidents: Incidents,
+    /// Throttles the log lines about JWT claims that have no effect.
     unused_claims: Mutex<LogThrottle>,
     /// The error patterns that have been logged, for any user.
     error_patterns: Mutex<LogThrottle>,
@@ -199,7 +200,7 @@ impl Refusals {
         }
     }
 
-    /// Logs a part of a token that has no effect. The client is admitted without it.
+    /// Logs a JWT claim that has no effect. The client is admitted without it.
     pub fn log_unused_claim(&self, error: &str) {
         let mut unused = lock(&self.unused_claims);
         if let Some(count) = unused.record(error) {

@@ -192,7 +192,7 @@ pub struct ConnectionLimits {
     pub connections_max: usize,
     /// HTTP connections that aren't WebSockets (yet).
     pub http_max: usize,
-    /// Whether the open file limit is what caps the connections.
+    /// Whether the open file limit caps the connections.
     pub limited_by_files: bool,
 }
 

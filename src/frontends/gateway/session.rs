@@ -1,6 +1,10 @@
 //! The client protocol state machine for one connection, without I/O. A shard calls it with client commands, with
 //! replies from the node's state machines, and on timers. It returns [`Effects`]: replies, requests and closes. Each
 //! submodule handles one kind of command.
+//!
+//! A *grant* is the set of permissions that a token or a backend gives a client in one channel. *Claims* are those of a
+//! JWT here, not claims of slots. A *server-side* subscription is one that the client didn't request with a subscribe
+//! command.
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -73,6 +77,7 @@ pub(super) struct Session {
     pub(super) auth: AuthState,
     metadata: ConnectionMetadata,
     pub(super) subscriptions: ClientSubscriptions,
+    /// The channels to which the token or the user's record subscribes the client.
     assignments: Assignments,
     pub(super) requests: PendingRequests,
     pub(super) hooks: HookState,

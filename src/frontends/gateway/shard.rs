@@ -69,7 +69,8 @@ pub(super) const ACCEPT_QUEUE_LEN: usize = 1024;
 /// copy.
 const READ_BUFFER_BYTES: usize = 256 * 1024 + 64;
 
-/// A larger reply is charged as unsent memory before it is written, because one batch can contain many.
+/// A larger reply is charged to the memory budget for unsent data before it is written, because one batch can contain
+/// many.
 const LARGE_REPLY_BYTES: usize = 64 * 1024;
 /// See [`is_large_recovery`].
 const LARGE_RECOVERY_BYTES: usize = 256 * 1024;
@@ -83,14 +84,19 @@ pub(super) struct Shard<S> {
     load: Arc<ShardLoad>,
     connections: Connections<S>,
     subscriptions: ShardSubscriptions,
+    /// The member lists of presence channels, for dialect clients. These members are users, not nodes.
     members: MemberLists,
     requests: StateMachineClient,
+    /// Finds the connections for commands from the emulation endpoint.
     forwarding: ForwardingTable,
     wheel: TimerWheel<ConnectionKey>,
     queue: WriteQueue,
+    /// Charges the backlogs to the memory budget.
     unsent: Unsent,
+    /// Charges buffered client input to the memory budget.
     partial_messages: PendingInput,
     shedding: LoadShedding,
+    /// The clients that must be told to resubscribe.
     resubscribes: ResubscribeQueue,
     drainer: Drainer,
     read_buffer: Vec<u8>,
@@ -108,7 +114,7 @@ impl<T: Transport> ShardParts<T> {
         let mut batch = Vec::with_capacity(BATCH_LEN);
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut gauge = self.load.cpu_sampler();
+        let mut cpu_sampler = self.load.cpu_sampler();
         let mut mailbox_closed = false;
         // Every arm is cancel-safe: an arm that isn't selected consumes nothing.
         loop {
@@ -144,8 +150,8 @@ impl<T: Transport> ShardParts<T> {
                     Some(ShardCommand::Stop) | None => break,
                 },
                 _ = ticks.tick() => {
-                    if let Some(gauge) = &mut gauge {
-                        gauge.sample(&self.load);
+                    if let Some(cpu_sampler) = &mut cpu_sampler {
+                        cpu_sampler.sample(&self.load);
                     }
                     shard.borrow_mut().handle_tick();
                     if self.id == ShardId(0) {
@@ -158,7 +164,8 @@ impl<T: Transport> ShardParts<T> {
     }
 }
 
-/// Whether a message carries a large recovery. Encoding its publications blocks the thread.
+/// Whether a message is a subscribe reply with many bytes of missed publications. Encoding its publications blocks the
+/// thread.
 fn is_large_recovery(message: &ShardMessage) -> bool {
     let ShardMessage::Reply { reply: Reply::Subscribed(missed), .. } = message else {
         return false;
@@ -178,7 +185,7 @@ impl<S: Socket> Shard<S> {
             connections: Connections::new(),
             subscriptions: ShardSubscriptions::new(rules),
             members: MemberLists::new(&rules.memory),
-            requests: StateMachineClient::new(*id, parts.state_machines.clone(), stats.clone()),
+            requests: StateMachineClient::new(*id, parts.engine.clone(), stats.clone()),
             forwarding: ForwardingTable::new(*id, *incarnation),
             wheel: TimerWheel::default(),
             queue: WriteQueue::default(),
@@ -186,7 +193,7 @@ impl<S: Socket> Shard<S> {
             partial_messages: PendingInput::new(&rules.memory, load.shards),
             shedding: LoadShedding::default(),
             resubscribes: ResubscribeQueue::new(),
-            drainer: Drainer::new(parts.migrations.clone()),
+            drainer: Drainer::new(parts.rebalancer.clone()),
             read_buffer: vec![0; READ_BUFFER_BYTES],
         }
     }
@@ -238,7 +245,7 @@ impl<S: Socket> Shard<S> {
             return self.handle_member_reply(number, &reply);
         };
         let is_large = LargeReads::applies_to(&expected_reply);
-        let unsent = if is_large { self.connections.reply_bytes(key) } else { 0 };
+        let bytes_before = if is_large { self.connections.reply_bytes(key) } else { 0 };
         let mut latency_us = None;
         self.with_session(key, |session, ctx, effects| {
             if let ExpectedReply::Publish { since_us, span, .. } = &mut expected_reply {
@@ -250,7 +257,7 @@ impl<S: Socket> Shard<S> {
         });
         latency_us.into_iter().for_each(|us| self.requests.publish_latencies.record(us));
         if is_large {
-            let bytes = self.connections.reply_bytes(key).saturating_sub(unsent);
+            let bytes = self.connections.reply_bytes(key).saturating_sub(bytes_before);
             let connection = self.connections.get_mut(key);
             if let Some(reads) = connection.and_then(|connection| connection.large_reads.as_mut()) {
                 reads.on_reply(bytes);
@@ -320,7 +327,7 @@ impl<S: Socket> Shard<S> {
         let is_drained = connection.draining.is_some() && connection.is_idle();
         let mut full = false;
         if !effects.replies.is_empty() {
-            full = connection.try_push_replies(&effects.replies, effects.reply_tails).is_err();
+            full = connection.try_push_replies(&effects.replies, effects.reply_suffixes).is_err();
             self.queue.push(connection);
             if effects.replies.len() > LARGE_REPLY_BYTES {
                 self.unsent.account(&mut connection.backlog);

@@ -263,8 +263,9 @@ impl Api {
         Ok(HistoryResult { publications, offset: latest.offset, epoch: latest.epoch.to_string() })
     }
 
-    /// Encodes a response as JSON. Identical calls share the result, which counts as unsent memory until all have read
-    /// it. `bytes` is the estimated size: a large response is refused while the unsent budget is exhausted.
+    /// Encodes a response as JSON. Identical calls share the result, which counts as unsent data until all have read
+    /// it. `bytes` is the estimated size: a large response is refused while the memory budget for unsent data is
+    /// exhausted.
     fn encode_response(
         &self,
         response: &Shared<Response>,

@@ -167,14 +167,14 @@ impl OwnerClient {
         }
         let invalid_pattern = |error| ApiError::BadRequest(format!("`pattern`: {error}"));
         Pattern::parse(&pattern).map_err(invalid_pattern)?;
-        let (result, missing) =
+        let (results, missing) =
             self.control_all_nodes(ControlCommand::Channels { pattern: pattern.into() }).await?;
         let mut channels: BTreeMap<String, ChannelInfo> = BTreeMap::new();
-        for (_, result) in result {
-            let ControlResult::Channels(result) = result else { continue };
-            for result in result.ok_or_else(too_many_channels)? {
-                let info = channels.entry(result.channel.to_string()).or_default();
-                info.num_clients += u64::from(result.clients);
+        for (_, result) in results {
+            let ControlResult::Channels(summaries) = result else { continue };
+            for summary in summaries.ok_or_else(too_many_channels)? {
+                let info = channels.entry(summary.channel.to_string()).or_default();
+                info.num_clients += u64::from(summary.clients);
             }
         }
         Ok(ChannelsResult { channels, missing })

@@ -153,6 +153,7 @@ pub(super) struct ConnectionState {
 
 #[derive(Deserialize)]
 pub(super) struct ConnectionToken {
+    /// The token's id: its `jti` claim.
     pub(super) uid: Option<String>,
 }
 

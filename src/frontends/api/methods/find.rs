@@ -361,7 +361,8 @@ impl ChannelDetails {
     }
 }
 
-/// Merges the responses of the nodes: incidents with their node, newest first, and subscribers sorted by user.
+/// Merges the responses of the nodes: incidents (refusals and closed connections) with their node, newest first, and
+/// subscribers sorted by user.
 fn merge_responses(
     responses: Vec<(NodeName, FindResponse)>,
 ) -> (Vec<(NodeName, UserIncident)>, Vec<SubscribedClient>) {

@@ -1,4 +1,5 @@
-//! `give_up_values`: lets slots resume although their latest values are stored only on missing nodes.
+//! `give_up_values`: lets slots resume although their latest values are stored only on unreachable nodes (unclean
+//! failover).
 use serde::{Deserialize, Serialize};
 
 use super::{ApiMethod, run};

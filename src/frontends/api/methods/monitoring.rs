@@ -88,14 +88,14 @@ impl Top {
     fn aggregate(all_stats: Vec<NodeStats>, missing: Vec<String>) -> Self {
         let mut top = Self { missing, ..Self::default() };
         let mut busiest = BTreeMap::<String, u64>::new();
-        let mut rooms = BTreeMap::<String, u64>::new();
+        let mut subscriber_counts = BTreeMap::<String, u64>::new();
         let mut refusals = BTreeMap::<String, RefusalCount>::new();
         for stats in all_stats {
             for BusyChannel { channel, per_minute } in stats.busiest {
                 *busiest.entry(channel).or_default() += per_minute;
             }
             for LargeChannel { channel, clients } in stats.rooms {
-                *rooms.entry(channel).or_default() += clients;
+                *subscriber_counts.entry(channel).or_default() += clients;
             }
             for refusal in stats.refusals {
                 match refusals.get_mut(&refusal.cause) {
@@ -110,8 +110,10 @@ impl Top {
         let busiest = busiest.into_iter();
         top.busiest =
             busiest.map(|(channel, per_minute)| BusyChannel { channel, per_minute }).collect();
-        top.rooms =
-            rooms.into_iter().map(|(channel, clients)| LargeChannel { channel, clients }).collect();
+        top.rooms = subscriber_counts
+            .into_iter()
+            .map(|(channel, clients)| LargeChannel { channel, clients })
+            .collect();
         top.refusals = refusals.into_values().collect();
         keep_largest(&mut top.busiest, |it| it.per_minute);
         keep_largest(&mut top.rooms, |it| it.clients);
@@ -132,6 +134,7 @@ fn merge_refusals(total: &mut RefusalCount, other: RefusalCount) {
     total.lately += other.lately;
 }
 
+/// Sorts a list in descending order, and truncates it to [`TOP_MAX`] entries.
 fn keep_largest<T, K: Ord>(list: &mut Vec<T>, size: impl Fn(&T) -> K) {
     list.sort_by_key(|it| Reverse(size(it)));
     list.truncate(TOP_MAX);

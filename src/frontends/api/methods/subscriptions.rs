@@ -63,7 +63,9 @@ struct SubscriptionOptions {
     data: Bytes,
     /// When the subscription expires, in Unix seconds.
     expire_at: Option<u64>,
+    /// Whether the client is left out of presence, and of join and leave events.
     hidden: bool,
+    /// Overrides the channel's option `recovery`.
     recovery: Option<bool>,
 }
 

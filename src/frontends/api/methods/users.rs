@@ -112,9 +112,12 @@ pub(super) struct SendResult {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum SendOutcome {
+    /// The message was published to the user's inbox.
     Taken {
+        /// The message's position in the inbox, and its number of replicas.
         #[serde(flatten)]
         place: PublishResult,
+        /// The number of the user's connections; `None` if a node didn't respond.
         #[serde(skip_serializing_if = "Option::is_none")]
         devices: Option<usize>,
     },
@@ -150,11 +153,11 @@ impl Api {
     ) -> Result<(PublishResult, Option<usize>), ApiError> {
         let (inbox, _) = self.owners.inbox(user)?;
         let published = self.publish_to(inbox.as_str(), false, message).await?;
-        let devices = self
+        let connections = self
             .owners
             .control_connections(user, ConnectionSelector::default(), ConnectionAction::Count)
             .await;
-        Ok((published, devices.ok().map(|devices| devices.len())))
+        Ok((published, connections.ok().map(|connections| connections.len())))
     }
 }
 

@@ -8,7 +8,7 @@ const READER: &str = "reader-0123456789";
 const SENDER: &str = "sender-0123456789";
 const OPERATOR: &str = "operator-0123456789";
 
-fn node_with_page() -> Node {
+fn node_with_admin_keys() -> Node {
     let keys = format!(
         r#"[{{name = "people", rights = ["read"], secret = "{READER}"}}, {{name = "shop", rights = ["publish"], secret = "{SENDER}"}},
             {{name = "night", rights = ["read", "manage"], secret = "{OPERATOR}"}}]"#
@@ -26,7 +26,7 @@ async fn login(node: &Node, key: &str) -> (StatusCode, Option<String>, String) {
     (status, cookie, page)
 }
 
-/// Calls a method as the page does.
+/// Calls a method as the admin page does.
 async fn call(node: &Node, cookie: &str, content_type: &str, method: &str) -> (StatusCode, Value) {
     let request = Request::post(format!("/admin/api/{method}"))
         .header(header::COOKIE, cookie)
@@ -38,7 +38,7 @@ async fn call(node: &Node, cookie: &str, content_type: &str, method: &str) -> (S
 
 #[tokio::test(start_paused = true)]
 async fn a_session_has_the_rights_of_its_key() {
-    let node = node_with_page();
+    let node = node_with_admin_keys();
     let (status, cookie, _) = login(&node, READER).await;
     let cookie = cookie.expect("a cookie");
     assert!(status == StatusCode::SEE_OTHER && !cookie.contains(READER), "{cookie}");
@@ -55,7 +55,7 @@ async fn a_session_has_the_rights_of_its_key() {
 
 #[tokio::test(start_paused = true)]
 async fn the_manage_right_allows_test_messages_only_from_the_page() {
-    let node = node_with_page();
+    let node = node_with_admin_keys();
     for (key, code) in [(READER, 103), (OPERATOR, 107)] {
         let (_, cookie, _) = login(&node, key).await;
         let cookie = cookie.expect("a cookie");
@@ -88,7 +88,7 @@ fn resolve(from: &url::Url, to: &str) -> url::Url {
 
 #[tokio::test(start_paused = true)]
 async fn the_page_works_under_a_path_prefix_behind_a_proxy() {
-    let node = node_with_page();
+    let node = node_with_admin_keys();
     let base_url = url::Url::parse("https://a.org/ops/admin").expect("a URL");
     let form = |page: &str| page.split("action=\"").nth(1)?.split('"').next().map(str::to_owned);
     let action = form(&get(&node, "", &base_url).await.1).expect("a form");
@@ -109,7 +109,7 @@ async fn the_page_works_under_a_path_prefix_behind_a_proxy() {
 
 #[tokio::test(start_paused = true)]
 async fn the_login_form_explains_why_a_key_is_rejected() {
-    let node = node_with_page();
+    let node = node_with_admin_keys();
     let (status, cookie, page) = login(&node, SENDER).await;
     assert_eq!((status, cookie), (StatusCode::FORBIDDEN, None));
     assert!(page.contains("lacks the right `read`"), "{page}");
@@ -124,7 +124,7 @@ async fn the_login_form_explains_why_a_key_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_body_that_never_completes_times_out() {
-    let node = node_with_page();
+    let node = node_with_admin_keys();
     for path in ["/admin/login", "/api/status", "/api"] {
         let request = Request::post(path).header("x-api-key", OPERATOR);
         let body = Body::from_stream(futures_util::stream::pending::<Result<Bytes, Infallible>>());
@@ -141,7 +141,7 @@ async fn a_request_body_that_never_completes_times_out() {
 
 #[tokio::test(start_paused = true)]
 async fn cross_origin_pages_can_neither_log_in_nor_log_out() {
-    let node = node_with_page();
+    let node = node_with_admin_keys();
     let (_, cookie, _) = login(&node, READER).await;
     let cookie = cookie.expect("a cookie");
     for (path, origin, status) in [

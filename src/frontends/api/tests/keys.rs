@@ -37,8 +37,8 @@ async fn a_key_allows_only_the_methods_of_its_rights() {
     assert_eq!(reply["error"]["message"], expected);
     assert!(node.take_requests().is_empty());
     assert_eq!(node.post_as(SHOP, "/api/publish", publication()).await.1, json!({"result": {}}));
-    for hash_or_old in [READER_HASH, KEY] {
-        let (status, _) = node.post_as(hash_or_old, "/api/publish", publication()).await;
+    for invalid_key in [READER_HASH, KEY] {
+        let (status, _) = node.post_as(invalid_key, "/api/publish", publication()).await;
         assert_eq!(status, StatusCode::UNAUTHORIZED);
     }
 }

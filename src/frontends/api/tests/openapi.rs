@@ -151,7 +151,8 @@ async fn the_document_needs_no_key_and_has_every_method() {
 #[tokio::test(start_paused = true)]
 async fn the_manual_names_each_method_with_its_right_and_those_that_refuse_unknown_fields() {
     const PAGE: &str = include_str!("../../../../docs/server-api.md");
-    let strict = PAGE.lines().find(|line| line.contains("of Orbweb's own")).expect("their list");
+    let strict_methods =
+        PAGE.lines().find(|line| line.contains("of Orbweb's own")).expect("their list");
     let node = node();
     node.drain_state.advance_to(DrainStage::Left(DrainOutcome::default()));
     for method in methods::all() {
@@ -161,7 +162,7 @@ async fn the_manual_names_each_method_with_its_right_and_those_that_refuse_unkno
         call["unheard-of"] = json!(1);
         let reply = node.call(method.name, call).await;
         let refused = reply["error"]["message"].as_str().is_some_and(|it| it.contains("unheard"));
-        let listed = strict.contains(&format!("`{}`", method.name));
+        let listed = strict_methods.contains(&format!("`{}`", method.name));
         assert_eq!(refused, listed, "docs/server-api.md, unsupported fields: {}", method.name);
     }
 }

@@ -20,11 +20,11 @@ const ID: u32 = 1;
 
 /// Implements `Decode` for a message, with one arm for each field number. Other fields are skipped.
 macro_rules! decode {
-    ($message:ty, $this:ident, $value:ident: $($number:pat => $take:expr,)+) => {
+    ($message:ty, $this:ident, $value:ident: $($number:pat => $merge:expr,)+) => {
         impl<'a> Decode<'a> for $message {
             fn merge_field(&mut $this, number: u32, $value: WireValue<'a>) -> Result<(), DecodeError> {
                 match number {
-                    $($number => $take,)+
+                    $($number => $merge,)+
                     _ => {}
                 }
                 Ok(())
@@ -100,7 +100,7 @@ pub fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
-/// A request with commands for a connection of an emulated transport.
+/// A request with commands for a connection that receives through HTTP streaming or server-sent events.
 #[derive(Debug, Default)]
 pub struct EmulationRequest<'a> {
     /// The node that has the connection.

@@ -122,6 +122,7 @@ fn read_varint(rest: &mut &[u8]) -> Result<u64, DecodeError> {
 pub(super) enum WireValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
+    /// A fixed-size number, whose value is skipped.
     Fixed,
 }
 
@@ -140,6 +141,7 @@ impl<'a> WireValue<'a> {
             .map_err(|_| DecodeError::in_field(name, format!("{number} has more than 32 bits")))
     }
 
+    /// Decodes the field as a boolean.
     pub(super) fn flag(self, name: &'static str) -> Result<bool, DecodeError> {
         Ok(self.number(name)? != 0)
     }

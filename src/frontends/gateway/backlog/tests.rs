@@ -86,16 +86,16 @@ fn publications_can_use_the_capacity_of_a_reply_while_it_is_read() {
 }
 
 #[test]
-fn the_tail_of_a_partially_written_reply_is_kept() {
+fn the_suffix_of_a_partially_written_reply_is_kept() {
     let parts = [b"{id", b":1}"].map(|part| Bytes::from_static(part));
     for trailer in ["", "\n\n"] {
-        let [head, tail] = &parts;
-        let whole = [head, tail, trailer.as_bytes()].concat();
+        let [prefix, suffix] = &parts;
+        let whole = [prefix, suffix, trailer.as_bytes()].concat();
         for written in 1..whole.len() {
             let mut backlog = Backlog::default();
             for _ in 0..2 {
                 let pushed =
-                    backlog.try_push_shared_reply(head.clone(), tail.clone(), trailer.into());
+                    backlog.try_push_shared_reply(prefix.clone(), suffix.clone(), trailer.into());
                 pushed.expect("capacity");
             }
             assert_eq!((backlog.reply_bytes(), backlog.exclusive), (2 * whole.len(), 6));
@@ -146,7 +146,7 @@ fn only_droppable_publications_are_dropped() {
 }
 
 #[test]
-fn the_latest_publication_of_a_topic_supersedes_the_previous_one() {
+fn the_latest_publication_of_a_channel_supersedes_the_previous_one() {
     let mut backlog = Backlog::default();
     let policies = [
         DropPolicy::keep_latest(8),

@@ -46,7 +46,7 @@ impl<S> Connection<S> {
     pub(crate) fn process_commands(
         &mut self,
         frame: &[u8],
-        mut stream: Commands<'_>,
+        mut parser: Commands<'_>,
         wheel: &mut TimerWheel<ConnectionKey>,
         context: Context<'_>,
         effects: &mut Effects,
@@ -57,7 +57,7 @@ impl<S> Connection<S> {
         while effects.close.is_none() && effects.close_with.is_none() {
             if self.session.is_connecting() {
                 if !self
-                    .buffer_until_connected(frame.get(stream.byte_offset()..).unwrap_or_default())
+                    .buffer_until_connected(frame.get(parser.byte_offset()..).unwrap_or_default())
                 {
                     let reason = "too many commands arrived before the connect reply";
                     let _span = span::client(self.session.info.client).entered();
@@ -66,18 +66,20 @@ impl<S> Connection<S> {
                 }
                 break;
             }
-            let start = stream.byte_offset();
-            let Some(command) = stream.next() else { break };
-            let command_bytes = frame.get(start..stream.byte_offset()).unwrap_or_default();
+            let start = parser.byte_offset();
+            let Some(command) = parser.next() else { break };
+            let command_bytes = frame.get(start..parser.byte_offset()).unwrap_or_default();
             if self.session.hooks.must_wait(command_bytes, format, limits) {
                 (processed.has_uncounted, processed.bytes) =
-                    (true, self.session.hooks.enqueue(frame, start, stream, format));
+                    (true, self.session.hooks.enqueue(frame, start, parser, format));
                 break;
             }
             // A command that is replayed with its hook response has already been counted.
             if self.session.hooks.has_response() {
                 processed.has_uncounted = true;
-            } else if !self.session.requests.has_capacity(limits) || !self.has_tokens(now, limits) {
+            } else if !self.session.requests.has_capacity(limits)
+                || !self.is_within_command_rate(now, limits)
+            {
                 (processed.has_uncounted, processed.bytes) = (true, start);
                 break;
             } else {
@@ -133,7 +135,7 @@ impl<S> Connection<S> {
     }
 
     /// Whether the connection's rate limit allows another command.
-    fn has_tokens(&self, now: u64, limits: &ClientLimits) -> bool {
+    fn is_within_command_rate(&self, now: u64, limits: &ClientLimits) -> bool {
         self.bucket.delay(tick_ns(now), command_rate(limits)).is_none()
     }
 
@@ -160,7 +162,7 @@ impl<S> Connection<S> {
         let is_ready = has_pending
             && !self.has_too_many_unread_replies()
             && self.session.requests.is_at_most_half_full(limits);
-        is_ready && self.has_tokens(now, limits)
+        is_ready && self.is_within_command_rate(now, limits)
     }
 
     /// Whether the shard must pause reading from the socket: the client must read its replies first, or some of its
@@ -172,7 +174,7 @@ impl<S> Connection<S> {
         let has_pending = !self.deferred.is_empty()
             || self.blocked_command_bytes() > limits.buffered_command_bytes();
         // If input is discarded, commands arrive through the emulation endpoint.
-        (has_pending && !self.discard_input) || !self.has_tokens(now, limits)
+        (has_pending && !self.discard_input) || !self.is_within_command_rate(now, limits)
     }
 
     /// Whether so many replies are queued that the client must read some before its commands are read.
@@ -180,8 +182,8 @@ impl<S> Connection<S> {
         self.backlog.reply_bytes() > UNREAD_REPLY_BYTES_MAX
     }
 
-    /// Buffered input in bytes: partial messages, deferred commands, and commands that wait for a response about the
-    /// client.
+    /// Buffered input in bytes: partial messages, deferred commands, and commands that wait for the connect reply
+    /// or for a hook.
     pub(crate) fn buffered_input_bytes(&self) -> usize {
         self.decoder.buffered_bytes() + self.deferred.bytes() + self.blocked_command_bytes()
     }

@@ -11,12 +11,13 @@ const RETRY_TICKS: u64 = TICKS_PER_SECOND;
 pub(crate) struct Deadlines {
     /// The tick of the connection's current entry in the timer wheel.
     pub(crate) armed: u64,
-    /// When to close the connection as stale, or to drop it if it is already closing.
+    /// When to close the connection because no connect command has arrived, or to drop it if it is already closing.
     pub(crate) close: u64,
     /// When to reply to the connect command with the subscriptions that are ready.
     pub(crate) connect: u64,
     pub(crate) ping: u64,
     pub(crate) pong: u64,
+    /// When to retry the server-side subscriptions that weren't ready.
     pub(crate) retry: u64,
     /// When to resume a paused client.
     pub(crate) resume: u64,
@@ -35,7 +36,7 @@ impl<S> Connection<S> {
     pub(crate) fn arm_timer(&mut self, wheel: &mut TimerWheel<ConnectionKey>, rules: &Rules) {
         let (unix_secs, now) = (rules.unix_ms() / 1000, wheel.now());
         let tick_after =
-            |tick_after: u64| now.saturating_add(tick_after.saturating_mul(TICKS_PER_SECOND));
+            |seconds: u64| now.saturating_add(seconds.saturating_mul(TICKS_PER_SECOND));
         let (mut expiry, mut renewal) = (None, None);
         if !self.closing {
             let expires_at = self.expiries(rules).into_iter().flatten().min();

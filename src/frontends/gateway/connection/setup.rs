@@ -14,6 +14,7 @@ pub(crate) struct ClientSetup {
     pub(crate) wire: WireFormat,
     /// The commands in the HTTP request; empty if they arrive over the socket.
     pub(crate) commands: Bytes,
+    /// The user id in the query string; used only in development mode.
     pub(crate) query_user: Option<Box<str>>,
     /// Whether pings are WebSocket frames instead of protocol messages.
     pub(crate) frame_pings: bool,

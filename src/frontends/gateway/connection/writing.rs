@@ -79,19 +79,19 @@ impl<S> Connection<S> {
         }
     }
 
-    /// Queues replies. Each large reply ends its frame, because its tail is shared by many clients.
+    /// Queues replies. Each large reply ends its frame, because its suffix is shared by many clients.
     pub(crate) fn try_push_replies(
         &mut self,
         mut replies: &[u8],
-        shared_tails: Vec<(usize, Bytes)>,
+        shared_suffixes: Vec<(usize, Bytes)>,
     ) -> Result<(), Full> {
         let Self { wire, backlog, .. } = self;
         let total_len = replies.len();
-        for (at, tail) in shared_tails {
-            let (head, rest) = replies.split_at(at - (total_len - replies.len()));
+        for (at, suffix) in shared_suffixes {
+            let (prefix, rest) = replies.split_at(at - (total_len - replies.len()));
             backlog.try_push_shared_reply(
-                wire.frame_head(head, tail.len()),
-                tail,
+                wire.frame_head(prefix, suffix.len()),
+                suffix,
                 wire.trailer(),
             )?;
             // Line feeds separate JSON messages within a frame, but a new frame starts here.

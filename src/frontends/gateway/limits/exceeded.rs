@@ -26,7 +26,9 @@ pub(super) enum LimitScope {
 /// The quantity that is limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LimitKind {
+    /// Open connections.
     Connections,
+    /// New connections per second.
     Connects,
     Commands,
     Publications,

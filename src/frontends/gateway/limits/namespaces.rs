@@ -10,7 +10,7 @@ use orbweb_runtime::rate_limit::Rate;
 /// The namespaces that have limits.
 #[derive(Debug)]
 pub(super) struct NamespaceLimits {
-    plain: Option<NamespaceLimit>,
+    without_namespace: Option<NamespaceLimit>,
     inbox: Option<NamespaceLimit>,
     named: HashMap<String, NamespaceLimit>,
     private_prefix: String,
@@ -27,7 +27,7 @@ impl NamespaceLimits {
     pub(super) fn new(channels: &Channels) -> Self {
         let named = channels.namespaces.iter();
         Self {
-            plain: NamespaceLimit::new(&channels.without_namespace),
+            without_namespace: NamespaceLimit::new(&channels.without_namespace),
             inbox: NamespaceLimit::new(&channels.inbox),
             named: named
                 .filter_map(|(name, namespace)| {
@@ -40,7 +40,7 @@ impl NamespaceLimits {
 
     /// Whether any namespace has limits.
     pub(super) fn has_limits(&self) -> bool {
-        self.plain.is_some() || self.inbox.is_some() || !self.named.is_empty()
+        self.without_namespace.is_some() || self.inbox.is_some() || !self.named.is_empty()
     }
 
     /// Counts a command, and also a publication if it is one. The error has the configuration table, the kind of limit
@@ -69,7 +69,7 @@ impl NamespaceLimits {
 
     fn get(&self, table: Table<'_>) -> Option<&NamespaceLimit> {
         match table {
-            Table::WithoutNamespace => self.plain.as_ref(),
+            Table::WithoutNamespace => self.without_namespace.as_ref(),
             Table::Named(name) => self.named.get(name),
             Table::Inbox => self.inbox.as_ref(),
             Table::Status => None,

@@ -17,7 +17,7 @@ const DEDUP_WINDOW: usize = 32;
 /// Maximum length of the text, parts of which are client input.
 const TEXT_BYTES_MAX: usize = 300;
 
-/// Something that went wrong for a user.
+/// A refusal of a user's client, or the closing of its connection by this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Incident {
     /// How long ago it last happened.

@@ -30,18 +30,19 @@ pub(crate) struct AuthState {
     /// The credentials of the latest connect or refresh.
     pub(super) credentials: Credentials,
     pub(super) lifetime: Lifetime,
-    cold: Option<Box<ColdState>>,
+    rare: Option<Box<RareFields>>,
 }
 
 /// Fields that few connections need, boxed to keep the session small.
 #[derive(Debug, Default)]
-struct ColdState {
+struct RareFields {
     /// The user id in the query string of the handshake; used only in development mode.
     query_user: Option<Box<str>>,
     /// The user's token revocations that this connection has received.
     revoked: Box<[TokenRevocation]>,
 }
 
+/// The `data` of a connect command in development mode, which names the user without a token.
 #[derive(Deserialize)]
 struct DevData {
     #[serde(default)]
@@ -50,10 +51,10 @@ struct DevData {
 
 impl AuthState {
     pub(super) fn new(query_user: Option<Box<str>>) -> Self {
-        let cold = query_user
+        let rare = query_user
             .is_some()
-            .then(|| Box::new(ColdState { query_user, ..ColdState::default() }));
-        Self { cold, ..Self::default() }
+            .then(|| Box::new(RareFields { query_user, ..RareFields::default() }));
+        Self { rare, ..Self::default() }
     }
 
     /// Authenticates a client without a connect hook, and returns its claims.
@@ -73,7 +74,7 @@ impl AuthState {
         } else if ctx.rules.channels.dev {
             let data = request.data.and_then(|data| serde_json::from_str(data.get()).ok());
             let data_user = data.map(|data: DevData| data.user);
-            let query_user = self.cold.as_ref().and_then(|cold| cold.query_user.as_deref());
+            let query_user = self.rare.as_ref().and_then(|rare| rare.query_user.as_deref());
             let user = query_user.map(str::to_owned).or(data_user);
             // There is no token, so revocation by issue time uses the time of the connection.
             let credentials =
@@ -183,7 +184,7 @@ impl AuthState {
         Err(CommandRefusal::with_cause(ErrorCode::TokenExpired, problem, Cause::TokenClaim))
     }
 
-    /// Applies the rate limit before a token is verified.
+    /// Applies the rate limit for JWT verifications.
     fn check_token_rate(&mut self, ctx: Context<'_>) -> Result<(), CommandRefusal> {
         let rate =
             Rate::per_second(TOKENS_PER_SECOND).with_burst(ctx.rules.client_limits.tokens_burst());
@@ -197,7 +198,7 @@ impl AuthState {
     /// Stores the user's token revocations. Returns whether the client's connect token is revoked.
     pub(super) fn apply_revocations(&mut self, revoked: &[TokenRevocation]) -> bool {
         if self.revoked() != revoked {
-            self.cold.get_or_insert_default().revoked = revoked.into();
+            self.rare.get_or_insert_default().revoked = revoked.into();
         }
         self.is_revoked(&self.credentials)
     }
@@ -208,7 +209,7 @@ impl AuthState {
     }
 
     fn revoked(&self) -> &[TokenRevocation] {
-        self.cold.as_ref().map_or(&[], |cold| &cold.revoked)
+        self.rare.as_ref().map_or(&[], |rare| &rare.revoked)
     }
 
     /// Seconds until the client must send a new token; `None` if it doesn't have to.

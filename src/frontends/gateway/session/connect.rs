@@ -29,7 +29,9 @@ pub(super) struct Connecting {
     id: u32,
     /// Data from the connect hook for the client; empty = none.
     data: Bytes,
+    /// The number of subscriptions that wait for a reply from the state machines.
     pub(super) pending: usize,
+    /// The subscriptions that have started, for the connect reply.
     pub(super) ready: Vec<ServerSideResult>,
     /// Channels that a one-way client requested but may not subscribe to.
     pub(super) refused: Vec<(Channel, CommandRefusal)>,
@@ -53,11 +55,11 @@ impl Session {
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         self.phase = Phase::Failed;
-        let identified = self.identify(id, request, ctx, effects);
+        let identity = self.identify(id, request, ctx, effects);
         if self.hooks.has_pending() {
             self.phase = Phase::New;
         }
-        let Some(ConnectHookResult { claims, data }) = identified? else { return Ok(()) };
+        let Some(ConnectHookResult { claims, data }) = identity? else { return Ok(()) };
         let by_backend = claims.lifetime.by_backend;
         let channels = server_side_channels(&claims, ctx).map_err(|reason| {
             // A retry may succeed with another token or another backend response.

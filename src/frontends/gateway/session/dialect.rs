@@ -23,20 +23,14 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
-        let DialectHandshake {
-            dialect,
-            app_name,
-            app_version,
-            rejection: refused,
-            connections_max,
-            ..
-        } = handshake;
-        if let Some(rejection) = refused {
+        let DialectHandshake { dialect, app_name, app_version, rejection, connections_max, .. } =
+            handshake;
+        if let Some(rejection) = rejection {
             return effects.reject(rejection, &self.info, ctx);
         }
-        let limiters = &ctx.rules.quota_tracker;
+        let quota_tracker = &ctx.rules.quota_tracker;
         if let Err(exceeded) =
-            limiters.acquire_for_app(&mut self.quota, dialect.id(), connections_max)
+            quota_tracker.acquire_for_app(&mut self.quota, dialect.id(), connections_max)
         {
             return effects.refuse(0, limit_refusal(exceeded.disconnect(), exceeded));
         }

@@ -45,8 +45,10 @@ pub(crate) enum ExpectedReply {
 pub(crate) struct PendingSubscribe {
     pub(super) channel: Channel,
     pub(super) id: u32,
+    /// The number of this subscribe request on its connection. It tells the reply from those to earlier requests.
     pub(super) attempt: u64,
     pub(super) was_recovering: bool,
+    /// Whether the client wants an error if its position can't be recovered.
     pub(super) reject_unrecovered: bool,
 }
 
@@ -78,7 +80,7 @@ pub(crate) struct BackendCall {
     pub(crate) subject: CallSubject,
 }
 
-/// The subject of a call.
+/// The command, connection or subscription that a hook call is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CallSubject {
     /// The pending command with this number.
@@ -106,8 +108,8 @@ pub(crate) struct Effects {
     dialect: Option<Arc<dyn Dialect>>,
     /// Encoded messages for the client, to send in one frame.
     pub(crate) replies: Vec<u8>,
-    /// Tails of large replies, each with the offset in `replies` at which it belongs.
-    pub(crate) reply_tails: Vec<(usize, Bytes)>,
+    /// The shared suffixes of large replies, each with the offset in `replies` at which it belongs.
+    pub(crate) reply_suffixes: Vec<(usize, Bytes)>,
     pub(crate) requests: Vec<OutboundRequest>,
     /// Calls to backends.
     pub(crate) backend_calls: Vec<BackendCall>,
@@ -133,8 +135,8 @@ pub(crate) struct Effects {
 
 /// Capacity to reserve for a reply. Most replies fit, so the buffer doesn't grow twice.
 const REPLY_BYTES: usize = 64;
-/// A smaller tail is copied into the reply buffer, which is cheaper than writing one more buffer.
-const TAIL_BYTES_MIN: usize = 4096;
+/// A smaller suffix is copied into the reply buffer, which is cheaper than writing one more buffer.
+const SUFFIX_BYTES_MIN: usize = 4096;
 
 impl Effects {
     /// Creates empty effects for a client with this wire format and dialect.
@@ -163,12 +165,12 @@ impl Effects {
         self.wire.format().reply(&mut self.replies, id, reply);
     }
 
-    /// Appends the tail of the reply that was started last.
-    pub(super) fn finish_reply(&mut self, tail: Bytes) {
-        if tail.len() < TAIL_BYTES_MIN {
-            self.replies.extend_from_slice(&tail);
+    /// Appends the suffix of the reply that was started last.
+    pub(super) fn finish_reply(&mut self, suffix: Bytes) {
+        if suffix.len() < SUFFIX_BYTES_MIN {
+            self.replies.extend_from_slice(&suffix);
         } else {
-            self.reply_tails.push((self.replies.len(), tail));
+            self.reply_suffixes.push((self.replies.len(), suffix));
         }
     }
 

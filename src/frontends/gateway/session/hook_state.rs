@@ -2,8 +2,8 @@
 //! the command, and the session then uses the response.
 //!
 //! Later commands wait, too, because SDKs rely on ordering. There are two exceptions: pongs, and subscribe commands for
-//! other channels while only subscribe commands are pending. A page subscribes to many channels when it loads, and
-//! would otherwise wait for each hook call in sequence.
+//! other channels while only subscribe commands are pending. A browser client subscribes to many channels at startup,
+//! and would otherwise wait for each hook call in sequence.
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -253,19 +253,19 @@ impl HookState {
     }
 
     /// Queues the commands of a frame from offset `start`, up to the queue's capacity. Returns the offset of the first
-    /// command that wasn't queued. `stream` has already parsed the first command.
+    /// command that wasn't queued. `parser` has already parsed the first command.
     pub(crate) fn enqueue(
         &mut self,
         frame: &[u8],
         start: usize,
-        stream: Commands<'_>,
+        parser: Commands<'_>,
         format: Format,
     ) -> usize {
         let inner = self.0.get_or_insert_default();
         if inner.queued.len() >= HOOK_QUEUE_BYTES {
             return start;
         }
-        let end = batch_end(frame, start, stream);
+        let end = batch_end(frame, start, parser);
         append(&mut inner.queued, frame.get(start..end).unwrap_or_default(), format);
         end
     }
@@ -310,9 +310,9 @@ mod tests {
         let text = "{\"id\":1,\"ping\":{}}\n".repeat(100_000);
         let (mut start, mut chunks) = (0, 0);
         while start < text.len() {
-            let mut stream = json_commands(&text[start..]);
-            assert!(stream.next().is_some_and(|command| command.is_ok()), "a complete command");
-            let end = start + state.enqueue(&text.as_bytes()[start..], 0, stream, Format::Json);
+            let mut parser = json_commands(&text[start..]);
+            assert!(parser.next().is_some_and(|command| command.is_ok()), "a complete command");
+            let end = start + state.enqueue(&text.as_bytes()[start..], 0, parser, Format::Json);
             let dequeued = state.take_queued();
             assert!(dequeued.len() <= HOOK_QUEUE_BYTES, "{} bytes", dequeued.len());
             assert_eq!(dequeued.trim_ascii(), text.as_bytes()[start..end].trim_ascii());

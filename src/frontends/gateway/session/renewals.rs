@@ -76,8 +76,8 @@ impl Session {
         let renewal = match response {
             Ok(Decision::Allowed(Some(result), _)) => {
                 let renewal = check_hook_result(backend, parse_refresh_result(result.get())).ok();
-                let unused = renewal.iter().flat_map(|renewal| &renewal.warning);
-                unused.for_each(|reason| backend.log_ignored(reason));
+                let ignored_fields = renewal.iter().flat_map(|renewal| &renewal.warning);
+                ignored_fields.for_each(|reason| backend.log_ignored(reason));
                 renewal
             }
             // A response without a result doesn't renew anything.

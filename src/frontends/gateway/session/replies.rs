@@ -63,18 +63,18 @@ impl Effects {
         };
         match &**response {
             Response::Presence(clients) => {
-                let mut tail = encoded(&|| format.presence_suffix(clients));
+                let mut suffix = encoded(&|| format.presence_suffix(clients));
                 // The gateway can't distinguish versions of the Python SDK.
-                if is_python_sdk && tail.len() > PYTHON_BYTES_MAX {
-                    tail = format.presence_suffix(&without_info(clients)).into();
+                if is_python_sdk && suffix.len() > PYTHON_BYTES_MAX {
+                    suffix = format.presence_suffix(&without_info(clients)).into();
                 }
-                format.write_presence_prefix(&mut self.replies, id, tail.len());
-                self.finish_reply(tail);
+                format.write_presence_prefix(&mut self.replies, id, suffix.len());
+                self.finish_reply(suffix);
             }
             Response::History { publications, position } => {
-                let tail = encoded(&|| format.history_suffix(publications));
-                format.write_history_prefix(&mut self.replies, id, *position, tail.len());
-                self.finish_reply(tail);
+                let suffix = encoded(&|| format.history_suffix(publications));
+                format.write_history_prefix(&mut self.replies, id, *position, suffix.len());
+                self.finish_reply(suffix);
             }
             &Response::PresenceStats { clients, users } => {
                 self.reply(id, &ClientReply::PresenceStats { clients, users });

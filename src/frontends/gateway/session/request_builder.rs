@@ -39,14 +39,14 @@ impl RequestBuilder<'_> {
     /// Refuses an action that the channel's options don't allow for this client.
     pub(super) fn check_permission(
         &self,
-        right: Permission,
+        permission: Permission,
         channel: &Channel,
         namespace: &Namespace,
     ) -> Result<(), CommandRefusal> {
         let subscribed = self.subscriptions.is_subscriber(channel);
         let client = Requester { user: &self.client.user, subscribed };
         let code = ErrorCode::PermissionDenied;
-        namespace.permits(right, channel, client).map_err(|denied| match denied {
+        namespace.permits(permission, channel, client).map_err(|denied| match denied {
             Denied::OptionNotSet(option) => setting_disabled(code, channel, option, self.ctx),
             Denied::Never(reason) => CommandRefusal::new(code, reason),
         })

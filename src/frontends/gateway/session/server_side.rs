@@ -32,7 +32,7 @@ pub(super) struct ServerSideResult {
 }
 
 impl ServerSideResult {
-    /// Announces a subscription that became ready after the connect reply.
+    /// Notifies the client of a subscription that became ready after the connect reply.
     fn send_late(&self, effects: &mut Effects) {
         let channel = self.channel.as_str();
         let is_announced = match self.from {

@@ -1,5 +1,5 @@
-//! Handles the subscribe command: authorizes it, starts the client-side subscription and builds the reply. `unsubscribe.rs`
-//! ends subscriptions.
+//! Handles the subscribe command: authorizes it, starts the client-side subscription and builds the reply.
+//! `unsubscribe.rs` ends subscriptions.
 use std::sync::Arc;
 
 use orbweb_centrifuge::command::{
@@ -208,18 +208,18 @@ impl ClientSubscription {
     ) {
         let Subscribed { position, recovered, publications, user } = response;
         let previous = std::mem::replace(&mut self.state, SubscriptionState::Active);
-        let (SubscriptionState::Pending { params: selection, .. }
-        | SubscriptionState::Cancelled { params: selection, .. }) = previous
+        let (SubscriptionState::Pending { params, .. }
+        | SubscriptionState::Cancelled { params, .. }) = previous
         else {
             return;
         };
-        let (delivery_options, kind) = (selection.delivery_options, self.kind);
+        let (delivery_options, kind) = (params.delivery_options, self.kind);
         let delta =
             delivery_options.as_ref().is_some_and(|delivery_options| delivery_options.delta);
-        let selection = delivery_options
+        let filtered = delivery_options
             .as_ref()
             .and_then(|delivery_options| delivery_options.apply_filter(&publications));
-        let publications = selection.as_ref().unwrap_or(&publications);
+        let publications = filtered.as_ref().unwrap_or(&publications);
         effects.subscribed.push(NewSubscription {
             channel: channel.clone(),
             kind,
@@ -285,8 +285,8 @@ pub(super) fn recovery_position(request: &SubscribeRequest<'_>) -> Recover {
     }
 }
 
-/// Splits off the publications that fit in a shared frame. The rest must follow that frame. If the connection closes in
-/// between, the client recovers from the last publication that it received.
+/// Splits off the publications that fit in the frame of the reply. The rest must follow that frame. If the connection
+/// closes in between, the client recovers from the last publication that it received.
 pub(super) fn split_for_frame<'a>(
     publications: &'a [Publication],
     capacity: &mut usize,

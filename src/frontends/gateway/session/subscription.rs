@@ -56,7 +56,7 @@ pub(super) enum SubscriptionState {
     /// The session has sent a request to the state machines. Replies to earlier attempts are ignored.
     Pending { attempt: u64, params: Box<SubscribeParams> },
     /// The client unsubscribed while the request was pending. The reply ends the subscription, unless the client
-    /// resubscribes first, as pages that render twice do.
+    /// resubscribes first, as web applications do when they render a component twice.
     Cancelled { attempt: u64, params: Box<SubscribeParams> },
     /// A server-side subscription wasn't ready. The session will retry it.
     NotReady { params: Box<SubscribeParams> },
@@ -71,7 +71,7 @@ pub(super) enum SubscriptionState {
 
 impl SubscriptionState {
     /// Whether the owner counts the client as subscribed.
-    pub(super) fn is_attached(&self) -> bool {
+    pub(super) fn is_known_to_owner(&self) -> bool {
         !matches!(self, Self::Invalidated | Self::AwaitingResubscribe)
     }
 }

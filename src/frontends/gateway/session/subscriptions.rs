@@ -1,4 +1,5 @@
-//! All subscriptions of a connection, client-side and server-side, and their pending subscribe attempts.
+//! All subscriptions of a connection, client-side and server-side, and their pending attempts. An *attempt* is one
+//! numbered subscribe request to the state machines.
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb_centrifuge::Push;
@@ -58,8 +59,8 @@ impl ClientSubscriptions {
         effects: &mut Effects,
     ) -> Option<ClientSubscription> {
         let subscription = self.all.remove(channel)?;
-        if subscription.state.is_attached() {
-            effects.detach(channel.clone(), client, ctx);
+        if subscription.state.is_known_to_owner() {
+            effects.stop_deliveries(channel.clone(), client, ctx);
         }
         Some(subscription)
     }
@@ -67,8 +68,8 @@ impl ClientSubscriptions {
     /// Removes all subscriptions and stops their deliveries.
     pub(super) fn remove_all(&mut self, client: ClientId, ctx: Context<'_>, effects: &mut Effects) {
         for (channel, subscription) in std::mem::take(&mut self.all) {
-            if subscription.state.is_attached() {
-                effects.detach(channel, client, ctx);
+            if subscription.state.is_known_to_owner() {
+                effects.stop_deliveries(channel, client, ctx);
             }
         }
     }
@@ -97,10 +98,10 @@ impl ClientSubscriptions {
     ) -> Result<(), CommandRefusal> {
         match self.all.get(channel) {
             // The owner no longer counts the client as subscribed, so it may subscribe again.
-            Some(subscription) if !subscription.state.is_attached() => {}
+            Some(subscription) if !subscription.state.is_known_to_owner() => {}
             Some(ClientSubscription { kind: SubscriptionKind::ServerSide, .. })
                 if is_replaceable => {}
-            // The client has abandoned its earlier command: otherwise an SDK doesn't subscribe twice.
+            // The client has given up waiting for its earlier command: otherwise an SDK doesn't subscribe twice.
             Some(ClientSubscription {
                 kind,
                 state: SubscriptionState::Pending { .. } | SubscriptionState::Cancelled { .. },
@@ -224,8 +225,8 @@ impl ClientSubscriptions {
         self.racing.get_or_insert_default().aborted.insert(attempt);
     }
 
-    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::send_resubscribe`] later makes
-    /// the client resubscribe.
+    /// Stops deliveries of a stream that can't continue from the client's position. [`Self::send_resubscribe`] later
+    /// makes the client resubscribe.
     pub(crate) fn invalidate(
         &mut self,
         channel: &Channel,
@@ -235,7 +236,7 @@ impl ClientSubscriptions {
     ) {
         let Some(subscription) = self.all.get_mut(channel) else { return };
         subscription.state = SubscriptionState::Invalidated;
-        effects.detach(channel.clone(), client, ctx);
+        effects.stop_deliveries(channel.clone(), client, ctx);
     }
 
     /// Makes the client resubscribe, unless it has already unsubscribed or resubscribed.
@@ -310,7 +311,7 @@ impl ClientSubscriptions {
 
 impl Effects {
     /// Stops deliveries, both in this shard and from the owner.
-    pub(super) fn detach(&mut self, channel: Channel, client: ClientId, ctx: Context<'_>) {
+    pub(super) fn stop_deliveries(&mut self, channel: Channel, client: ClientId, ctx: Context<'_>) {
         self.unsubscribed.push(channel.clone());
         if is_disabled(Rule::ReportUnsubscribe) {
             return;

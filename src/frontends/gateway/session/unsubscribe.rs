@@ -148,7 +148,7 @@ impl Session {
         match self.subscriptions.all.get_mut(channel) {
             Some(subscription) if will_retry => {
                 subscription.state = SubscriptionState::AwaitingResubscribe;
-                effects.detach(channel.clone(), self.info.client, ctx);
+                effects.stop_deliveries(channel.clone(), self.info.client, ctx);
             }
             _ => self.remove_client_side(channel, ctx, effects),
         }

@@ -15,21 +15,21 @@ impl<S: Socket> Shard<S> {
         &mut self,
         key: ConnectionKey,
         frame: &[u8],
-        stream: Commands<'_>,
+        parser: Commands<'_>,
     ) {
         let has_deferred = self.connections.get_mut(key).is_some_and(|it| !it.deferred.is_empty());
-        let consumed = if has_deferred { 0 } else { self.handle_frame(key, frame, stream) };
+        let consumed = if has_deferred { 0 } else { self.handle_frame(key, frame, parser) };
         self.defer_commands(key, &frame[consumed..], false);
     }
 
     /// Like [`Self::handle_message`], for commands that didn't arrive in a frame. Returns whether they can be parsed.
     pub(super) fn handle_commands(&mut self, key: ConnectionKey, commands: &[u8]) -> bool {
         let Some(connection) = self.connections.get_open(key) else { return false };
-        let Some(stream) = connection.commands(commands) else { return false };
+        let Some(parser) = connection.commands(commands) else { return false };
         match connection.has_too_many_unread_replies() {
             // The client must read its replies first. With a socket, the commands would wait in its buffer.
             true => self.defer_commands(key, commands, false),
-            false => self.handle_message(key, commands, stream),
+            false => self.handle_message(key, commands, parser),
         }
         true
     }
@@ -37,8 +37,8 @@ impl<S: Socket> Shard<S> {
     /// Like [`Self::handle_message`], for commands that arrived before the deferred ones.
     pub(super) fn handle_resumed_commands(&mut self, key: ConnectionKey, commands: &[u8]) {
         let connection = self.connections.get_open(key);
-        if let Some(stream) = connection.and_then(|connection| connection.commands(commands)) {
-            let consumed = self.handle_frame(key, commands, stream);
+        if let Some(parser) = connection.and_then(|connection| connection.commands(commands)) {
+            let consumed = self.handle_frame(key, commands, parser);
             self.defer_commands(key, &commands[consumed..], true);
         }
     }
@@ -73,7 +73,7 @@ impl<S: Socket> Shard<S> {
             let bytes_before = connection.buffered_input_bytes();
             let mut deferred = std::mem::take(&mut connection.deferred);
             let consumed = match connection.commands(deferred.pending()) {
-                Some(stream) => self.handle_frame(key, deferred.pending(), stream),
+                Some(parser) => self.handle_frame(key, deferred.pending(), parser),
                 None => deferred.pending().len(),
             };
             deferred.consume(consumed);

@@ -82,8 +82,8 @@ impl<S> Connections<S> {
     /// Scans a range of the connections for slow consumers.
     pub(super) fn find_slow_consumers(&self, from: usize) -> ScanPage {
         slow_consumers::scan(from, self.slab.capacity(), |index| {
-            let Connection { session, backlog, stalled: stuck, .. } = &**self.slab.get(index)?;
-            Some((&session.info.user, session.info.client, backlog.bytes(), *stuck))
+            let Connection { session, backlog, stalled, .. } = &**self.slab.get(index)?;
+            Some((&session.info.user, session.info.client, backlog.bytes(), *stalled))
         })
     }
 

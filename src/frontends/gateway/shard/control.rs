@@ -50,9 +50,9 @@ pub(crate) struct ShardParts<T> {
     pub(crate) incarnation: Incarnation,
     pub(crate) rules: Arc<Rules>,
     pub(crate) stats: Arc<GatewayStats>,
-    pub(crate) state_machines: EngineSender,
+    pub(crate) engine: EngineSender,
     pub(crate) mailbox: ShardReceiver,
     pub(crate) commands: mpsc::Receiver<ShardCommand<T>>,
     pub(crate) load: Arc<ShardLoad>,
-    pub(crate) migrations: Arc<Rebalancer>,
+    pub(crate) rebalancer: Arc<Rebalancer>,
 }

@@ -34,7 +34,7 @@ impl<S: Socket> Shard<S> {
                 let subscribers = if new_epoch_after.is_some() && !is_disabled(Rule::ReportEpoch) {
                     self.deliver_new_epoch(channel, message, *position)
                 } else {
-                    let mark = self.subscriptions.drop_policy(channel, &self.rules);
+                    let drop_policy = self.subscriptions.drop_policy(channel, &self.rules);
                     let without_epoch =
                         publication_push(channel, message, *position, false).shared(frames);
                     let include_epoch = *announces_epoch && !is_disabled(Rule::ReportEpoch);
@@ -44,7 +44,7 @@ impl<S: Socket> Shard<S> {
                         Some(push) if it.kind == SubscriptionKind::EpochAware => {
                             Some((push, DropPolicy::KEEP))
                         }
-                        _ => Some((&without_epoch, mark)),
+                        _ => Some((&without_epoch, drop_policy)),
                     })
                 };
                 self.members.record_event(channel, message, position.is_some());
@@ -136,9 +136,11 @@ impl<S: Socket> Shard<S> {
         self.fan_out(channel, None, |it| {
             (it.kind == SubscriptionKind::ServerSide).then_some((&subscribe, DropPolicy::KEEP))
         });
-        let mark = self.subscriptions.drop_policy(channel, &self.rules);
+        let drop_policy = self.subscriptions.drop_policy(channel, &self.rules);
         let subscribers = self.fan_out(channel, position, |it| match it.kind {
-            SubscriptionKind::Plain | SubscriptionKind::ServerSide => Some((&without_epoch, mark)),
+            SubscriptionKind::Plain | SubscriptionKind::ServerSide => {
+                Some((&without_epoch, drop_policy))
+            }
             // Without the epoch, the client would attribute later publications to the old one.
             SubscriptionKind::EpochAware => Some((&with_epoch, DropPolicy::KEEP)),
             SubscriptionKind::Resubscribing => None,
@@ -211,37 +213,39 @@ impl<S: Socket> Shard<S> {
         position: Option<Position>,
         push: impl Fn(&HubSubscriber) -> Option<(&'p OutgoingPush<'p>, DropPolicy)>,
     ) -> usize {
-        let (mut delivered, mut replaced) = (0, 0);
+        let (mut delivered, mut superseded) = (0, 0);
         let mut full = Vec::new();
         let ShardSubscriptions { hub, filters, .. } = &mut self.subscriptions;
         let subscribers = hub.subscribers(channel);
         let (count, size_class) =
             (subscribers.len(), large_channels::size_class_of(subscribers.len()));
         for (index, subscriber) in subscribers {
-            let Some((push, mark)) = push(subscriber) else { continue };
+            let Some((push, drop_policy)) = push(subscriber) else { continue };
             let Some(connection) = self.connections.slab.get_mut(*index) else { continue };
             let HubSubscriber { wire, filter_id, .. } = *subscriber;
-            let (frame, mark) = match filter_id {
+            let (frame, drop_policy) = match filter_id {
                 None if wire == WireFormat::Dialect => match push.translated(&connection.session) {
-                    Some(frame) => (frame, mark),
+                    Some(frame) => (frame, drop_policy),
                     None => continue,
                 },
-                None => (push.frame(wire), mark),
-                Some(filter_id) => match filters.frame(filter_id, channel, (push, mark), wire) {
-                    Some(selected) => selected,
-                    None => continue,
-                },
+                None => (push.frame(wire), drop_policy),
+                Some(filter_id) => {
+                    match filters.frame(filter_id, channel, (push, drop_policy), wire) {
+                        Some(selected) => selected,
+                        None => continue,
+                    }
+                }
             };
             delivered += 1;
             let is_blocked = connection.writer.is_some();
             if is_blocked || connection.pre_connect.is_some() {
                 self.unsent.track(frame);
             }
-            if is_blocked && mark.is_keep_latest() {
-                replaced += connection.backlog.drop_superseded(mark);
+            if is_blocked && drop_policy.is_keep_latest() {
+                superseded += connection.backlog.drop_superseded(drop_policy);
             }
-            if connection.delivery_backlog().try_push(frame.clone(), mark).is_err() {
-                full.push((connection.key, frame.clone(), mark));
+            if connection.delivery_backlog().try_push(frame.clone(), drop_policy).is_err() {
+                full.push((connection.key, frame.clone(), drop_policy));
                 continue;
             }
             if wire == WireFormat::UniSse {
@@ -250,13 +254,13 @@ impl<S: Socket> Shard<S> {
             self.queue.push_subscriber(connection, size_class);
         }
         self.stats.deliveries.add(delivered);
-        if replaced > 0 {
-            self.stats.dropped_replaced.add(replaced as u64);
+        if superseded > 0 {
+            self.stats.dropped_replaced.add(superseded as u64);
         }
-        for (key, frame, mark) in full {
+        for (key, frame, drop_policy) in full {
             // One batch can exceed the backlog limit, even for a fast client.
             while self.write(key) == WriteOutcome::Partial {}
-            self.push(key, frame, mark);
+            self.push(key, frame, drop_policy);
             if let Some(connection) = self.connections.get_open(key) {
                 advance_position(connection, channel, position);
             }

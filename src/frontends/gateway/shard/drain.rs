@@ -24,19 +24,20 @@ const _: () = assert!(
 /// A client that sent a command within this many ticks isn't migrated, because its next command may be in flight.
 const IDLE_TICKS: u64 = TICKS_PER_SECOND;
 
-/// The progress of draining and of connection migration in one shard.
+/// The progress of draining and of rebalancing in one shard. A connection is migrated by closing it, so that its client
+/// reconnects to another node.
 #[derive(Debug)]
 pub(super) struct Drainer {
     /// During a drain: how many connections start draining per tick.
     drain_per_tick: Option<usize>,
-    migrations: Arc<Rebalancer>,
+    rebalancer: Arc<Rebalancer>,
     /// The slab index of the connection that was migrated last.
     last_migrated: usize,
 }
 
 impl Drainer {
-    pub(super) fn new(migrations: Arc<Rebalancer>) -> Self {
-        Self { drain_per_tick: None, migrations, last_migrated: 0 }
+    pub(super) fn new(rebalancer: Arc<Rebalancer>) -> Self {
+        Self { drain_per_tick: None, rebalancer, last_migrated: 0 }
     }
 
     /// Starts draining this many connections, spread evenly over `duration`.
@@ -80,7 +81,7 @@ impl Drainer {
         if !now.is_multiple_of(TICKS_PER_SECOND) || self.drain_per_tick.is_some() {
             return Vec::new();
         }
-        let count = self.migrations.take(connections.slab.len());
+        let count = self.rebalancer.take(connections.slab.len());
         if count == 0 {
             return Vec::new();
         }
