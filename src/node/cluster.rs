@@ -16,7 +16,7 @@ use crate::node::maintenance::cluster_state_task::{ClusterStateTask, log_serving
 use crate::node::maintenance::join::go_up;
 use crate::node::maintenance::persistence::LoadedData;
 use crate::node::maintenance::rebalance::RebalanceTask;
-use crate::node::maintenance::recovery::sync_cluster_age;
+use crate::node::maintenance::recovery::sync_cluster_time;
 use orbweb_config::Config;
 use orbweb_delivery::event::Event;
 use orbweb_gateway::socket::Listener;
@@ -144,7 +144,7 @@ pub(super) async fn start_serving<L: Listener>(
         }
         None => node.tasks.spawn_background(
             "cluster age",
-            sync_cluster_age(node_context.clone(), shared.cluster_clock.clone()),
+            sync_cluster_time(node_context.clone(), shared.cluster_clock.clone()),
         ),
     }
     let SharedHandles {

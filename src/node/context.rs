@@ -222,7 +222,7 @@ impl LocalNodeContext {
     async fn fetch_reports(&self, others: &[NodeId]) -> BTreeMap<Incarnation, NodeReport> {
         let decode = |report: Bytes| match serde_json::from_slice::<NodeReport>(&report) {
             Ok(mut report) => {
-                self.self_check.stamp_arrival(&mut report);
+                self.self_check.record_arrival_time(&mut report);
                 Some(report)
             }
             Err(error) => {

@@ -56,7 +56,7 @@ impl SelfCheck {
     }
 
     /// Records the arrival time in another node's report, so that the two clocks can be compared.
-    pub(super) fn stamp_arrival(&self, report: &mut NodeReport) {
+    pub(super) fn record_arrival_time(&self, report: &mut NodeReport) {
         if let Some(diagnostics) = &mut report.checkup {
             diagnostics.heard_ms = Some(self.now_ms());
         }

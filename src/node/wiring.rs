@@ -296,7 +296,7 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
         state_machine.disk().require_sync();
     }
     state_machine.set_shards(config.client.threads());
-    state_machine.set_webhook_filter(config.wanted_events());
+    state_machine.set_webhook_filter(config.webhook_event_filter());
     SharedStateMachine::new(state_machine.into())
 }
 

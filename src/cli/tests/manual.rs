@@ -175,7 +175,11 @@ fn limits_table() -> String {
         ),
         (
             "token verifications per connection per second",
-            format!("{}, {} in a burst", gateway::token::TOKENS_PER_SECOND, limits.tokens_burst()),
+            format!(
+                "{}, {} in a burst",
+                gateway::token::TOKENS_PER_SECOND,
+                limits.jwt_verifications_burst()
+            ),
             "error 111",
         ),
         (

@@ -172,8 +172,7 @@ impl StateMachine {
                 let interest = |slot: Slot| interests.for_slot(slot);
                 let local_interest =
                     LocalInterest { interest, has_waiters: self.router.awaits_owner(&slots) };
-                let prepare =
-                    IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash };
+                let prepare = IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash };
                 return self.ownership.handle_prepare(prepare, local_interest, now, out);
             }
             PeerFrame::Replicate { tails } => {

@@ -38,7 +38,7 @@ pub(super) const CONTENT: &[FieldSpec] = &[
 const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
 
 /// A message and its deduplication keys.
-pub(super) type KeyedMessage = (Arc<Message>, PublicationKeys);
+pub(super) type MessageWithKeys = (Arc<Message>, PublicationKeys);
 
 /// The keys by which the channel's owner detects a duplicate or outdated message.
 #[derive(Debug, Clone, Default)]
@@ -88,7 +88,7 @@ impl<'a> PublishFields<'a> {
         self,
         max_bytes: usize,
         wall_clock: WallClock,
-    ) -> Result<KeyedMessage, ApiError> {
+    ) -> Result<MessageWithKeys, ApiError> {
         let keys = publication_keys(self.idempotency_key, self.version, &self.version_epoch)?;
         let data = match (self.b64data, self.data) {
             (Some(text), _) => from_base64("b64data", &text, max_bytes)?,

@@ -178,7 +178,7 @@ impl Persistence {
     ) {
         // Cancel-safe, and never returns.
         tokio::select! {
-            () = self.sync_cluster_age(context) => {}
+            () = self.sync_cluster_time(context) => {}
             () = self.write_loop(snapshots) => {}
         }
     }
@@ -276,7 +276,7 @@ impl Persistence {
 
     /// Adopts the cluster time of the other nodes. A node with a new disk joins without knowing it, and two clusters
     /// that merge may have different cluster times.
-    async fn sync_cluster_age(&self, context: Arc<dyn NodeContext>) {
+    async fn sync_cluster_time(&self, context: Arc<dyn NodeContext>) {
         let mut ready = false;
         loop {
             ready = ready || context.ready().await.is_ok();

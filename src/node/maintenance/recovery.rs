@@ -106,7 +106,7 @@ pub async fn max_cluster_time(context: &dyn NodeContext) -> Option<u64> {
 
 /// Adopts the cluster time once the node has joined. Nodes without a disk need it too, because a node that returns with
 /// old data asks them how old that data is.
-pub async fn sync_cluster_age(context: Arc<dyn NodeContext>, clock: Arc<ClusterClock>) {
+pub async fn sync_cluster_time(context: Arc<dyn NodeContext>, clock: Arc<ClusterClock>) {
     // The other nodes may still be waiting for more nodes. That wait doesn't count as cluster time.
     clock.pause_at(0);
     while context.report().state == NodeState::Joining {

@@ -79,7 +79,7 @@ impl ClientLimits {
 
     /// Burst size for a connection's JWT verifications. A client starts with one token per channel, and these may all
     /// expire together soon afterwards.
-    pub fn tokens_burst(&self) -> u64 {
+    pub fn jwt_verifications_burst(&self) -> u64 {
         2 * u64::from(self.channels_max.max(Self::DEFAULT.channels_max))
     }
 
@@ -114,10 +114,13 @@ mod tests {
             assert!(limits.requests() >= limits.channels());
             assert!(limits.commands_burst() as usize > limits.channels());
             assert!(limits.buffered_command_bytes() >= limits.channels() * SUBSCRIBE_BYTES);
-            assert!(limits.tokens_burst() as usize >= 2 * limits.channels());
+            assert!(limits.jwt_verifications_burst() as usize >= 2 * limits.channels());
         }
         assert_eq!(
-            (ClientLimits::DEFAULT.buffered_command_bytes(), ClientLimits::DEFAULT.tokens_burst()),
+            (
+                ClientLimits::DEFAULT.buffered_command_bytes(),
+                ClientLimits::DEFAULT.jwt_verifications_burst()
+            ),
             (128 << 10, 256)
         );
     }

@@ -290,7 +290,7 @@ impl Config {
     }
 
     /// The events that the state machines record: those for `events.hook`, and those for the webhooks of Pusher apps.
-    pub fn wanted_events(&self) -> EventFilter {
+    pub fn webhook_event_filter(&self) -> EventFilter {
         let mut wanted = self.events.wanted(&self.channels.private_prefix);
         let apps = self.pusher.apps.0.iter().filter(|app| app.has_webhooks());
         let watched: BTreeSet<String> = apps.map(|app| app.namespace.clone()).collect();

@@ -50,15 +50,9 @@ pub(super) enum Purpose {
     /// The response is the reply to this one request.
     Reply(RequestId),
     /// The response lists the nodes that must apply a subscription change.
-    AwaitApplied {
-        request: RequestId,
-        channel: Channel,
-    },
+    AwaitApplied { request: RequestId, channel: Channel },
     /// The response lists the nodes that receive a control command.
-    Control {
-        request: RequestId,
-        command: Arc<ControlCommand>,
-    },
+    Control { request: RequestId, command: Arc<ControlCommand> },
     /// The response is the record that connections must apply.
     Record(RemoteRequestId),
     /// The response shows that the owner has processed all earlier unsubscribes.

@@ -40,8 +40,8 @@ impl SlotState {
             is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
         let handoff = self.handoff();
         let has_missing_replicas = cx.node.registry.has_missing_replicas(self.id);
-        let awaits_absent_replicas =
-            self.owner().is_some_and(|owned| owned.awaits_absent_replicas(cx.node, cx.now));
+        let awaits_unreachable_replicas =
+            self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
         let Some(data) = self.data_mut() else { return };
         let may_keep_tombstones =
             cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
@@ -61,7 +61,7 @@ impl SlotState {
             dropped |= data.digest() != before;
         }
         let empty = data.is_empty();
-        let keeps_tombstones = must_keep || awaits_absent_replicas && may_keep_tombstones;
+        let keeps_tombstones = must_keep || awaits_unreachable_replicas && may_keep_tombstones;
         let tombstones =
             if keeps_tombstones { vec![] } else { data.purgeable_user_tombstones(cx.now) };
         let value_tombstones =

@@ -85,7 +85,7 @@ impl OwnerState {
 
     /// Whether so many nodes were unreachable when the slot was won that only they may have some user records, and
     /// these nodes may still return.
-    pub(crate) fn awaits_absent_replicas(&self, node: &NodeState, now: Millis) -> bool {
+    pub(crate) fn awaits_unreachable_replicas(&self, node: &NodeState, now: Millis) -> bool {
         (self.missing.committed_missing_until > self.won_at || node.cluster.may_miss_all_replicas())
             && now.since(self.won_at) < TOMBSTONE_RETENTION_MS
     }

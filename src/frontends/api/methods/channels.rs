@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::concurrency::run_buffered;
-use crate::content::{CONTENT, KeyedMessage, PublishFields};
+use crate::content::{CONTENT, MessageWithKeys, PublishFields};
 use crate::error::{ApiError, ErrorBody};
 use crate::owners::{OwnerClient, feature_disabled, unexpected_reply};
 use crate::params::Params;
@@ -192,7 +192,7 @@ impl Api {
         &self,
         name: &str,
         skip_history: bool,
-        (message, keys): KeyedMessage,
+        (message, keys): MessageWithKeys,
     ) -> Result<PublishResult, ApiError> {
         let (channel, options) = self.owners.channel(name)?;
         if channel.status_user().is_some() {

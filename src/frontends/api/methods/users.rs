@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::concurrency::run_buffered;
-use crate::content::{KeyedMessage, PublishFields, client_payload};
+use crate::content::{MessageWithKeys, PublishFields, client_payload};
 use crate::error::{ApiError, ErrorBody};
 use crate::owners::{OwnerClient, unexpected_reply};
 use crate::params::{Params, missing_field};
@@ -149,7 +149,7 @@ impl Api {
     async fn send_to(
         &self,
         user: &str,
-        message: KeyedMessage,
+        message: MessageWithKeys,
     ) -> Result<(PublishResult, Option<usize>), ApiError> {
         let (inbox, _) = self.owners.inbox(user)?;
         let published = self.publish_to(inbox.as_str(), false, message).await?;

@@ -186,8 +186,8 @@ impl AuthState {
 
     /// Applies the rate limit for JWT verifications.
     fn check_token_rate(&mut self, ctx: Context<'_>) -> Result<(), CommandRefusal> {
-        let rate =
-            Rate::per_second(TOKENS_PER_SECOND).with_burst(ctx.rules.client_limits.tokens_burst());
+        let rate = Rate::per_second(TOKENS_PER_SECOND)
+            .with_burst(ctx.rules.client_limits.jwt_verifications_burst());
         if self.rate_limiter.try_take(ctx.unix_ms.saturating_mul(1_000_000), rate) {
             return Ok(());
         }

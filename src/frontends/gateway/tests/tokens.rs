@@ -361,7 +361,7 @@ async fn a_unidirectional_client_can_use_a_subscription_token() {
 async fn token_verification_is_rate_limited() {
     run(with_private_prefix(), async |harness| {
         let mut alice = harness.connect("alice").await;
-        let burst = ClientLimits::DEFAULT.tokens_burst();
+        let burst = ClientLimits::DEFAULT.jwt_verifications_burst();
         for sent in 1..=burst {
             let reply = subscribe(&mut alice, "$x", json!({"sub": "alice"})).await;
             let expected = if sent == burst { 111 } else { 109 };

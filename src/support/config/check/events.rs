@@ -65,7 +65,7 @@ mod tests {
         let events = "[events]\nhook = \"h\"\nmembers = [\"b\"]\n";
         let wanted = |more: &str| {
             let config = Config::from_toml(&format!("{app}{more}\n{hook}{rest}")).expect("valid");
-            config.wanted_events()
+            config.webhook_event_filter()
         };
         assert_eq!(wanted(""), EventFilter::default());
         let names = |names: &[&str]| {

@@ -181,7 +181,8 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
     let mut mesh = Mesh::new();
     let [owner, follower, gateway] = mesh.roles();
     let message = Arc::new(Message { data: "1".into(), ..Message::default() });
-    let idempotent = RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
+    let idempotent =
+        RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
     let position = |reply: Reply| match reply {
         Reply::Published { position: Some(position), .. } => position,
         other => panic!("no position: {other:?}"),

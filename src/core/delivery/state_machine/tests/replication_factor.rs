@@ -23,13 +23,8 @@ fn a_higher_factor_replicates_immediately_and_then_survives_two_failures() {
     let [owner, follower, third] = nodes;
     assert_eq!(mesh.set_attribute(third, "old", "1"), Reply::Changed { copies: 2 });
     mesh.set_replication_factor(3, &nodes);
-    let ReplicationReport {
-        required,
-        replication_factor,
-        configured,
-        repairable,
-        ..
-    } = mesh.report(owner);
+    let ReplicationReport { required, replication_factor, configured, repairable, .. } =
+        mesh.report(owner);
     assert_eq!(
         (required, replication_factor, configured, repairable),
         (3, 3, 2, 1),

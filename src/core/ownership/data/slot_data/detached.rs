@@ -124,9 +124,8 @@ impl SlotData {
             let mut positions = HashMap::new();
             if let Some(mut stream) = self.streams.get_mut(&channel) {
                 stream.force_new_epoch();
-                stream.report_gaps_before(
-                    detached.iter().map(|it| it.entry.publication.position()),
-                );
+                stream
+                    .report_gaps_before(detached.iter().map(|it| it.entry.publication.position()));
             }
             for DetachedEntry { options, entry, .. } in detached {
                 let operation = entry.operation;

@@ -70,8 +70,7 @@ impl HasEmpty for EventQueue {
 impl EventQueue {
     fn add(&mut self, event: PendingEvent, now: Millis) {
         let PendingEvent { stamp, subject, is_present: joined, ago_ms, detail } = event;
-        let is_done =
-            self.progress.get(&stamp.epoch).is_some_and(|it| stamp.index <= it.up_to);
+        let is_done = self.progress.get(&stamp.epoch).is_some_and(|it| stamp.index <= it.up_to);
         if is_done || self.pending.contains_key(&stamp) {
             return;
         }
@@ -82,7 +81,8 @@ impl EventQueue {
             let Some((Stamp { epoch, index }, stored)) = self.pending.pop_first() else { break };
             self.bytes -= stored.bytes();
             let watermark = self.progress_of(epoch);
-            (watermark.up_to, watermark.dropped) = (index.max(watermark.up_to), watermark.dropped + 1);
+            (watermark.up_to, watermark.dropped) =
+                (index.max(watermark.up_to), watermark.dropped + 1);
         }
     }
 

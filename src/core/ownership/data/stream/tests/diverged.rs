@@ -234,8 +234,7 @@ fn a_gap_is_reported_with_the_publications_after_it_even_if_the_branch_has_advan
             "nothing was appended after the gap yet"
         );
         // The follower becomes the owner, and appends the publications that only the other side has.
-        follower
-            .report_gaps_before(missing.iter().map(|(_, entry)| entry.publication.position()));
+        follower.report_gaps_before(missing.iter().map(|(_, entry)| entry.publication.position()));
         assert_eq!(follower.previous_for_clients(last_position).epoch, StreamEpoch::NONE);
         assert_eq!(follower.resume(last_position, READ_LEN_MAX), Resume::Unrecoverable);
     }
