@@ -15,7 +15,10 @@ impl Rate {
     /// A rate with a burst of twice as many tokens; 0 = no limit.
     #[inline]
     pub const fn per_second(tokens: u32) -> Self {
-        let interval_ns = if tokens == 0 { 0 } else { 1_000_000_000 / tokens };
+        let interval_ns = match 1_000_000_000u32.checked_div(tokens) {
+            Some(interval_ns) => interval_ns,
+            None => 0,
+        };
         Self { interval_ns: interval_ns as u64, burst: 2 * tokens as u64 }
     }
 
