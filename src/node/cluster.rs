@@ -201,7 +201,7 @@ async fn serve_standalone<L: Listener>(
         .context("the engine has just started")
 }
 
-/// Returns the cluster state of a node without a mesh.
+/// Returns the cluster state of a standalone node.
 fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
     let view = View::new([Member { id: id.clone(), weight: config.weight }]);
     let placement = Arc::new(Placement::compute(&view, config.slots));

@@ -166,7 +166,7 @@ fn advertised_workers_address(
     }
 }
 
-/// Returns the node list of a node without a mesh.
+/// Returns the node list of a standalone node.
 fn standalone_cluster(node: Incarnation, address: SocketAddrV4) -> Cluster {
     let nodes = [(node, ServingNode { address, is_draining: false })].into();
     Cluster { nodes, joined: true, ..Cluster::default() }

@@ -1,7 +1,7 @@
 //! Reads are never stale: a response contains everything that was acknowledged before the query, even while an old
 //! owner does not know of the new one.
 //!
-//! This always holds if no node is declared dead before its leases expire. Otherwise a claimant does not wait for
+//! This always holds if no node is declared dead before its read leases expire. Otherwise a claimant does not wait for
 //! leases. It also does not query nodes that it wrongly considers dead, and these may still confirm the old owner. Two
 //! kinds of stale reads are then allowed:
 //!
@@ -46,7 +46,7 @@ pub(crate) fn may_be_stale(
     requested_at: u64,
 ) -> bool {
     let lease_start = requested_at.saturating_sub(LEASE_MS);
-    // After `lease_start`, the owner got its lease from a node that had promised nothing higher until then.
+    // After `lease_start`, the owner got its read lease from a node that had promised nothing higher until then.
     let mut confirmed =
         || others.any(|node| promises.promised_at(slot, node, lease_start) <= own_epoch);
     acknowledged_epoch < own_epoch || acknowledged_epoch > own_epoch && confirmed()

@@ -118,7 +118,8 @@ impl World {
 
     fn serves(&self, node: &Node) -> bool {
         match node.serving {
-            // A side that cannot commit does not count as serving, though it answers reads until its lease expires.
+            // A side that cannot commit does not count as serving, though it answers reads until its read lease
+            // expires.
             Some(Serving::Full) => self.nodes_on_side_of(node).count() >= self.config.copies.into(),
             told => told.is_some_and(Serving::is_allowed),
         }

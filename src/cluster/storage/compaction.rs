@@ -1,5 +1,5 @@
-//! Log compaction: tracks which slots need each segment file, and picks the slots to rewrite so that the oldest file
-//! can be deleted.
+//! Compaction of the write-ahead log: tracks which slots need each segment file, and picks the slots to rewrite so that
+//! the oldest file can be deleted.
 //!
 //! A slot needs all files from the one in which its data starts. So the oldest file is deleted once all slots that
 //! start there have been rewritten at the end of the log. That takes space before it frees any. So not too many slots

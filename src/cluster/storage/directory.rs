@@ -1,4 +1,4 @@
-//! The data directory on disk: its lock, and the segment files of the log.
+//! The data directory on disk: its lock, and the segment files of the write-ahead log.
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};

@@ -5,7 +5,7 @@
 //! acknowledged. At its next start it reads the directory, and later rewrites everything.
 //!
 //! - `directory`: the files on disk, and the lock.
-//! - [`log`]: the segmented log: what is written to which file, and which files can be deleted.
+//! - [`log`]: the write-ahead log: what is written to which file, and which files can be deleted.
 //! - `compaction`: which slots need each file, and which are rewritten so that files can be deleted.
 //! - `contents`: reads the files of an earlier run.
 //! - [`secret_fingerprints`]: checks which cluster the data belongs to.

@@ -1,6 +1,6 @@
-//! The append-only log of a node's data, as a sequence of segment files. It decides what is written to which file, and
-//! which files can be deleted. It never changes bytes that were synced, so a power loss at any point leaves a readable
-//! log.
+//! The append-only write-ahead log of a node's data, as a sequence of segment files. It decides what is written to
+//! which file, and which files can be deleted. It never changes bytes that were synced, so a power loss at any point
+//! leaves a readable log.
 use std::io::{self, ErrorKind};
 
 use super::LogFiles;

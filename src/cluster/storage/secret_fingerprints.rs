@@ -1,6 +1,7 @@
-//! Keeps one cluster from using the data of another, which may have the same name. A file next to the log stores
-//! fingerprints of the secrets that its cluster accepts. A fingerprint doesn't reveal the secret. Earlier versions
-//! wrote none, and a node without a secret has none, so a directory without fingerprints opens with any secret.
+//! Keeps one cluster from using the data of another, which may have the same name. A file next to the write-ahead log
+//! stores fingerprints of the secrets that its cluster accepts. A fingerprint doesn't reveal the secret. Earlier
+//! versions wrote none, and a node without a secret has none, so a directory without fingerprints opens with any
+//! secret.
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;

@@ -293,7 +293,7 @@ pub enum Action {
     Drained,
     /// This node has a replica of every slot that it will own, so it may become `up`.
     CaughtUp,
-    /// Log a step of a claim.
+    /// Write a step of a claim to the diagnostic log.
     LogClaim(ClaimEvent),
 }
 

@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | `data` | streams, user records and values: the data that a node stores for one slot |
 //! | `cluster` | the members, the nodes that have departed, and the placement of slots |
-//! | `slot` | one slot (`slot/state.rs`): the promise, this node's role, the data, and its handoff state. The owner's log and the follower's progress are part of the role, so they are dropped when the role ends. A slot makes its own decisions. With each event, it gets the state that all slots share (`slot/node_state.rs`) |
+//! | `slot` | one slot (`slot/state.rs`): the promise, this node's role, the data, and its handoff state. The owner's replication log and the follower's progress are part of the role, so they are dropped when the role ends. A slot makes its own decisions. With each event, it gets the state that all slots share (`slot/node_state.rs`) |
 //! | `procedures` | procedures that span many slots: claims, pulls, promises |
 //! | `owner.rs` | dispatches frames, ticks and cluster states, and decides nothing |
 //!

@@ -1,4 +1,4 @@
-//! Procedures that span many slots: claims, snapshot transfers, replication, leases, handoff and recovery from the
+//! Procedures that span many slots: claims, snapshot transfers, replication, read leases, handoff and recovery from the
 //! disk.
 //!
 //! These files and `owner.rs` are one type, `Ownership`, so they import each other. Each file has the methods of one

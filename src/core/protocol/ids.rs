@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The default number of slots. Fewer would be distributed too unevenly over a ring of 100 nodes.
 pub const SLOTS_DEFAULT: u16 = 16384;
-/// Maximum length of a node name in bytes. The name appears in gossip, certificates and logs.
+/// Maximum length of a node name in bytes. The name appears in gossip, certificates and the diagnostic log.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
 
 /// Why a string isn't a valid identifier.

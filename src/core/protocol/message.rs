@@ -45,7 +45,7 @@ impl ClientInfo {
 /// Uniquely identifies an operation by the gateway that sent it, and by that gateway's sequence number for the slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct OperationId {
-    /// The sender's incarnation.
+    /// The incarnation of the sending node. It is called the gateway for any frontend, even for a Redis client.
     pub gateway: Incarnation,
     /// The sequence number. It starts at 1 in each slot.
     pub number: u64,

@@ -123,7 +123,7 @@ rules! {
     BusCountsLiveNodes = "bus-counts-live-nodes",
     /// Neither publishers nor subscribers wait long for a stalled node.
     BusSkipsStalledNodes = "bus-skips-stalled-nodes",
-    /// A removal from a history covers everything that precedes it in the log.
+    /// A removal from a history covers everything that precedes it in the replication log.
     RemovalCoversLog = "removal-covers-log",
     /// A snapshot doesn't restore publications that were removed from a history.
     RemovedStaysRemoved = "removed-stays-removed",
@@ -163,9 +163,9 @@ rules! {
     RegisterFirst = "register-first",
     /// A change of values is committed only when all registered replicas have stored it.
     OnlyReplicasCommit = "only-replicas-commit",
-    /// Only its replicas or a majority can grant an owner a lease for reading values.
+    /// Only its replicas or a majority can grant an owner a read lease for values.
     LeaseFromReplicas = "lease-from-replicas",
-    /// A new owner serves no values while the previous one may have a lease.
+    /// A new owner serves no values while the previous one may have a read lease.
     WaitOutLease = "wait-out-lease",
     /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",

@@ -23,7 +23,7 @@ pub struct ProbeResult {
     pub link_responds: bool,
 }
 
-/// The state of a peer's port, as a probe found it. The log shows the names of the variants.
+/// The state of a peer's port, as a probe found it. The diagnostic log shows the names of the variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PortStatus {
     /// No process is listening: the kernel refuses connections.

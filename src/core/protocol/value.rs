@@ -1,5 +1,6 @@
 //! Values: replicated key-value entries with an optional TTL. Jobs in a queue are values, too. This module defines the
-//! requests that a gateway sends to the owner of a key, and the owner's replies.
+//! requests that a gateway (the node of the caller, for any frontend) sends to the owner of a key, and the owner's
+//! replies.
 mod key;
 mod step;
 #[cfg(test)]

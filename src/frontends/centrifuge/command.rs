@@ -25,7 +25,7 @@ pub struct Command<'a> {
     /// Chosen by the client; 0 for `send` and pong.
     #[serde(deserialize_with = "optional")]
     pub id: u32,
-    /// Version 1 of the protocol puts all requests in this field, so only its clients send it.
+    /// Version 1 of the Centrifuge client protocol puts all requests in this field, so only its clients send it.
     pub params: Option<serde::de::IgnoredAny>,
     #[serde(borrow)]
     pub(super) connect: Option<ConnectRequest<'a>>,

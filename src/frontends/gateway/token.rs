@@ -29,8 +29,8 @@ use claims::RawClaims;
 use jwks::SignatureCheck;
 use parse::{decode_part, excerpt, parse_part};
 
-/// The sustained number of tokens that one client may send per second. Some signatures take a millisecond to verify,
-/// which blocks the thread.
+/// The sustained number of token verifications that one client may cause per second. Some signatures take a millisecond
+/// to verify, which blocks the thread.
 pub const TOKENS_PER_SECOND: u32 = 20;
 /// The tolerated clock skew between the token issuer and this node, in seconds. Connections and subscriptions stay open
 /// this long after their token expires.

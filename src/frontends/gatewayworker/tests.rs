@@ -1,4 +1,29 @@
 //! Tests the running thread with a fake PHP worker and the WebSocket clients of another library.
+//!
+//! The tests here and in `tests/nodes.rs` use the command numbers of GatewayWorker's `GatewayProtocol.php`:
+//!
+//! | number | name |
+//! | --- | --- |
+//! | 1 | `CMD_ON_CONNECT` |
+//! | 3 | `CMD_ON_MESSAGE` |
+//! | 4 | `CMD_ON_CLOSE` |
+//! | 5 | `CMD_SEND_TO_ONE` |
+//! | 7 | `CMD_KICK` |
+//! | 8 | `CMD_DESTROY` |
+//! | 10 | `CMD_GET_ALL_CLIENT_SESSIONS` |
+//! | 11 | `CMD_IS_ONLINE` |
+//! | 12 | `CMD_BIND_UID` |
+//! | 14 | `CMD_SEND_TO_UID` |
+//! | 15 | `CMD_GET_CLIENT_ID_BY_UID` |
+//! | 20 | `CMD_JOIN_GROUP` |
+//! | 21 | `CMD_LEAVE_GROUP` |
+//! | 22 | `CMD_SEND_TO_GROUP` |
+//! | 24 | `CMD_GET_CLIENT_COUNT_BY_GROUP` |
+//! | 200 | `CMD_WORKER_CONNECT` |
+//! | 202 | `CMD_GATEWAY_CLIENT_CONNECT` |
+//! | 203 | `CMD_GET_SESSION_BY_CLIENT_ID` |
+//! | 204 | `CMD_SET_SESSION` |
+//! | 205 | `CMD_ON_WEBSOCKET_CONNECT` |
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};

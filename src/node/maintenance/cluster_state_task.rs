@@ -97,6 +97,8 @@ impl ClusterStateTask {
             }
             let snapshot = snapshots.borrow().clone();
             let status = self.status.load();
+            // `repaired`: this node has no claim in progress, and each of its slots has as many replicas as the view
+            // allows.
             let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
             let now = (self.clock)();
             if let Some(names) = self.stable.take_restored() {
@@ -158,7 +160,7 @@ impl ClusterStateTask {
     }
 }
 
-/// Logs the serving state of a node without a mesh, which never changes.
+/// Logs the serving state of a standalone node, which never changes.
 pub fn log_serving(serving: Serving) {
     Notice::ServingChanged(serving).log();
 }

@@ -140,7 +140,7 @@ impl EventLog {
 pub struct Sources {
     /// This node's name.
     pub node: NodeName,
-    /// Membership snapshots, if the node has a mesh.
+    /// Membership snapshots, unless the node is standalone.
     pub snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
     /// Provides the number of owned slots.
     pub status: Arc<ArcSwap<StateMachineStatus>>,
@@ -190,7 +190,7 @@ pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
     }
 }
 
-/// Waits for the next membership snapshot, or forever without a mesh. Cancel-safe.
+/// Waits for the next membership snapshot, or forever on a standalone node. Cancel-safe.
 async fn changed(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
     let changed = match snapshots {
         Some(snapshots) => snapshots.changed().await.is_ok(),

@@ -12,7 +12,7 @@ const REPEAT_INTERVAL_MS: u64 = 600_000;
 /// The command that resolves both kinds of warnings.
 const COMMAND: &str = "orbweb give-up-values";
 
-/// A message for the log.
+/// A message for the diagnostic log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Notice {
     /// Slots refuse requests for values until an unreachable replica returns.

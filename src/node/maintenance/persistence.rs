@@ -63,13 +63,13 @@ pub(crate) struct Persistence {
     log: Mutex<Option<DiskLog<BoxedLogFiles>>>,
 }
 
-/// The data and the log files of the previous run.
+/// The data and the write-ahead log files of the previous run.
 pub(crate) struct LoadedData {
     pub(crate) on_disk: RecoveredState,
     log: DiskLog<BoxedLogFiles>,
 }
 
-/// The log, and the result of a write to it.
+/// The write-ahead log, and the result of a write to it.
 type WriteOutcome = (DiskLog<BoxedLogFiles>, Result<(), WriteError>);
 
 impl Persistence {
@@ -294,9 +294,9 @@ impl Persistence {
         }
     }
 
-    /// Writes the remaining changes and closes the log. `members` are the current nodes. A failed write is an error
-    /// unless they have all the data (`handed_over`). Does nothing if the node is stopped while it still waits for
-    /// other nodes.
+    /// Writes the remaining changes and closes the write-ahead log. `members` are the current nodes. A failed write is
+    /// an error unless they have all the data (`handed_over`). Does nothing if the node is stopped while it still waits
+    /// for other nodes.
     pub(crate) async fn stop(
         &self,
         members: BTreeSet<NodeName>,

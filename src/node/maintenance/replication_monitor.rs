@@ -10,7 +10,7 @@ const LOG_TARGET: &str = "orbweb::node::shortage";
 /// or a restarted node is back, in less time.
 pub(super) const WARN_AFTER_MS: u64 = 10_000;
 
-/// A message for the log.
+/// A message for the diagnostic log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Notice {
     /// The node's serving state has changed.

@@ -29,7 +29,7 @@ fn check_and_doctor_pass_beside_a_running_node_and_contact_no_backend() -> Resul
     node.stop()
 }
 
-/// A node without a mesh serves at once, so it would read the outbox at once.
+/// A standalone node serves at once, so it would read the outbox at once.
 #[test]
 fn the_check_of_a_node_without_a_cluster_contacts_no_backend() -> Result<()> {
     let backends = MockBackends::bind()?;

@@ -128,7 +128,8 @@ impl ClusterState {
             .any(|replica| replica == node)
     }
 
-    /// The nodes that `owner` asks for a lease, which confirms that it still owns a slot.
+    /// The nodes that `owner` asks for a read lease. The lease confirms that it still owns a slot, and permits it to
+    /// serve reads.
     pub(crate) fn grantors(
         &self,
         owner: Incarnation,
@@ -138,8 +139,8 @@ impl ClusterState {
         others.take(GRANTORS_MIN.max(self.replication_factor()))
     }
 
-    /// The number of grantors that must confirm an owner. Together with the owner, they are as many nodes as a claim
-    /// needs. A smaller group could have been partitioned off while the others continued.
+    /// The number of read lease grantors that must confirm an owner. Together with the owner, they are as many nodes as
+    /// a claim needs. A smaller group could have been partitioned off while the others continued.
     pub(crate) fn required_confirmations(&self) -> usize {
         let nodes = match self.required_replicas() {
             0 => self.replication_factor(),

@@ -61,7 +61,7 @@ impl View {
         self.incarnations.binary_search(&node).is_ok()
     }
 
-    /// Identifies the set in logs, status and frames.
+    /// Identifies the set in the diagnostic log, status and frames.
     pub fn hash(&self) -> u64 {
         let mut hash = Xxh3::new();
         for member in &self.members {

@@ -32,7 +32,7 @@ const SLOTS_PER_FRAME: usize = 2_048;
 pub(crate) struct MergedOrphan {
     /// The orphan's fingerprint when it was requested.
     digest: u64,
-    /// The log's term and last index when this owner had all of the orphan's data.
+    /// The replication log's term and last index when this owner had all of the orphan's data.
     term: u64,
     index: u64,
 }
@@ -68,7 +68,7 @@ impl Orphans {
         let mut merged = self.merged.range_mut(of_slot).map(|(_, merged)| merged);
         let merged = merged.find(|merged| merged.digest == digest)?;
         if merged.term != term {
-            // The log of this term started with the previous local data, and so with the orphan's data.
+            // The replication log of this term started with the previous local data, and so with the orphan's data.
             (merged.term, merged.index) = (term, last);
         }
         Some(is_replicated(merged.index))

@@ -37,15 +37,17 @@ impl Ownership {
             }
         };
         let NodeState { me, cluster, .. } = &self.node;
-        // The claimant then asks the old owner itself, and waits for the response longer than a lease lasts.
+        // The claimant then asks the old owner itself. It waits for the response longer than a read lease lasts, which
+        // permits the old owner to serve reads.
         let gets_prepare = prepares_all && cluster.is_live(previous_epoch.owner);
         let must_fence = matches!(previous_role, Role::Follower(_))
             || (!gets_prepare
                 && cluster.grantors(previous_epoch.owner, slot).any(|node| node == *me))
             || is_disabled(Rule::TargetedFencing);
         if previous_epoch != Epoch::NONE && must_fence {
-            // The old owner may learn of this from no other node. It relies on its followers and grantors, so these
-            // notify it. If all nodes did, healing a partition would take a quadratic number of frames.
+            // The old owner may learn of this from no other node. It relies on its followers and on the grantors of its
+            // read lease, so these notify it. If all nodes did, healing a partition would take a quadratic number of
+            // frames.
             self.node.replies.fence(previous_epoch.owner, slot, epoch);
         }
         self.pending_snapshots.cancel(slot);

@@ -85,8 +85,8 @@ impl ReplicationTimers {
 }
 
 impl Slots {
-    /// Sends the *tail* of each log, its new changes, to the followers. This runs once after each event, so that
-    /// changes are batched.
+    /// Sends the *tail* of each replication log, its new changes, to the followers. This runs once after each event, so
+    /// that changes are batched.
     pub(crate) fn send_tails(&mut self, cx: &mut SlotContext<'_>) {
         if cx.node.pending.unsent.is_empty() {
             return;

@@ -97,7 +97,7 @@ impl Slots {
         self.states.iter_mut().filter_map(SlotState::owned)
     }
 
-    /// The logs of all slots, in order.
+    /// The replication logs of all slots, in order.
     pub(crate) fn logs(&self, node: &NodeState) -> impl Iterator<Item = (Slot, &Log)> {
         node.slots_with_data.iter().filter_map(|slot| Some((*slot, self.get(*slot)?.log()?)))
     }

@@ -22,7 +22,7 @@ const PENDING_MAX: usize = 16_384;
 /// With this replication factor, one follower is enough to commit a change: the owner is the other replica.
 pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
 
-/// A follower's progress in the owner's log.
+/// A follower's progress in the owner's replication log.
 #[derive(Debug)]
 pub(crate) struct FollowerState {
     /// This node has the changes after the index `from`, up to and including `index`.

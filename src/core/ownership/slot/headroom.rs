@@ -21,7 +21,8 @@ pub struct MemoryUsage {
     pub breakdown: MemoryBreakdown,
     /// The number of streams at the last measurement.
     pub streams: u64,
-    /// The logs of this node's slots, including committed changes that followers still need, and the parked requests.
+    /// The replication logs of this node's slots, including committed changes that followers still need, and the parked
+    /// requests.
     pub queued_bytes: u64,
     /// The limit for stored and queued bytes together.
     pub max_bytes: u64,

@@ -1,7 +1,7 @@
-//! The log of one owned slot: its changes in order, the progress of each follower, and the requests that wait for a
-//! commit. It is only the owner's bookkeeping and sends nothing. The *inherited* changes are those that the owner took
-//! over with the slot. A follower is a *full replica* when it has a snapshot of everything before the changes that it
-//! is sent.
+//! The replication log of one owned slot: its changes in order, the progress of each follower, and the requests that
+//! wait for a commit. It is only the owner's bookkeeping and sends nothing. The *inherited* changes are those that the
+//! owner took over with the slot. A follower is a *full replica* when it has a snapshot of everything before the
+//! changes that it is sent.
 mod followers;
 mod outcomes;
 mod uncommitted;

@@ -24,7 +24,7 @@ pub struct Output {
     pub caught_up: bool,
     /// Webhook events for the backend.
     pub webhook_batches: Vec<EventBatch>,
-    /// The progress of this node's claims, for the log.
+    /// The progress of this node's claims, for the diagnostic log.
     pub claim_events: Vec<ClaimEvent>,
 }
 

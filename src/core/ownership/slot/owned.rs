@@ -21,7 +21,7 @@ use orbweb_protocol::time::Millis;
 /// return would cost memory forever.
 const TOMBSTONE_RETENTION_MS: u64 = 24 * 3_600_000;
 
-/// An owner's state for a slot. Most slots of an idle node have neither a log nor subscribers.
+/// An owner's state for a slot. Most slots of an idle node have neither a replication log nor subscribers.
 #[derive(Debug)]
 pub(crate) struct OwnerState {
     /// The index of the slot's next change.
@@ -96,7 +96,7 @@ impl OwnerState {
         !is_disabled(Rule::NoGapWhileIncomplete) && self.is_incomplete(now)
     }
 
-    /// Whether the log has capacity for one more change.
+    /// Whether the replication log has capacity for one more change.
     pub(crate) fn accepts_changes(&self) -> bool {
         self.log.as_deref().is_none_or(Log::has_capacity)
     }
@@ -166,7 +166,7 @@ impl OwnedSlot<'_> {
         self.state.log.as_deref_mut()
     }
 
-    /// The log, mutably, and the data.
+    /// The replication log, mutably, and the data.
     pub(crate) fn log_and_data(&mut self) -> Option<(&mut Log, &SlotData)> {
         self.state.log.as_deref_mut().zip(self.data.as_deref())
     }

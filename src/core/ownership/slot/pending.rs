@@ -29,11 +29,11 @@ pub(crate) struct PendingWork {
     pub(crate) awaiting_replicas: BTreeSet<Slot>,
     /// Slots whose missing replicas block requests. They are reconciled at each tick.
     pub(crate) blocking_requests: BTreeSet<Slot>,
-    /// Slots for which a lease request must be sent.
+    /// Slots for which a read lease request must be sent.
     pub(crate) needs_lease: BTreeSet<Slot>,
-    /// Slots with a lease request in flight, which may need a retry.
+    /// Slots with a read lease request in flight, which may need a retry.
     pub(crate) lease_requested: BTreeSet<Slot>,
-    /// Slots that got too few confirmations. If they have a replica set, the next lease request goes to all nodes.
+    /// Slots that got too few confirmations. If they have a replica set, the next read lease request goes to all nodes.
     pub(crate) lease_timed_out: BTreeSet<Slot>,
     /// Slots with subscribers.
     pub(crate) with_subscribers: BTreeSet<Slot>,

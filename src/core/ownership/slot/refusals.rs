@@ -1,6 +1,7 @@
-//! The last operation on values that this node has refused, for each slot and gateway. A gateway may send an operation
-//! more than once, and reports to its client after the first refusal that nothing was executed. So no later duplicate
-//! may be executed, even if this node has lost the slot and won it again.
+//! The last operation on values that this node has refused, for each slot and gateway. A gateway is here the node that
+//! sent the operation, for any frontend, even for a Redis client. It may send an operation more than once, and reports
+//! to its client after the first refusal that nothing was executed. So no later duplicate may be executed, even if this
+//! node has lost the slot and won it again.
 use std::collections::BTreeMap;
 
 use crate::data::values::REPLY_TTL_MS;
@@ -10,7 +11,7 @@ use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
-/// The sequence number and the error of the last refused operation, by slot and gateway.
+/// The sequence number and the error of the last refused operation, by slot and gateway (the sending node).
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
 
 /// A deduplication cache: the refused operations of the current period and of the previous one. A period is as long as

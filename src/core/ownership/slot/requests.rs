@@ -60,8 +60,8 @@ impl OwnedSlot<'_> {
     /// Serves a request, or makes it wait: behind earlier requests of its sender, or until another node has confirmed
     /// that this node still owns the slot.
     pub(crate) fn handle_request(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
-        // The lease is checked here, when the request arrives. It isn't checked again after the request has waited for
-        // a commit, because the response must be sent before anything that is committed later.
+        // The read lease is checked here, when the request arrives. It isn't checked again after the request has waited
+        // for a commit, because the response must be sent before anything that is committed later.
         let must_wait = cx.node.parked.has_earlier_request(self.id, &request)
             || match &request.frame {
                 // This only fans out a message, and reads nothing.

@@ -176,7 +176,7 @@ impl SlotState {
         self.owner()?.subscribers.as_deref()
     }
 
-    /// The log's term, and the index of its last change.
+    /// The replication log's term, and the index of its last change.
     pub(crate) fn log_position(&self) -> (u64, u64) {
         (self.promised.term, self.log().map_or(0, Log::last))
     }
@@ -271,7 +271,8 @@ impl SlotState {
 
     /// Drops detached publications from before the current epoch. Call this only if the epoch's owner has all data that
     /// was here, and this node has all of the owner's data. The owner has then appended those publications again, and
-    /// may have evicted them since. Detached publications from the owner's log are kept, because they count as stored.
+    /// may have evicted them since. Detached publications from the owner's replication log are kept, because they count
+    /// as stored.
     pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
         let Self { promised, role, data, .. } = self;
         let Some(data) = data.as_mut().filter(|data| data.detached_count() > 0) else { return };

@@ -6,9 +6,9 @@ use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Outcome, PeerFrame};
 
 impl OwnerState {
-    /// Redirects the gateways that wait for changes of the lost slot to its new `owner`. If the log has only a
-    /// publication's idempotency key, the publication is delivered right away: the new owner may know the key, and
-    /// assume that it was delivered.
+    /// Redirects the gateways that wait for changes of the lost slot to its new `owner`. If the replication log has
+    /// only a publication's idempotency key, the publication is delivered right away: the new owner may know the key,
+    /// and assume that it was delivered.
     pub(crate) fn redirect_waiters(self, slot: Slot, owner: Incarnation, node: &mut NodeState) {
         let Self { log: Some(log), subscribers, .. } = self else { return };
         node.counters.changes_fenced += log.uncommitted_len() as u64;

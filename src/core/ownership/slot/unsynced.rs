@@ -66,8 +66,8 @@ impl UnsyncedAcks {
         }
     }
 
-    /// Records that an owned slot got data that isn't in its log. The batches in flight may not include this data. So
-    /// when they are synced, this node doesn't yet count as a replica of the slot.
+    /// Records that an owned slot got data that isn't in its replication log. The batches in flight may not include
+    /// this data. So when they are synced, this node doesn't yet count as a replica of the slot.
     pub(crate) fn invalidate_in_flight(&mut self, slot: Slot) {
         self.in_flight
             .iter_mut()

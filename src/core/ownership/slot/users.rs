@@ -89,8 +89,8 @@ impl OwnedSlot<'_> {
     /// the changed field. A node that knows the operation's number also has its effect, because snapshots carry records
     /// first. So the field is as the operation left it, or a later change has replaced it permanently. Once enough
     /// nodes store the field's current state, the operation is committed. If the field's last change is uncommitted, it
-    /// is in the log. This is also true after a change of owner, because the new owner logs again everything that it
-    /// doesn't know to be committed.
+    /// is in the replication log. This is also true after a change of owner, because the new owner logs again
+    /// everything that it doesn't know to be committed.
     fn previous_user_outcome(
         &mut self,
         id: OperationId,

@@ -1,6 +1,6 @@
-//! The owner's operations on values. It executes each request once, logs the result together with the reply, and
-//! responds when that is committed. A request that changes nothing is logged, too: its reply may depend on uncommitted
-//! changes.
+//! The owner's operations on values. It executes each request once, appends the result to the replication log together
+//! with the reply, and responds when that is committed. A request that changes nothing is logged, too: its reply may
+//! depend on uncommitted changes.
 mod execution;
 mod inheritance;
 mod reads;
@@ -35,7 +35,7 @@ const TOMBSTONES_PER_CHANGE: usize = 256;
 #[derive(Clone, Copy)]
 pub(super) struct SequencedOperation {
     pub(super) id: OperationId,
-    /// Its gateway waits for no operation below this number.
+    /// Its gateway (the sending node) waits for no operation below this number.
     pub(super) lowest: u64,
     /// Whether this operation or a later one of its gateway was already applied or refused.
     pub(super) is_retry: bool,
@@ -171,7 +171,8 @@ impl OwnedValues<'_, '_> {
         );
     }
 
-    /// Logs the values that this owner has inherited from earlier owners. Followers with protocol version 4 need this.
+    /// Appends the values that this owner has inherited from earlier owners to the replication log. Followers with
+    /// protocol version 4 need this.
     pub(super) fn log_inherited(&mut self, cx: &mut SlotContext<'_>) {
         let (epoch, _) = self.0.state.peek_index(self.0.epoch);
         let trusts_replies = !self.0.state.may_miss_data(cx.now);

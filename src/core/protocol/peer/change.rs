@@ -1,4 +1,4 @@
-//! The change log of a slot, and the followers' replication progress. Only the slot's owner makes changes.
+//! The replication log of a slot, and the followers' replication progress. Only the slot's owner makes changes.
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
 use crate::message::OperationId;
 use crate::user::{Stamp, StampedChange};
 
-/// The tail of one slot's change log, in order.
+/// The tail of one slot's replication log, in order.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotTail {
     /// The slot.

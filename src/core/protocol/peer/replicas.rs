@@ -46,6 +46,6 @@ pub struct KnownReplicaSet {
     /// Whether the node received this set, or an earlier one, directly from the owner that chose it. If not, the node
     /// may have lost a later one.
     pub is_from_owner: bool,
-    /// Milliseconds until the last lease that the node granted to that owner expires.
+    /// Milliseconds until the last read lease that the node granted to that owner expires.
     pub lease_remaining_ms: u32,
 }

@@ -128,7 +128,8 @@ decode! { EmulationRequest<'a>, self, value:
 
 decode! { Command<'a>, self, value:
     ID => self.id = value.uint32("id")?,
-    // The method and the parameters of version 1.
+    // The method and the parameters in version 1 of the Centrifuge client protocol. They are noted only to refuse its
+    // clients (npm `centrifuge` before 3).
     2 | 3 => self.params = Some(IgnoredAny),
     4 => value.message("connect", self.connect.get_or_insert_default())?,
     5 => value.message("subscribe", self.subscribe.get_or_insert_default())?,

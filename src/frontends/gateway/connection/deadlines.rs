@@ -59,7 +59,8 @@ impl<S> Connection<S> {
         [self.session.auth.closes_at(rules), subscriptions.map(|(_, expires_at)| expires_at).min()]
     }
 
-    /// Resumes the client at the next tick, unless another event resumes it earlier.
+    /// Resumes the client at the next tick, unless another event resumes it earlier. The timer continues deferred
+    /// commands and paused reads, and retries a delayed write.
     pub(crate) fn schedule_resume(&mut self, wheel: &mut TimerWheel<ConnectionKey>, rules: &Rules) {
         if !self.closing && self.deadlines.resume == 0 {
             self.deadlines.resume = wheel.now() + 1;

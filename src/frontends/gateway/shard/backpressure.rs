@@ -1,6 +1,6 @@
 //! Applies backpressure to clients that send a burst of commands, such as those that an application buffered while
 //! offline. The commands wait, first in the node and then in the socket, until earlier ones have their replies and the
-//! rate limit allows more. Nothing is refused.
+//! rate limit allows more. A client is disconnected if its queue of deferred commands is full.
 use super::Shard;
 use super::read::spawn_reader;
 use crate::connection::ConnectionKey;

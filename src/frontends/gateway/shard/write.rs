@@ -125,6 +125,7 @@ impl<S: Socket> Shard<S> {
     pub(super) fn write(&mut self, key: ConnectionKey) -> WriteOutcome {
         let Some(connection) = self.connections.get_mut(key) else { return WriteOutcome::Closed };
         if connection.wire == WireFormat::UniSse && connection.send_cursor(self.wheel.now()) {
+            // The write of the cursor is delayed. The resume timer retries it at the next tick.
             connection.schedule_resume(&mut self.wheel, &self.rules);
         }
         let outcome = connection.write(&self.stats.bytes_out);

@@ -1,4 +1,5 @@
 //! Tests with several nodes that exchange envelopes.
+//! `../tests.rs` lists the command numbers.
 use super::*;
 
 #[test]

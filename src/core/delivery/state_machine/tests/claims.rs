@@ -53,7 +53,7 @@ fn a_promise_lists_the_live_nodes_unless_the_claimant_sees_the_same_ones() {
     assert_eq!(responses, [(0, Some(true)), (3, Some(false)), (3, None)].map(Some));
 }
 
-/// A grantor is a node that confirms an owner by granting it a lease.
+/// A grantor is a node that confirms an owner by granting it a read lease.
 #[test]
 fn a_grantor_fences_a_former_owner_unless_the_claimant_contacts_it_directly() {
     for sees_same in [false, true] {

@@ -577,7 +577,7 @@ fn an_owner_requests_no_lease_for_a_slot_that_it_loses_in_the_same_batch() {
                 Action::Send(OutgoingFrame { frame: PeerFrame::LeaseRequest { .. }, .. })
             )
         };
-        // The lease request would present the claimant's term as the former owner's.
+        // The read lease request would present the claimant's term as the former owner's.
         assert_eq!(actions.iter().any(requests_lease), !loses);
     }
 }

@@ -173,7 +173,7 @@ fn a_large_response_uses_the_bulk_lane() {
     for (bytes, expected) in [(10, Lane::Data), (100 << 10, Lane::Bulk)] {
         let message = Arc::new(Message { data: vec![b'1'; bytes].into(), ..Message::default() });
         mesh.request(owner, RequestKind::Operation(OperationBody::Publish { message, key: None }));
-        // This read gives the owner a lease.
+        // This read gives the owner a read lease.
         assert!(mesh.history_len(gateway).is_ok());
         let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
         let (slot, channel, query) = (alice().slot(SLOTS), alice(), Query::History(history));

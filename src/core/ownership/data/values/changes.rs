@@ -126,8 +126,8 @@ impl ValueTable {
         }
     }
 
-    /// Records that the log of the owner in epoch `owned_in` has no uncommitted change. That says nothing about the
-    /// changes of earlier owners.
+    /// Records that the replication log of the owner in epoch `owned_in` has no uncommitted change. That says nothing
+    /// about the changes of earlier owners.
     pub fn commit_all(&mut self, owned_in: Epoch) {
         let epoch = self.epoch;
         let last = match &self.history {

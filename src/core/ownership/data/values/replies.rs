@@ -1,6 +1,6 @@
-//! The reply cache for operations on values. A gateway retries an operation until it gets a reply, possibly with the
-//! next owner, and must get the original reply. Otherwise a counter would be incremented twice, or a caller would find
-//! its own lock taken.
+//! The reply cache for operations on values. A gateway (the sending node, for any frontend) retries an operation until
+//! it gets a reply, possibly with the next owner, and must get the original reply. Otherwise a counter would be
+//! incremented twice, or a caller would find its own lock taken.
 //!
 //! Replies are part of the table. If two tables are merged key by key, only the replies of the later one stay valid.
 //! The other operations are only known to have possibly run.

@@ -47,7 +47,7 @@ pub(super) struct ValueRecovery {
     responded: BTreeSet<Incarnation>,
     /// For each slot, the nodes that got a replica set directly from its owner. Others may have lost one in a restart.
     informed: BTreeMap<Slot, SmallVec<[Incarnation; 4]>>,
-    /// Until when previous owners may have leases.
+    /// Until when previous owners may have read leases.
     lease_deadlines: BTreeMap<Incarnation, Millis>,
 }
 

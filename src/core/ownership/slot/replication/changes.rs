@@ -1,4 +1,4 @@
-//! Writes the log of an owned slot: opens it when the slot is won, and appends each change.
+//! Writes the replication log of an owned slot: opens it when the slot is won, and appends each change.
 use crate::slot::log::{ChangeTarget, Log};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;

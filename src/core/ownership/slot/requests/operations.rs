@@ -156,7 +156,8 @@ impl OwnedSlot<'_> {
         let is_applied = first_with_key.is_some()
             || data.applied().contains(id)
             || self.log_mut().is_some_and(|log| log.is_decided(id));
-        // Check the idempotency key first: such a duplicate has its own sequence number, which no log contains.
+        // Check the idempotency key first: such a duplicate has its own sequence number, which no replication log
+        // contains.
         for first in first_with_key.into_iter().chain(is_retry.then_some(id)) {
             let duplicate = self.deduplicate(&channel, first, id, cx);
             cx.node.counters.duplicate_operations +=
@@ -244,8 +245,8 @@ impl OwnedSlot<'_> {
         let position = stream.and_then(|stream| stream.find(first));
         let committed = stream.map_or(0, |stream| stream.committed().offset);
         let has_evicted = stream.is_some_and(Stream::has_dropped);
-        // A pulled snapshot may have marked it as committed before this node's log does. The number of replicas is then
-        // unknown.
+        // A pulled snapshot may have marked it as committed before this node's replication log does. The number of
+        // replicas is then unknown.
         let is_uncommitted =
             position.is_some_and(|position| self.state.find_uncommitted(position).is_some());
         match position {

@@ -92,7 +92,7 @@ impl<'a> Execution<'a> {
         Some(LeasedJob { key, bytes })
     }
 
-    /// The changes to log.
+    /// The changes for the replication log.
     pub(super) fn into_written(self) -> SmallVec<[ValueSnapshot; 1]> {
         let stamp = self.stamp;
         let in_transaction = self.written.len() > 1 || self.continues_transaction;

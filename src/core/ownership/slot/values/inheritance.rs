@@ -1,17 +1,20 @@
-//! While the cluster has nodes with protocol version 4, a new owner logs the values that it has inherited from earlier
-//! owners. This module builds these changes.
+//! While the cluster has nodes with protocol version 4, a new owner appends to its replication log the values that it
+//! has inherited from earlier owners. This module builds these changes.
 use crate::data::slot_data::SNAPSHOT_PART_BYTES;
 use crate::data::values::ValueTable;
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::peer::{ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 
-/// The changes to log, in this order:
+/// The changes to append to the replication log, in this order:
 ///
 /// 1. The operations that may have been executed. A follower may become the next owner, and must not execute them
 ///    again.
 /// 2. The values that aren't known to be committed, under their existing stamps.
 /// 3. The replies that are still valid, if the owner `trusts_replies`.
+///
+/// `trusts_replies` is false if the slot was won while so many nodes were missing that only they may have the last
+/// acknowledged data. The cached replies may then be out of date.
 pub(super) fn inherited_changes(
     table: &ValueTable,
     epoch: Epoch,

@@ -31,7 +31,7 @@ impl SlotState {
 }
 
 impl OwnedValues<'_, '_> {
-    /// Whether a query can be served at once. If not, it waits for the slot's registered replicas, or for a lease.
+    /// Whether a query can be served at once. If not, it waits for the slot's registered replicas, or for a read lease.
     pub(in crate::slot) fn accepts_reads(&mut self, cx: &mut SlotContext<'_>) -> bool {
         let (slot, must_refuse) = (self.0.id, self.0.state.may_miss_values(cx.now));
         if must_refuse || !self.accepts_requests(cx) {
@@ -44,7 +44,8 @@ impl OwnedValues<'_, '_> {
         has_lease
     }
 
-    /// Logs the deletion of an expired key, before any client sees it as expired. Returns false if the log is full.
+    /// Logs the deletion of an expired key, before any client sees it as expired. Returns false if the replication log
+    /// is full.
     fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
         let (epoch, index) = self.0.state.peek_index(self.0.epoch);
         let mut execution = Execution::new(self.table(), false, Stamp { epoch, index }, cx.now);

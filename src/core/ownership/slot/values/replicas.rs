@@ -26,7 +26,7 @@ pub(crate) enum ValueSource {
     Missing,
     /// From any nodes, because no replica set is known.
     Unregistered,
-    /// From a replica of the last set. The owner of that set may serve reads until its lease expires.
+    /// From a replica of the last set. The owner of that set may serve reads until its read lease expires.
     Replica { leased_until: Millis },
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct OwnerValueState {
     pub(crate) takeover_index: u64,
     /// The set that this owner has chosen last.
     pub(crate) set: Option<Arc<ReplicaSet>>,
-    /// When the last confirmed lease request that counts for this set was sent.
+    /// When the last confirmed read lease request that counts for this set was sent.
     pub(crate) lease_confirmed_at: Option<Millis>,
 }
 
@@ -68,8 +68,8 @@ impl OwnerState {
         has_sets && self.values.source != ValueSource::Missing && !self.has_replicas(node)
     }
 
-    /// The index up to which all registered replicas have the log. `None` unless a majority has registered the set, and
-    /// each replica has the values that this owner took over.
+    /// The index up to which all registered replicas have the replication log. `None` unless a majority has registered
+    /// the set, and each replica has the values that this owner took over.
     pub(crate) fn replicated_index(&self, node: &NodeState) -> Option<u64> {
         let set = self.values.set.as_deref()?;
         let is_registered =

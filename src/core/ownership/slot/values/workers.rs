@@ -1,6 +1,6 @@
-//! The idle workers of a slot's job queues, on all nodes, in order of arrival. Each is a pending query of its gateway,
-//! and the owner responds when a job is available. Gateways repeat the query every few seconds, also to the next owner,
-//! so none of this is replicated.
+//! The idle workers of a slot's job queues, on all nodes, in order of arrival. Each is a pending query of its gateway
+//! (its node), and the owner responds when a job is available. Gateways repeat the query every few seconds, also to the
+//! next owner, so none of this is replicated.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::OwnedValues;
@@ -95,7 +95,7 @@ impl OwnedValues<'_, '_> {
     }
 
     /// Notifies the first idle worker if a job is available. The job needn't be committed: the worker's operation that
-    /// takes it comes later in the log.
+    /// takes it comes later in the replication log.
     pub(super) fn wake_worker(&mut self, queue: &QueueName, cx: &mut SlotContext<'_>) {
         if self.table().next_job(queue, cx.now).is_some()
             && let Some(workers) = &mut self.0.state.workers
