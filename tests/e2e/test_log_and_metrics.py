@@ -143,7 +143,7 @@ async def test_log_levels_can_be_set_per_module():
 async def test_the_events_of_a_claim_carry_its_number():
     async with cluster(2, more='[log]\nlevel = "info,orbweb::engine=debug"\nformat = "json"\n') as c:
         await c[1].wait_for_log("claim.won")
-        lines = [json.loads(line) for line in c[1].log.split("\n")[:-1]]
+        lines = [json.loads(line) for line in c[1].log.split("\n")[:-1] if line.startswith("{")]
     won = next(line for line in lines if line["message"] == "claim.won")
     started = next(line for line in lines if line["message"] == "claim.started" and line["claim"] == won["claim"])
     assert started["slots"] >= won["slots"] > 0, lines
