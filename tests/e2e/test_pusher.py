@@ -384,13 +384,16 @@ async def test_the_python_client_library_connects() -> None:
             return lambda data: loop.call_soon_threadsafe(lambda: events.record(kind=kind, data=data))
 
         client = pysher.Pusher(APP["key"], custom_host=c[0].host, port=c[0].port, secure=False, secret=APP["secret"])
-        client.connection.bind("pusher:connection_established", record("connected"))
-        client.connect()
-        try:
-            await events.next("connected")
+
+        # Runs on the library's thread, so that no reply is read before the handlers are bound.
+        def subscribe(_: object) -> None:
             channel = client.subscribe("private-a")
             channel.bind("pusher_internal:subscription_succeeded", record("subscribed"))
             channel.bind("made", record("made"))
+
+        client.connection.bind("pusher:connection_established", subscribe)
+        client.connect()
+        try:
             await events.next("subscribed")
             await asyncio.to_thread(server_sdk(c[0]).trigger, "private-a", "made", {"n": 1})
             assert json.loads((await events.next("made"))["data"]) == {"n": 1}
