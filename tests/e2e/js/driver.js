@@ -69,7 +69,7 @@ function watchSubscription(sub) {
 }
 
 const commands = {
-  connect({ url, token, tokens, data, timeout }) {
+  connect({ url, token, tokens, data, timeout = 5000 }) {
     const options = {
       websocket: WebSocket,
       eventsource: EventSource,
