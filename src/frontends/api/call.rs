@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::Api;
 use super::concurrency::run_buffered;
 use super::error::ApiError;
-use super::methods::{self, values::with_read_budget};
+use super::methods::{self, values::authorize_reading, values::with_read_budget};
 use super::params::Params;
 use super::requester::{DEADLINE, REPLY_TIMEOUT};
 use super::response::chunked_json;
@@ -73,7 +73,8 @@ impl Api {
         method: &str,
         body: &[u8],
     ) -> Result<Box<RawValue>, ApiError> {
-        let result = match authorize(key, method) {
+        let authorized = authorize(key, method).and_then(|()| authorize_reading(key, method, body));
+        let result = match authorized {
             Ok(()) => {
                 let deadline = Instant::now() + REPLY_TIMEOUT;
                 DEADLINE.scope(deadline, self.dispatch(method, body)).await

@@ -1,5 +1,6 @@
 //! The supported commands. Dispatch, access control, `COMMAND`, `INFO commandstats` and the check before a migration
 //! from Redis all use the one table in `table.rs`.
+mod rights;
 mod table;
 
 use std::sync::LazyLock;
@@ -13,7 +14,6 @@ use super::session::RedisSession;
 use super::session::transaction::TransactionCommand;
 use super::values::Planner;
 use orbweb_client::bus::BusSpace;
-use orbweb_ports::PortRights;
 use table::COMMANDS;
 
 /// Replies to a command immediately, from this node's local state.
@@ -161,22 +161,6 @@ fn lookup_key(arg: &[u8]) -> Option<u128> {
 }
 
 impl RedisCommand {
-    /// Whether a client with these rights may send it.
-    pub fn is_allowed(&self, rights: PortRights) -> bool {
-        match self.kind {
-            CommandKind::Write(_) | CommandKind::ClusterWide(ClusterWideCommand::Flush { .. }) => {
-                rights.manage
-            }
-            CommandKind::Script if self.name == "script|flush" => rights.manage,
-            CommandKind::Publish(_) => rights.publish,
-            CommandKind::Read(_)
-            | CommandKind::Subscribe(_)
-            | CommandKind::ClusterWide(_)
-            | CommandKind::Transaction(TransactionCommand::Watch) => rights.read,
-            _ => rights.read || self.name != "client|list",
-        }
-    }
-
     fn is_subcommand(&self) -> bool {
         self.name.contains('|')
     }

@@ -63,7 +63,8 @@ pub(super) enum RequestOutcome {
 enum Rejection {
     Lookup(LookupError),
     NoAuth,
-    NoPermission(&'static RedisCommand),
+    /// Contains the error reply.
+    NoPermission(Resp),
     /// In RESP2, a subscriber couldn't distinguish the reply from a message.
     SubscriberMode(&'static RedisCommand),
 }
@@ -125,12 +126,12 @@ impl RedisSession {
 
     fn check_request(&self, args: &[&[u8]]) -> Result<&'static RedisCommand, Rejection> {
         let command = commands::lookup(args).map_err(Rejection::Lookup)?;
+        if let Some(rights) = self.rights {
+            command.check_rights(rights, args).map_err(Rejection::NoPermission)?;
+        }
         match (self.rights, command.kind) {
             (None, CommandKind::NoAuth(_)) => Ok(command),
             (None, _) => Err(Rejection::NoAuth),
-            (Some(rights), _) if !command.is_allowed(rights) => {
-                Err(Rejection::NoPermission(command))
-            }
             (_, CommandKind::Subscribe(_) | CommandKind::Unsubscribe(_)) => Ok(command),
             _ if self.is_in_subscriber_mode()
                 && !matches!(command.name, "ping" | "quit" | "reset") =>
@@ -272,11 +273,7 @@ impl RedisSession {
                 }
             },
             Rejection::NoAuth => self.count_rejection("no_login", NOAUTH),
-            Rejection::NoPermission(RedisCommand { name, .. }) => {
-                let text =
-                    format!("NOPERM this API key has no permission to run the '{name}' command");
-                self.count_rejection("no_right", Resp::error(text))
-            }
+            Rejection::NoPermission(error) => self.count_rejection("no_right", error),
             Rejection::SubscriberMode(RedisCommand { name, .. }) => Resp::error(format!(
                 "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
                  are allowed in this context"

@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 use tokio::task_local;
 
 use super::{ApiMethod, run};
+use crate::auth::authorize;
 use crate::error::ApiError;
 use crate::params::{Params, missing_field};
 use crate::schema::*;
 use crate::state::ApiValues;
 use orbweb_client::store::StoreError;
+use orbweb_config::ApiKey;
 use orbweb_config::ApiRight::{Manage, Read};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::value::{
@@ -55,7 +57,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
         name: "value_add",
         right: Manage,
-        summary: "Adds to an integer value. A missing value counts as 0.",
+        summary: "Adds to an integer value. A missing value counts as 0. Also needs the right `read`.",
         params: &[KEY_PARAM, INCREMENT],
         result: ADD_RESULT,
         run: run!(values.add),
@@ -74,7 +76,7 @@ const NEW_VALUE: &[FieldSpec] = &[
     optional("if_absent", Bool, "Only if the key has no value."),
 ];
 const IF_VALUE: &[FieldSpec] = &[
-    optional("if_value", Text, "Only if the key has this value."),
+    optional("if_value", Text, "Only if the key has this value. Also needs the right `read`."),
     optional("if_b64value", Base64, "`if_value` for a binary value, in base64."),
 ];
 const INCREMENT: &[FieldSpec] = &[
@@ -113,6 +115,17 @@ object! {
 /// Runs the commands of one request, which share [`VALUES_READ_BYTES_MAX`].
 pub(crate) async fn with_read_budget<F: Future>(commands: F) -> F::Output {
     READ_BYTES.scope(Cell::new(0), commands).await
+}
+
+/// Fails if a write would reveal a value to a key that may not read: through its result, or through its condition.
+pub(crate) fn authorize_reading(key: &ApiKey, method: &str, body: &[u8]) -> Result<(), ApiError> {
+    let has_condition = || Ok::<_, ApiError>(parse_condition(&mut Params::parse(body)?)? != Condition::Always);
+    match method {
+        _ if key.rights.contains(&Read) => Ok(()),
+        "value_add" => authorize(key, method, Read),
+        "value_set" | "value_delete" if has_condition()? => authorize(key, "if_value", Read),
+        _ => Ok(()),
+    }
 }
 
 impl ApiValues {

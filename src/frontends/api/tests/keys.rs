@@ -80,3 +80,25 @@ async fn metrics_name_the_key_and_not_its_secret() {
     }
     assert!(!text.contains(SHOP) && !text.contains(READER_HASH));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_reveals_a_value_also_needs_the_right_to_read() {
+    let keys = format!(r#"[{{name = "shop", rights = ["manage"], secret = "{SHOP}"}}]"#);
+    let mut config = config();
+    config.api.keys = ApiKeys::read(Raw::Text(&keys)).expect("valid keys");
+    let node = node_with(&config, Vec::new());
+    // Each call lacks its `key`, so one that is authorized gets error 107.
+    for (method, body, code) in [
+        ("value_add", json!({"by": 0}), 103),
+        ("value_set", json!({"value": "a", "if_value": ""}), 103),
+        ("value_delete", json!({"if_b64value": "YQ=="}), 103),
+        ("value_set", json!({"value": "a", "if_absent": true, "if_value": null}), 107),
+        ("value_delete", json!({}), 107),
+    ] {
+        let (_, reply) = node.post_as(SHOP, &format!("/api/{method}"), body.clone()).await;
+        assert_eq!(reply["error"]["code"], code, "{method} {body}");
+        let batch = json!({"commands": [{method: body}]});
+        let (_, reply) = node.post_as(SHOP, "/api/batch", batch).await;
+        assert_eq!(reply["replies"][0]["error"]["code"], code, "{method} in a batch");
+    }
+}
