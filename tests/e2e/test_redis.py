@@ -156,12 +156,13 @@ async def test_an_unknown_command_is_logged_once_counted_and_throttled():
         client = await connect(c[0])
         await client.pipeline([["CLIENT", "SETNAME", "worker-1"], ["CLIENT", "SETINFO", "LIB-NAME", "queues"]])
         started = time.monotonic()
-        await client.pipeline([["LPUSH", "jobs", 1]] * 180 + [[f"other{n}"] for n in range(100)])
+        await client.pipeline([["LPUSH", "jobs", 1]] * 180 + [["hunter2"], ["CONFIG", "hunter2"]] * 50 + [["ZADD"]])
         # The rate limit allows a burst of 200 refusals, and then 100 a second.
         assert time.monotonic() - started > 0.7
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="lpush") == 180
-        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100 - 63
-        await c[0].wait_for_log("other62")
+        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100
+        await c[0].wait_for_log("zadd")
+        assert "hunter2" not in c[0].log, "an unknown word may be a password"
         (line,) = [line for line in c[0].log.splitlines() if "lpush" in line]
         assert all(arg in line for arg in ("redis.unknown_command", "worker-1", "queues"))
 

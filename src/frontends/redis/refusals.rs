@@ -14,10 +14,9 @@ use orbweb_runtime::metrics::{Counter, register};
 use orbweb_runtime::rate_limit::{Rate, TokenBucket};
 use orbweb_runtime::tasks::lock;
 
-/// Maximum number of unknown commands that get their own metric label and log entry.
-const NAMES_MAX: usize = 64;
-/// Maximum length of such a command name.
-const NAME_BYTES_MAX: usize = 32;
+/// The unsupported commands of Redis and its common modules. Only these get their own metric label and log entry: any
+/// other word may be a password that somebody typed in the wrong place.
+const KNOWN_COMMANDS: &str = include_str!("refusals/known_commands.txt");
 /// The label of all other unknown commands.
 const OTHER_LABEL: &str = "other";
 /// A client that is refused more often than this is delayed.
@@ -25,7 +24,7 @@ const REFUSAL_RATE: Rate = Rate::per_second(100);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 struct UnknownCommandLabel {
-    command: String,
+    command: &'static str,
 }
 
 orbweb_runtime::metrics! {
@@ -41,7 +40,7 @@ orbweb_runtime::metrics! {
 #[derive(Debug, Default)]
 pub(super) struct UnknownCommands {
     stats: UnknownCommandStats,
-    logged: Mutex<BTreeSet<String>>,
+    logged: Mutex<BTreeSet<&'static str>>,
 }
 
 impl UnknownCommands {
@@ -53,17 +52,14 @@ impl UnknownCommands {
 
     /// Counts a command, and logs the first occurrence of each name.
     pub(super) fn record(&self, name: &str, entry: &ConnectionEntry) {
-        let is_valid_label = (1..=NAME_BYTES_MAX).contains(&name.len())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"|_-.".contains(&byte));
-        let mut logged = lock(&self.logged);
-        let has_label = is_valid_label && (logged.len() < NAMES_MAX || logged.contains(name));
-        let command = if has_label { name } else { OTHER_LABEL };
-        if logged.insert(command.to_owned()) {
+        let known = KNOWN_COMMANDS.split_ascii_whitespace().find(|known| *known == name);
+        let command = known.unwrap_or(OTHER_LABEL);
+        if lock(&self.logged).insert(command) {
             let ConnectionInfo { name: client, library, address, .. } = entry.info();
             let _span = span::connection(&address).entered();
             tracing::warn!(command, client, library, address, "redis.unknown_command");
         }
-        self.stats.calls.get_or_create(&UnknownCommandLabel { command: command.to_owned() }).add(1);
+        self.stats.calls.get_or_create(&UnknownCommandLabel { command }).add(1);
     }
 }
 

@@ -307,7 +307,7 @@ impl RedisSession {
     fn record_unknown_command(&mut self, name: &str) {
         self.entry.count_refusal("unknown_command");
         self.throttle.record(self.service.started_at);
-        // Unauthenticated clients must not fill the log or use up the metric labels.
+        // Unauthenticated clients must not write to the log or add metric labels.
         if self.rights.is_some() {
             self.service.unknown_commands.record(name, &self.entry);
         }
