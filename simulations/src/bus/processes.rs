@@ -58,9 +58,6 @@ impl BusNode {
     pub(super) fn new(expected: BTreeSet<Incarnation>, started_at: u64, now: Instant) -> Self {
         let memory = MemoryBudget::new(MEMORY_BYTES);
         let mut router = Router::new(memory.clone(), now);
-        SPACES
-            .into_iter()
-            .for_each(|space| router.set_matcher(space, bus_messages::matches_prefix));
         router.set_members(
             &BusMembers { peers: BTreeSet::new(), is_complete: expected.is_empty() },
             now,

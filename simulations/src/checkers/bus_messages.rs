@@ -11,8 +11,8 @@ use orbweb_protocol::ids::Incarnation;
 /// The longest wait for a round or for capacity. A starting node first discovers its peers, and then needs two queries.
 const WAIT_MS_MAX: u64 = 8_000;
 
-/// The simulation's pattern matcher: a prefix match.
-pub(crate) fn matches_prefix(pattern: &[u8], name: &[u8]) -> bool {
+/// The default syntax of patterns: a prefix match.
+fn matches_prefix(pattern: &[u8], name: &[u8]) -> bool {
     name.starts_with(pattern)
 }
 

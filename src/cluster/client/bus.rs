@@ -1,5 +1,5 @@
 //! The bus: cluster-wide pub/sub between application processes. It is protocol-agnostic: a frontend (Redis or
-//! Workerman) supplies names and payloads as bytes, and a matcher for its patterns. Decision 26 gives the reasons.
+//! Workerman) supplies names and payloads as bytes, and the syntax of its patterns. Decision 26 gives the reasons.
 //!
 //! A node sends a message once to each node that has a subscriber in the message's topic space, and the receiving node
 //! matches the name. The messages of one sender stay in order, even across names.
@@ -31,7 +31,7 @@ use orbweb_runtime::tasks::lock;
 use bridge::BridgeQueue;
 pub use bridge::{BridgedNamespace, BridgedSpace, ChannelOptionsLookup};
 pub use message::{
-    BusError, BusMessage, BusSpace, BusTopic, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, PatternMatcher,
+    BusError, BusMessage, BusSpace, BusTopic, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, PatternSyntax,
     TopicKind,
 };
 use queue::SubscriberQueues;
@@ -96,9 +96,9 @@ impl Bus {
         }))
     }
 
-    /// Sets the pattern matcher of a topic space. Without a matcher, no pattern matches.
-    pub fn set_matcher(&self, space: BusSpace, matcher: PatternMatcher) {
-        self.state().router.set_matcher(space, matcher);
+    /// Sets the syntax of a topic space's patterns.
+    pub fn set_syntax(&self, space: BusSpace, syntax: PatternSyntax) {
+        self.state().router.set_syntax(space, syntax);
     }
 
     /// Creates a subscriber without subscriptions. A connection uses one subscriber for all topic spaces.
@@ -171,7 +171,7 @@ impl Bus {
     pub fn names(&self, space: BusSpace, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let state = self.state();
         let (mut names, matches) =
-            (state.router.topics(space, TopicKind::Name), state.router.matcher(space));
+            (state.router.topics(space, TopicKind::Name), state.router.syntax(space).matches);
         drop(state);
         names.retain(|name| pattern.is_none_or(|pattern| matches(pattern, name)));
         names

@@ -1,6 +1,9 @@
 //! Redis' glob-style patterns: `*`, `?`, `[ab]`, `[^a]`, `[a-z]`, and `\` to escape a byte.
 use super::resp::Resp;
+use orbweb_client::bus::PatternSyntax;
 
+/// The syntax of `PSUBSCRIBE`, for the bus.
+pub(super) const SYNTAX: PatternSyntax = PatternSyntax { matches, literals };
 /// Maximum pattern length. Matching takes O(pattern length × name length) time.
 pub const PATTERN_BYTES_MAX: usize = 1 << 10;
 
@@ -40,6 +43,26 @@ pub fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     pattern.iter().all(|byte| *byte == b'*')
 }
 
+/// Returns the runs of literal bytes between the wildcards and classes of a pattern.
+fn literals(mut pattern: &[u8]) -> Vec<Vec<u8>> {
+    let (mut runs, mut run) = (Vec::new(), Vec::new());
+    loop {
+        pattern = match pattern {
+            [] => break,
+            [b'*' | b'?', rest @ ..] => rest,
+            [b'[', b'^', class @ ..] | [b'[', class @ ..] => scan_class(class, 0).1,
+            [b'\\', literal, rest @ ..] | [literal, rest @ ..] => {
+                run.push(*literal);
+                pattern = rest;
+                continue;
+            }
+        };
+        runs.push(std::mem::take(&mut run));
+    }
+    runs.push(run);
+    runs
+}
+
 /// Returns the rest of the pattern if its first element matches the byte.
 fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
@@ -51,13 +74,18 @@ fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     }
 }
 
-/// An unterminated class extends to the end of the pattern.
-fn match_class(mut class: &[u8], byte: u8, expected: bool) -> Option<&[u8]> {
+fn match_class(class: &[u8], byte: u8, expected: bool) -> Option<&[u8]> {
+    let (found, rest) = scan_class(class, byte);
+    (found == expected).then_some(rest)
+}
+
+/// Returns whether a class contains the byte, and the rest of the pattern. An unterminated class extends to the end.
+fn scan_class(mut class: &[u8], byte: u8) -> (bool, &[u8]) {
     let mut found = false;
     loop {
         let (members, rest) = match class {
             [b'\\', literal, rest @ ..] => (*literal..=*literal, rest),
-            [b']', rest @ ..] | rest @ [] => return (found == expected).then_some(rest),
+            [b']', rest @ ..] | rest @ [] => return (found, rest),
             [first, b'-', second, rest @ ..] => (*first.min(second)..=*first.max(second), rest),
             [literal, rest @ ..] => (*literal..=*literal, rest),
         };
@@ -86,6 +114,25 @@ mod tests {
         ] {
             assert!(matches(pattern.as_bytes(), matching.as_bytes()), "{pattern} {matching}");
             assert!(!matches(pattern.as_bytes(), other.as_bytes()), "{pattern} {other}");
+        }
+    }
+
+    #[test]
+    fn the_literals_are_the_text_between_wildcards_and_classes() {
+        assert_eq!(literals(br"*user:?[^a\]]x\*y[bc"), [&b""[..], b"user:", b"", b"x*y", b""]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_matching_name_contains_each_literal(
+            pattern in r"[ab*?^\[\]\\-]{0,8}",
+            names in proptest::collection::vec(r"[ab*^\]\\-]{0,4}", 50),
+        ) {
+            for name in names.iter().filter(|it| matches(pattern.as_bytes(), it.as_bytes())) {
+                for literal in literals(pattern.as_bytes()) {
+                    proptest::prop_assert!(name.contains(str::from_utf8(&literal).unwrap()));
+                }
+            }
         }
     }
 

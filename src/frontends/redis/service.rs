@@ -22,7 +22,7 @@ pub struct RedisService {
 impl RedisService {
     /// Creates the service and registers its metrics in `registry`.
     pub fn new(context: RedisContext, registry: &mut Registry) -> Self {
-        context.bus.set_matcher(BusSpace::Redis, glob::matches);
+        context.bus.set_syntax(BusSpace::Redis, glob::SYNTAX);
         let (counts, unknown) = (CommandCounts::default(), UnknownCommands::new(registry));
         let scripts = Scripts::new(
             context.store.clone(),

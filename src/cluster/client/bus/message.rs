@@ -9,13 +9,31 @@ use orbweb_runtime::memory::MemoryBudget;
 pub const NAME_BYTES_MAX: usize = 64 << 10;
 /// Maximum payload size in bytes. It exceeds Workerman's largest frame, and is half of the largest frame between nodes.
 pub const PAYLOAD_BYTES_MAX: usize = 11 << 20;
-/// Maximum number of distinct patterns per topic space in the cluster. Each message is matched against all of them.
+/// Maximum number of distinct patterns per topic space in the cluster.
 pub(super) const PATTERNS_MAX: usize = 100_000;
+/// Maximum number of patterns that their literal text doesn't tell apart. A message may be matched against all of them.
+pub(super) const SIMILAR_PATTERNS_MAX: usize = 1_000;
 /// A message starts with its topic space (1 byte) and the length of its name (4 bytes).
 const HEADER_BYTES: usize = 5;
 
-/// Returns whether a pattern matches a name. It runs under the bus lock, so its running time must be bounded.
-pub type PatternMatcher = fn(pattern: &[u8], name: &[u8]) -> bool;
+/// The syntax of a protocol's patterns. Its functions run under the bus lock, so their running time must be bounded.
+#[derive(Clone, Copy, Debug)]
+pub struct PatternSyntax {
+    /// Returns whether a pattern matches a name.
+    pub matches: fn(pattern: &[u8], name: &[u8]) -> bool,
+    /// Returns the literal text of a pattern: byte strings that every matching name contains.
+    pub literals: fn(pattern: &[u8]) -> Vec<Vec<u8>>,
+}
+
+/// By default, a pattern matches the names that start with it.
+impl Default for PatternSyntax {
+    fn default() -> Self {
+        Self {
+            matches: |pattern, name| name.starts_with(pattern),
+            literals: |pattern| vec![pattern.to_vec()],
+        }
+    }
+}
 
 /// A topic space: an isolated set of names, used by one protocol. The discriminant is part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -79,10 +97,16 @@ pub enum BusError {
     /// The payload is too large. Contains its size in bytes.
     #[error("the message has {0} bytes; at most {PAYLOAD_BYTES_MAX} are allowed")]
     PayloadTooLarge(usize),
-    /// There is no capacity for another subscription.
+    /// The cluster has reached its limit of patterns.
+    #[error("the cluster may have at most {PATTERNS_MAX} distinct patterns")]
+    TooManyPatterns,
+    /// Too many patterns have the same literal text as this one.
     #[error(
-        "the node has no memory for another subscription (memory_max), or the cluster has reached its limit of {PATTERNS_MAX} patterns"
+        "the cluster may have at most {SIMILAR_PATTERNS_MAX} patterns that differ only in their wildcards"
     )]
+    TooManySimilarPatterns,
+    /// There is no memory for another subscription.
+    #[error("the node has no memory for another subscription: raise `memory_max`")]
     Full,
 }
 

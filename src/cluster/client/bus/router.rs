@@ -5,6 +5,7 @@
 //! query. A *sync round* is a request to all peers that is ordered after everything sent before it. An acknowledgement
 //! shows that both nodes have the same subscription state.
 mod members;
+mod pattern_index;
 mod peer;
 mod receive;
 mod startup_buffer;
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{BusError, BusMessage, BusSpace, BusTopic, PatternMatcher, TopicKind};
+use super::{BusError, BusMessage, BusSpace, BusTopic, PatternSyntax, TopicKind};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_runtime::memory::MemoryBudget;
@@ -102,14 +103,14 @@ impl Router {
         }
     }
 
-    /// Sets the pattern matcher of a topic space.
-    pub fn set_matcher(&mut self, space: BusSpace, matcher: PatternMatcher) {
-        self.table.matchers[space as usize] = matcher;
+    /// Sets the syntax of a topic space's patterns.
+    pub(super) fn set_syntax(&mut self, space: BusSpace, syntax: PatternSyntax) {
+        self.table.set_syntax(space, syntax);
     }
 
-    /// Returns the pattern matcher of a topic space.
-    pub fn matcher(&self, space: BusSpace) -> PatternMatcher {
-        self.table.matchers[space as usize]
+    /// Returns the syntax of a topic space's patterns.
+    pub(super) fn syntax(&self, space: BusSpace) -> PatternSyntax {
+        self.table.syntax(space)
     }
 
     /// Starts the first sync round, and with it all traffic to peers, unless it has already started.

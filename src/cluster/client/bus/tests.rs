@@ -11,10 +11,6 @@ use orbweb_runtime::memory::MemoryCategory;
 
 const SPACE: BusSpace = BusSpace::Redis;
 
-fn prefix_matches(pattern: &[u8], name: &[u8]) -> bool {
-    name.starts_with(pattern)
-}
-
 fn topic(name: &str) -> BusTopic<'_> {
     BusTopic::name(SPACE, name.as_bytes())
 }
@@ -46,7 +42,6 @@ impl BusMesh {
         let buses: Vec<Bus> = (0..nodes).map(|_| Bus::clustered(MemoryBudget::default())).collect();
         let mesh = Self { buses, partitioned: Arc::default(), packet_count: Arc::default() };
         for (me, bus) in (0..).zip(&mesh.buses) {
-            bus.set_matcher(SPACE, prefix_matches);
             let peers = (0..nodes).filter(|node| *node != me).map(Incarnation).collect();
             bus.set_members(&BusMembers { peers, is_complete: true });
             let (buses, partitioned, packets) =
@@ -65,7 +60,6 @@ impl BusMesh {
 #[tokio::test(start_paused = true)]
 async fn a_message_is_delivered_once_for_the_name_and_once_per_matching_pattern() {
     let bus = Bus::standalone(MemoryBudget::default());
-    bus.set_matcher(SPACE, prefix_matches);
     let mut both = subscriber(&bus, "news");
     assert_eq!(both.subscribe(topic("news")), Ok(false));
     assert_eq!(both.subscribe(BusTopic::pattern(SPACE, b"ne")), Ok(true));

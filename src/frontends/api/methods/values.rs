@@ -119,7 +119,8 @@ pub(crate) async fn with_read_budget<F: Future>(commands: F) -> F::Output {
 
 /// Fails if a write would reveal a value to a key that may not read: through its result, or through its condition.
 pub(crate) fn authorize_reading(key: &ApiKey, method: &str, body: &[u8]) -> Result<(), ApiError> {
-    let has_condition = || Ok::<_, ApiError>(parse_condition(&mut Params::parse(body)?)? != Condition::Always);
+    let has_condition =
+        || Ok::<_, ApiError>(parse_condition(&mut Params::parse(body)?)? != Condition::Always);
     match method {
         _ if key.rights.contains(&Read) => Ok(()),
         "value_add" => authorize(key, method, Read),

@@ -7,8 +7,23 @@ use orbweb_ports::PortRights;
 
 /// The writes whose reply says no more about the stored value than whether it exists. All others also need `read`.
 const BLIND_WRITES: [&str; 17] = [
-    "set", "setnx", "setex", "psetex", "mset", "msetnx", "expire", "pexpire", "expireat",
-    "pexpireat", "persist", "del", "unlink", "rename", "renamenx", "copy", "move",
+    "set",
+    "setnx",
+    "setex",
+    "psetex",
+    "mset",
+    "msetnx",
+    "expire",
+    "pexpire",
+    "expireat",
+    "pexpireat",
+    "persist",
+    "del",
+    "unlink",
+    "rename",
+    "renamenx",
+    "copy",
+    "move",
 ];
 
 impl RedisCommand {
@@ -62,11 +77,15 @@ mod tests {
         let revealing = "getset k v,getdel k,getex k,set k v nx GET,incr k,decr k,incrby k 0,decrby k 0,\
                          incrbyfloat k 0,append k v,setrange k 0 v";
         for request in revealing.split(',') {
-            let allowed = [write_only, read_only, PortRights::ALL].map(|it| is_allowed(request, it));
+            let allowed =
+                [write_only, read_only, PortRights::ALL].map(|it| is_allowed(request, it));
             assert_eq!(allowed, [false, false, true], "{request}");
         }
         for request in ["set get get", "set k v nx", "del k", "expire k 1", "rename a b"] {
-            assert!(is_allowed(request, write_only) && !is_allowed(request, read_only), "{request}");
+            assert!(
+                is_allowed(request, write_only) && !is_allowed(request, read_only),
+                "{request}"
+            );
         }
     }
 }

@@ -6,14 +6,17 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::SubscriberKey;
+use super::pattern_index::PatternIndex;
 use super::wire::PeerMessage;
 use crate::bus::message::PATTERNS_MAX;
-use crate::bus::{BusError, BusSpace, BusTopic, NAME_BYTES_MAX, PatternMatcher, TopicKind};
+use crate::bus::{BusError, BusSpace, BusTopic, NAME_BYTES_MAX, PatternSyntax, TopicKind};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
 /// Approximate memory overhead of a topic, in addition to its name.
 const TOPIC_BYTES: usize = 320;
+/// Approximate memory overhead of a pattern in the index.
+const INDEX_ENTRY_BYTES: usize = 128;
 /// Approximate memory overhead of a subscription, in this table and in its subscriber.
 const SUBSCRIPTION_BYTES: usize = 96;
 
@@ -68,7 +71,8 @@ type TopicsByName = BTreeMap<Bytes, TopicSubscribers>;
 pub(super) struct SubscriptionTable {
     /// Indexed by topic space and kind.
     topics: [[TopicsByName; TopicKind::ALL.len()]; BusSpace::ALL.len()],
-    pub(super) matchers: [PatternMatcher; BusSpace::ALL.len()],
+    /// The patterns in `topics`, by topic space.
+    patterns: [PatternIndex; BusSpace::ALL.len()],
     /// The number of local subscriptions, by topic space.
     pub(super) subscriptions: [u64; BusSpace::ALL.len()],
     memory_tracker: MemoryTracker,
@@ -76,13 +80,23 @@ pub(super) struct SubscriptionTable {
 
 impl SubscriptionTable {
     pub(super) fn new(memory: &MemoryBudget) -> Self {
-        let match_nothing: PatternMatcher = |_, _| false;
         Self {
             topics: Default::default(),
-            matchers: [match_nothing; BusSpace::ALL.len()],
+            patterns: Default::default(),
             subscriptions: Default::default(),
             memory_tracker: memory.tracker(MemoryCategory::Clients),
         }
+    }
+
+    /// Sets the syntax of a topic space, and indexes the patterns that peers have already sent.
+    pub(super) fn set_syntax(&mut self, space: BusSpace, syntax: PatternSyntax) {
+        let mut index = PatternIndex::new(syntax);
+        self.by_name(space, TopicKind::Pattern).keys().for_each(|it| index.insert(it.clone()));
+        self.patterns[space as usize] = index;
+    }
+
+    pub(super) fn syntax(&self, space: BusSpace) -> PatternSyntax {
+        self.patterns[space as usize].syntax
     }
 
     pub(super) fn by_name(&self, space: BusSpace, kind: TopicKind) -> &TopicsByName {
@@ -99,12 +113,11 @@ impl SubscriptionTable {
         space: BusSpace,
         name: &'a [u8],
     ) -> impl Iterator<Item = (Option<&'a Bytes>, &'a TopicSubscribers)> {
-        let matches = self.matchers[space as usize];
         let exact =
             self.by_name(space, TopicKind::Name).get(name).map(|subscribers| (None, subscribers));
-        let patterns = self.by_name(space, TopicKind::Pattern).iter();
-        let patterns = patterns.filter(move |(pattern, _)| matches(pattern, name));
-        exact.into_iter().chain(patterns.map(|(pattern, subscribers)| (Some(pattern), subscribers)))
+        let by_pattern = self.by_name(space, TopicKind::Pattern);
+        let patterns = self.patterns[space as usize].matching(name).into_iter();
+        exact.into_iter().chain(patterns.filter_map(|it| Some((Some(it), by_pattern.get(it)?))))
     }
 
     /// Adds a new local subscription. Returns the table's shared copy of the topic's name.
@@ -116,17 +129,21 @@ impl SubscriptionTable {
         if topic.name.len() > NAME_BYTES_MAX {
             return Err(BusError::NameTooLong(topic.name.len()));
         }
-        let topics = &mut self.topics[topic.space as usize][topic.kind as usize];
+        let topics = self.by_name(topic.space, topic.kind);
         let known = topics.get_key_value(topic.name).map(|(name, _)| name.clone());
-        let bytes = if known.is_none() { TOPIC_BYTES + topic.name.len() } else { 0 };
-        let is_at_pattern_limit = topic.kind == TopicKind::Pattern && topics.len() >= PATTERNS_MAX;
-        if (known.is_none() && is_at_pattern_limit)
-            || !self.memory_tracker.try_add(bytes + SUBSCRIPTION_BYTES)
-        {
+        if known.is_none() && topic.kind == TopicKind::Pattern {
+            if topics.len() >= PATTERNS_MAX {
+                return Err(BusError::TooManyPatterns);
+            } else if !self.patterns[topic.space as usize].has_room_for(topic.name) {
+                return Err(BusError::TooManySimilarPatterns);
+            }
+        }
+        let bytes = if known.is_none() { topic_bytes(topic) } else { 0 };
+        if !self.memory_tracker.try_add(bytes + SUBSCRIPTION_BYTES) {
             return Err(BusError::Full);
         }
-        let name = known.unwrap_or_else(|| Bytes::copy_from_slice(topic.name));
-        let is_new = topics.entry(name.clone()).or_default().local.insert(key);
+        let name = known.unwrap_or_else(|| self.insert_topic(topic));
+        let is_new = self.get_mut(topic).is_some_and(|it| it.local.insert(key));
         debug_assert!(is_new, "a subscriber never subscribes to a topic twice");
         self.subscriptions[topic.space as usize] += 1;
         Ok(name)
@@ -143,11 +160,12 @@ impl SubscriptionTable {
     /// Sets the subscriber count of a topic on a peer. Returns whether the peer had subscribers before. The peer has
     /// already accepted the subscriptions, so they are charged to this node's memory even if it is low.
     pub(super) fn set_remote(&mut self, topic: BusTopic<'_>, count: RemoteCount) -> bool {
+        if self.get_mut(topic).is_none() {
+            self.memory_tracker.add(topic_bytes(topic));
+            self.insert_topic(topic);
+        }
         let topics = &mut self.topics[topic.space as usize][topic.kind as usize];
-        let subscribers = topics.entry(Bytes::copy_from_slice(topic.name)).or_insert_with(|| {
-            self.memory_tracker.add(TOPIC_BYTES + topic.name.len());
-            TopicSubscribers::default()
-        });
+        let Some(subscribers) = topics.get_mut(topic.name) else { return false };
         let existed = subscribers.remove_node(count.node);
         if existed {
             self.memory_tracker.sub(size_of::<RemoteCount>());
@@ -164,13 +182,16 @@ impl SubscriptionTable {
 
     /// Removes all subscriber counts of a peer.
     pub(super) fn remove_node(&mut self, node: Incarnation) {
-        for topics in self.topics.iter_mut().flatten() {
-            topics.retain(|name, subscribers| {
+        for (space, kind) in spaces_and_kinds() {
+            self.topics[space as usize][kind as usize].retain(|name, subscribers| {
                 if subscribers.remove_node(node) {
                     self.memory_tracker.sub(size_of::<RemoteCount>());
                 }
                 if subscribers.is_empty() {
-                    self.memory_tracker.sub(TOPIC_BYTES + name.len());
+                    self.memory_tracker.sub(topic_bytes(BusTopic { space, kind, name }));
+                    if kind == TopicKind::Pattern {
+                        self.patterns[space as usize].remove(name);
+                    }
                 }
                 !subscribers.is_empty()
             });
@@ -198,9 +219,7 @@ impl SubscriptionTable {
 
     /// Builds such a message for each topic that has local subscribers.
     pub(super) fn count_messages(&self) -> impl Iterator<Item = PeerMessage> {
-        let sets =
-            BusSpace::ALL.into_iter().flat_map(|space| TopicKind::ALL.map(|kind| (space, kind)));
-        sets.flat_map(|(space, kind)| {
+        spaces_and_kinds().flat_map(|(space, kind)| {
             let subscribed = self
                 .by_name(space, kind)
                 .iter()
@@ -210,13 +229,35 @@ impl SubscriptionTable {
         })
     }
 
+    /// Adds a topic without subscribers. Returns the table's shared copy of its name.
+    fn insert_topic(&mut self, BusTopic { space, kind, name }: BusTopic<'_>) -> Bytes {
+        let name = Bytes::copy_from_slice(name);
+        self.topics[space as usize][kind as usize].insert(name.clone(), Default::default());
+        if kind == TopicKind::Pattern {
+            self.patterns[space as usize].insert(name.clone());
+        }
+        name
+    }
+
     fn remove_if_empty(&mut self, topic: BusTopic<'_>) {
         let topics = &mut self.topics[topic.space as usize][topic.kind as usize];
         if topics.get(topic.name).is_some_and(TopicSubscribers::is_empty) {
             topics.remove(topic.name);
-            self.memory_tracker.sub(TOPIC_BYTES + topic.name.len());
+            self.memory_tracker.sub(topic_bytes(topic));
+            if topic.kind == TopicKind::Pattern {
+                self.patterns[topic.space as usize].remove(topic.name);
+            }
         }
     }
+}
+
+fn spaces_and_kinds() -> impl Iterator<Item = (BusSpace, TopicKind)> {
+    BusSpace::ALL.into_iter().flat_map(|space| TopicKind::ALL.map(|kind| (space, kind)))
+}
+
+fn topic_bytes(topic: BusTopic<'_>) -> usize {
+    let index_bytes = if topic.kind == TopicKind::Pattern { INDEX_ENTRY_BYTES } else { 0 };
+    TOPIC_BYTES + index_bytes + topic.name.len()
 }
 
 fn count_message(space: BusSpace, kind: TopicKind, name: Bytes, subscribers: usize) -> PeerMessage {
