@@ -232,3 +232,14 @@ async def test_a_script_has_the_permissions_of_its_api_key() -> None:
         for call in ("'set', 'k', 1", "'publish', 'c', 1"):
             with pytest.raises(redis.exceptions.NoPermissionError):
                 reader.eval(f"return redis.call({call})", 0)
+
+
+async def test_a_script_reveals_no_value_to_a_key_that_may_only_write() -> None:
+    key = '{name = "writer", rights = ["manage"], secret = "writer-0123456789"}'
+    config = settings.config("[redis]\napi_keys = true").replace(f'"{settings.API_KEY}"', key)
+    async with redis_cluster(1, config=config) as c:
+        writer = redis.Redis("127.0.0.1", c[0].redis_port, password="writer-0123456789")
+        assert writer.eval("return redis.call('set', KEYS[1], 1)", 1, "k") == b"OK"
+        for call in ("'set', KEYS[1], 2, 'get'", "'getset', KEYS[1], 2", "'incrby', KEYS[1], 0"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                writer.eval(f"return redis.call({call})", 1, "k")

@@ -43,7 +43,7 @@ impl RedisCommand {
     }
 
     /// Whether a client with these rights may send the command without options.
-    pub fn is_allowed(&self, rights: PortRights) -> bool {
+    fn is_allowed(&self, rights: PortRights) -> bool {
         match self.kind {
             CommandKind::Write(_) => {
                 rights.manage && (rights.read || BLIND_WRITES.contains(&self.name))

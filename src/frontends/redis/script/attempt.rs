@@ -98,11 +98,8 @@ impl ScriptAttempt {
             }
         };
         let ScriptCaller { database, rights } = self.call.caller;
-        if !command.is_allowed(rights) {
-            let name = command.name;
-            return Resp::error(format!(
-                "NOPERM this API key has no permission to run the '{name}' command"
-            ));
+        if let Err(error) = command.check_rights(rights, args) {
+            return error;
         }
         match command.kind {
             CommandKind::Write(_) | CommandKind::Publish(_) if !self.call.may_write => {
