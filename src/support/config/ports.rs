@@ -103,7 +103,8 @@ declare_settings! {
         /// A file that contains this password, instead of `redis.password`.
         pub password_file: Option<PathBuf> => reloadable;
         /// Whether each key in `api.keys` is also a password for the Redis port. The right `publish` allows publishing,
-        /// `read` allows subscribing and reading values, and `manage` allows writing values.
+        /// `read` allows subscribing and reading values, and `manage` allows writing values. A write that returns a
+        /// value or its length, such as `INCR`, needs `manage` and `read`.
         pub api_keys: bool = false => reloadable;
         /// The master name that clients query a Sentinel for. Must be the same on all nodes.
         pub sentinel_name: String = "mymaster".to_owned() =>

@@ -11,7 +11,7 @@ pub const NAME_BYTES_MAX: usize = 64 << 10;
 pub const PAYLOAD_BYTES_MAX: usize = 11 << 20;
 /// Maximum number of distinct patterns per topic space in the cluster.
 pub(super) const PATTERNS_MAX: usize = 100_000;
-/// Maximum number of patterns that their literal text doesn't tell apart. A message may be matched against all of them.
+/// Maximum number of patterns in one bucket of the pattern index. A message may be matched against all of them.
 pub(super) const SIMILAR_PATTERNS_MAX: usize = 1_000;
 /// A message starts with its topic space (1 byte) and the length of its name (4 bytes).
 const HEADER_BYTES: usize = 5;
@@ -102,7 +102,7 @@ pub enum BusError {
     TooManyPatterns,
     /// Too many patterns have the same literal text as this one.
     #[error(
-        "the cluster may have at most {SIMILAR_PATTERNS_MAX} patterns that differ only in their wildcards"
+        "the cluster may have at most {SIMILAR_PATTERNS_MAX} patterns with the same literal text: add text outside the wildcards"
     )]
     TooManySimilarPatterns,
     /// There is no memory for another subscription.

@@ -5,7 +5,7 @@ use crate::resp::Resp;
 use crate::session::transaction::TransactionCommand;
 use orbweb_ports::PortRights;
 
-/// The writes whose reply says no more about the stored value than whether it exists. All others also need `read`.
+/// The writes whose reply reveals only whether the key exists. All others also need `read`.
 const BLIND_WRITES: [&str; 17] = [
     "set",
     "setnx",

@@ -1,6 +1,6 @@
 //! Finds the patterns that may match a name, without trying each one.
 //!
-//! A name that matches a pattern contains all of the pattern's literal text. So the index files each pattern under one
+//! A name that matches a pattern contains all of the pattern's literal text. So the index stores each pattern under one
 //! *n-gram*: up to eight consecutive literal bytes, wherever they are in the pattern. A lookup visits the name's n-grams.
 use std::collections::HashMap;
 
@@ -39,7 +39,7 @@ impl PatternIndex {
         Self { syntax, ..Self::default() }
     }
 
-    /// Whether a new pattern has an n-gram that few enough other patterns use.
+    /// Whether one of the buckets for a new pattern is below its limit.
     pub(super) fn has_room_for(&self, pattern: &[u8]) -> bool {
         self.bucket(self.rarest_ngram(pattern)).len() < SIMILAR_PATTERNS_MAX
     }
@@ -94,7 +94,7 @@ impl PatternIndex {
         ngrams.min_by_key(|ngram| self.bucket(*ngram).len()).unwrap_or_default()
     }
 
-    /// The n-grams under which a pattern may be filed; at least one.
+    /// The n-grams under which a pattern may be stored; at least one.
     fn ngrams(&self, pattern: &[u8]) -> Vec<Ngram> {
         let literals = (self.syntax.literals)(pattern);
         let literals = literals.iter().filter(|literal| !literal.is_empty());
