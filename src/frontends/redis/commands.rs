@@ -6,6 +6,8 @@ mod table;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::future::BoxFuture;
+
 use super::cluster_wide::ClusterWideCommand;
 use super::errors::{QUOTED_BYTES_MAX, quoted, wrong_arity};
 use super::pubsub::PubSubType;
@@ -18,6 +20,10 @@ use table::COMMANDS;
 
 /// Replies to a command immediately, from this node's local state.
 pub type LocalHandler = fn(&mut RedisSession, &[&[u8]]) -> Result<Resp, Resp>;
+
+/// Like [`LocalHandler`], but may wait for the cluster.
+pub type AsyncHandler =
+    for<'a> fn(&'a mut RedisSession, &'a [&'a [u8]]) -> BoxFuture<'a, Result<Resp, Resp>>;
 
 /// An entry of the command table.
 #[derive(Debug)]
@@ -60,6 +66,8 @@ pub enum CommandKind {
     Script,
     /// Is handled by this node alone.
     Local(LocalHandler),
+    /// Like `Local`, but may wait for the cluster.
+    LocalAsync(AsyncHandler),
     /// Like `Local`, but also allowed before authentication.
     NoAuth(LocalHandler),
     /// A container command: the second argument names a subcommand, which has its own table entry.

@@ -206,6 +206,7 @@ impl RedisSession {
     async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
             CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),
+            CommandKind::LocalAsync(reply) => reply(self, args).await,
             CommandKind::ClusterWide(cluster_command) => {
                 cluster_command.execute(&self.service.context, self.database, args).await
             }
