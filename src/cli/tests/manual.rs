@@ -93,8 +93,9 @@ fn channel_options_table() -> String {
         "| key | allowed values | default | in `[inbox]` | meaning |\n| --- | --- | --- | --- | --- |\n",
     );
     for setting in CHANNEL_SETTINGS.iter() {
-        let default_in =
-            |group| setting.get(group).map(|value| format!("`{value}`")).unwrap_or_default();
+        let default_in = |namespace| {
+            setting.get(namespace).map(|value| format!("`{value}`")).unwrap_or_default()
+        };
         writeln!(
             table,
             "| `{}` | {} | {} | {} | {} |",

@@ -28,7 +28,8 @@ pub(super) struct BacklogLimits {
 }
 
 impl BacklogLimits {
-    /// Hellos, pings and gossip: two seconds of gossip at its peak rate. Older gossip is worthless.
+    /// The link stream, a fourth QUIC stream beside the three lanes, carries hellos, pings and gossip. The limit is two
+    /// seconds of gossip at its peak rate: older gossip is worthless.
     pub(super) const LINK: Self = Self { frames: 64, bytes: 4 << 20 };
     /// Claims and acknowledgements: as many as 10,000 operations cause in a second, or one frame of the maximum size.
     pub(super) const CONTROL: Self = Self { frames: 16 << 10, bytes: 2 * LANE_FRAME_BYTES_MAX };

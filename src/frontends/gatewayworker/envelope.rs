@@ -14,6 +14,7 @@ pub trait NodeTransport: Send + Sync {
 }
 
 /// A message to another node. The sender of a request chooses `request_id`, and the response repeats it.
+/// The `rename`s are the names on the wire, which must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Envelope {
     /// A packet of the reliable channel between peer gateways.

@@ -21,15 +21,15 @@ impl Config {
             ]);
         }
         let named = self.channels.namespaces.iter();
-        let named = named.map(|(name, group)| (format!("namespaces.{name}"), group));
-        for (table, group) in named.chain([
+        let named = named.map(|(name, namespace)| (format!("namespaces.{name}"), namespace));
+        for (table, namespace) in named.chain([
             ("channels".to_owned(), &self.channels.without_namespace),
             ("inbox".to_owned(), &self.channels.inbox),
         ]) {
             names.extend([
-                (format!("{table}.subscribe_hook"), &group.subscribe_hook),
-                (format!("{table}.sub_refresh_hook"), &group.sub_refresh_hook),
-                (format!("{table}.publish_hook"), &group.publish_hook),
+                (format!("{table}.subscribe_hook"), &namespace.subscribe_hook),
+                (format!("{table}.sub_refresh_hook"), &namespace.sub_refresh_hook),
+                (format!("{table}.publish_hook"), &namespace.publish_hook),
             ]);
         }
         names
