@@ -105,6 +105,13 @@ impl Metrics for NodeMetrics {
             /// Bytes of values and queued jobs. Steady growth: an application sets values without a TTL, or no worker
             /// consumes its jobs
             "orbweb_memory_values" => gauge(status.stored_bytes.values),
+            /// The limit for orbweb_memory_values. Near it: declare `values.caches`, raise `values.memory_max`, or add
+            /// nodes
+            "orbweb_memory_values_max" => gauge(status.values_max_bytes),
+            /// Values that expired on this node as their owner
+            "orbweb_values_expired" => counter(counters.values_expired),
+            /// Cached values that this node has evicted. Growing while the hit rate falls: raise `values.memory_max`
+            "orbweb_values_evicted" => counter(counters.values_evicted),
             /// Bytes of presence entries. Large: shorten the info claim in tokens
             "orbweb_memory_presence" => gauge(status.stored_bytes.presence),
             /// Operations refused with error 507, because this node or a replica is out of memory. Any: add memory or

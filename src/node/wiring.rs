@@ -296,6 +296,7 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
         state_machine.disk().require_sync();
     }
     state_machine.set_shards(config.client.threads());
+    state_machine.set_value_settings(config.values.to_settings());
     state_machine.set_webhook_filter(config.webhook_event_filter());
     SharedStateMachine::new(state_machine.into())
 }

@@ -34,8 +34,9 @@ fn retained_items(data: &SlotData) -> BTreeSet<RetainedItem<'_>> {
     let retained =
         retained.map(|(channel, operation, _)| RetainedItem::Publication(channel, operation));
     let users = data.users().map(|(user, it)| RetainedItem::User(user, it.changes().collect()));
-    let values =
-        data.values.snapshot_entries(Millis(0)).map(|it| RetainedItem::Value(it.key, it.stamp));
+    // Each replica purges its tombstones on its own, so the disk may have more of them.
+    let values = data.values.snapshot_entries(Millis(0)).filter(|it| it.value.is_some());
+    let values = values.map(|it| RetainedItem::Value(it.key, it.stamp));
     retained.chain(users).chain(values).collect()
 }
 

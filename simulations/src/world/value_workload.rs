@@ -87,6 +87,11 @@ impl World {
                 let acknowledged = &self.clients.persistent_values.acknowledged;
                 let chosen = self.rng.random_range(0..acknowledged.len().max(1));
                 let Some(&number) = acknowledged.keys().nth(chosen) else { return Ok(()) };
+                if chosen % 3 == 0 {
+                    // Replicated as a delta, which must leave the value as it is on every replica.
+                    let step = ValueStep::new(key("v", number), ValueEdit::SetTtl(Ttl::Infinite));
+                    self.run_step(node, step, ValueOp::Unchecked)?;
+                }
                 self.send_value_query(
                     node,
                     ValueQuery::Read(key("v", number)),

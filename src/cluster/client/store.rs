@@ -31,7 +31,7 @@ use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueKey, ValueLimitError, ValueQuery,
-    ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep,
+    ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep, ValueUsage,
 };
 use orbweb_runtime::tasks::lock;
 pub use outage::Outage;
@@ -154,29 +154,32 @@ impl Store {
 
     /// Reads a key. The result reflects all writes that were acknowledged earlier, on any node.
     pub fn read(&self, key: ValueKey) -> StoreFuture<ValueState> {
-        if let Some(state) = self.0.local.as_ref().and_then(|local| local.read(&key)) {
-            return StoreFuture(FutureState::Ready(Some(Ok(state))));
-        }
-        self.query_key(key)
+        self.read_after(None, key, true)
     }
 
-    /// Reads a key without overtaking the `previous` read, if that is in the same slot.
+    /// Reads a key without overtaking the `previous` read, if that is in the same slot. Unless the caller `needs_bytes`,
+    /// the result may omit them: see [`ValueState::omitted_bytes`].
     pub fn read_after(
         &self,
         previous: Option<&StoreFuture<ValueState>>,
         key: ValueKey,
+        needs_bytes: bool,
     ) -> StoreFuture<ValueState> {
-        match previous {
-            Some(StoreFuture(FutureState::Pending(..))) => self.query_key(key),
-            _ => self.read(key),
+        let must_queue = matches!(previous, Some(StoreFuture(FutureState::Pending(..))));
+        let local = self.0.local.as_ref().filter(|_| !must_queue);
+        if let Some(state) = local.and_then(|local| local.read(&key)) {
+            return StoreFuture(FutureState::Ready(Some(Ok(state))));
         }
-    }
-
-    fn query_key(&self, key: ValueKey) -> StoreFuture<ValueState> {
-        self.query(ValueQuery::Read(key), |reply| match reply {
+        let query = if needs_bytes { ValueQuery::Read(key) } else { ValueQuery::Metadata(key) };
+        self.query(query, |reply| match reply {
             Reply::Value(ValueResponse::State(state)) => Some(state),
             _ => None,
         })
+    }
+
+    /// The memory that values use on this node.
+    pub fn local_usage(&self) -> Option<ValueUsage> {
+        Some(lock(&self.0.local.as_ref()?.state_machine).ownership().value_usage())
     }
 
     /// Runs a transaction. It completes once enough nodes store its changes.

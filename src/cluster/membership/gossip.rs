@@ -294,8 +294,9 @@ impl GossipTask {
     async fn announce_headroom(&mut self, handle: &ChitchatHandle, announced: &mut Headroom) {
         let headroom = *self.context.headroom.borrow_and_update();
         if std::mem::replace(announced, headroom) != headroom {
-            let text = metadata::encode_headroom(headroom);
-            handle.with_chitchat(|it| it.self_node_state().set(metadata::HEADROOM, text)).await;
+            for (key, text) in metadata::encode_headroom(headroom) {
+                handle.with_chitchat(|it| it.self_node_state().set(key, text)).await;
+            }
         }
     }
 

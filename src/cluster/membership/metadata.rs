@@ -156,6 +156,8 @@ const WEIGHT: &str = "weight";
 pub(super) const STABLE_MEMBERSHIPS: &str = "stable";
 /// Gossip key of the headroom.
 pub(super) const HEADROOM: &str = "room";
+/// Gossip key of the headroom for values. It is separate because release 0.3 treats an unknown headroom as exhausted.
+const VALUE_HEADROOM: &str = "values";
 const GATEWAYWORKER: &str = "gatewayworker";
 const REDIS: &str = "redis";
 /// Gossip key of the PHP gateways.
@@ -182,7 +184,7 @@ impl MemberMetadata {
             pairs.push((MEMBER_DIGEST, self.encode_member_digest()));
         }
         if self.headroom != Headroom::Enough {
-            pairs.push((HEADROOM, encode_headroom(self.headroom).to_owned()));
+            pairs.extend(encode_headroom(self.headroom).map(|(key, text)| (key, text.to_owned())));
         }
         if !self.stable_memberships.is_empty() {
             pairs.push((STABLE_MEMBERSHIPS, self.encode_stable_memberships()));
@@ -280,7 +282,7 @@ impl MemberMetadata {
             copies,
             slots: parse_number(SLOTS, required(SLOTS)?)?,
             weight,
-            headroom: value_of(HEADROOM).map_or(Headroom::Enough, parse_headroom),
+            headroom: parse_headroom(value_of(HEADROOM), value_of(VALUE_HEADROOM)),
             // Workers can only be given an IPv4 address, so any other value is ignored.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
             redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),
@@ -289,14 +291,17 @@ impl MemberMetadata {
     }
 }
 
-/// Encodes the value of [`HEADROOM`].
-pub(super) fn encode_headroom(headroom: Headroom) -> &'static str {
-    match headroom {
-        Headroom::Enough => "enough",
-        Headroom::Low => "little",
-        Headroom::Exhausted => "no",
-        Headroom::DiskFailed => "no disk",
-    }
+/// Encodes the headroom as gossip key-value pairs.
+pub(super) fn encode_headroom(headroom: Headroom) -> [(&'static str, &'static str); 2] {
+    let (all, values) = match headroom {
+        Headroom::Enough => ("enough", ""),
+        Headroom::ValuesLow => ("enough", "low"),
+        Headroom::ValuesFull => ("enough", "full"),
+        Headroom::Low => ("little", ""),
+        Headroom::Exhausted => ("no", ""),
+        Headroom::DiskFailed => ("no disk", ""),
+    };
+    [(HEADROOM, all), (VALUE_HEADROOM, values)]
 }
 
 /// Encodes the addresses of PHP gateways as a comma-separated list.
@@ -310,10 +315,12 @@ fn parse_gateways(text: &str) -> Vec<SocketAddrV4> {
 }
 
 /// An unknown value comes from a newer version and means even less headroom, so it counts as `Headroom::Exhausted`.
-fn parse_headroom(text: &str) -> Headroom {
+fn parse_headroom(all: Option<&str>, values: Option<&str>) -> Headroom {
+    let all = all.unwrap_or("enough");
+    let values = values.filter(|_| all == "enough").unwrap_or("");
     Headroom::ALL
         .into_iter()
-        .find(|headroom| encode_headroom(*headroom) == text)
+        .find(|headroom| encode_headroom(*headroom).map(|(_, text)| text) == [all, values])
         .unwrap_or(Headroom::Exhausted)
 }
 

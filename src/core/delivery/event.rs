@@ -322,6 +322,8 @@ pub struct StateMachineStatus {
     pub missing_values: MissingValues,
     /// The memory used by stored data, by kind.
     pub stored_bytes: MemoryBreakdown,
+    /// The limit for the bytes of values.
+    pub values_max_bytes: u64,
     /// Counters since the node started.
     pub counters: SlotCounters,
 }

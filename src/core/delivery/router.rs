@@ -25,7 +25,7 @@ use control::ControlCommands;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::peer::{ControlCommand, PeerFrame, Query, RangeTerm};
+use orbweb_protocol::peer::{ControlCommand, ControlResult, Lane, PeerFrame, Query, RangeTerm};
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
@@ -182,6 +182,15 @@ impl Router {
                     }
                     ControlCommand::Channels { pattern } => {
                         self.searches.find_channels(remote_id, pattern, interests, context);
+                    }
+                    ControlCommand::Keys(space) => {
+                        let summary = context.ownership.key_summary(*space, context.now);
+                        let result = ControlResult::Keys(Box::new(summary));
+                        context.out.send(
+                            from,
+                            Lane::Data,
+                            PeerFrame::ControlResult { number, result },
+                        );
                     }
                     ControlCommand::Count => {
                         self.searches.start(

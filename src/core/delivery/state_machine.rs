@@ -18,7 +18,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ValueKey, ValueState};
+use orbweb_protocol::value::{ValueKey, ValueSettings, ValueState};
 
 /// Capacity that the frame buffers keep between events.
 const FRAME_BUFFER_CAPACITY: usize = 256;
@@ -268,6 +268,7 @@ impl StateMachine {
             replication: report,
             missing_values: self.ownership.missing_values(),
             stored_bytes: usage.breakdown,
+            values_max_bytes: usage.values_max_bytes,
             counters: self.ownership.counters(),
         }
     }
@@ -312,6 +313,11 @@ impl StateMachine {
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.ownership.set_memory_limit(bytes);
         self.router.set_memory_limit(bytes);
+    }
+
+    /// Sets how much memory values may use, and which of them may be evicted.
+    pub fn set_value_settings(&mut self, settings: ValueSettings) {
+        self.ownership.set_value_settings(settings);
     }
 
     /// The memory used by streams, records, and operations of local clients that wait for owners.

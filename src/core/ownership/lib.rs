@@ -61,7 +61,8 @@
 //! (`data/values/replies.rs`). Only a replica set that is registered with a majority can commit values
 //! (`slot/values/replicas.rs`), and the next owner waits for one of these replicas (`procedures/claim/values.rs`). When two
 //! tables are merged, one of them usually wins as a whole (`data/values/merge.rs`). Jobs are values, too, and the
-//! owner tracks the idle workers (`slot/values/workers.rs`).
+//! owner tracks the idle workers (`slot/values/workers.rs`). The owner also logs the removal of values that have expired
+//! (`slot/values/removal.rs`), or that it evicts from a cache (`procedures/eviction.rs`).
 //!
 //! **Webhooks.** The owner knows which users are online, which channels have subscribers (`slot/presence.rs`), and
 //! which connections a user has (`slot/connections.rs`). If the backend subscribes to these events, each change creates

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::cluster::state::ClusterState;
 use super::data::slot_data::SlotData;
 use super::procedures::claim::Claims;
+use super::procedures::eviction::Eviction;
 use super::procedures::learner::Learner;
 use super::procedures::leases::Leases;
 use super::procedures::orphans::Orphans;
@@ -31,6 +32,7 @@ use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotTail};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::ValueSettings;
 
 /// The ownership state machine of one node.
 #[derive(Debug)]
@@ -46,6 +48,7 @@ pub struct Ownership {
     pub(super) leases: Leases,
     pub(super) registrations: Registrations,
     pub(super) webhooks: WebhookDispatch,
+    pub(super) eviction: Eviction,
     learner: Learner,
     replication_timers: ReplicationTimers,
 }
@@ -71,6 +74,7 @@ impl Ownership {
             leases: Leases::default(),
             registrations: Registrations::default(),
             webhooks: WebhookDispatch::default(),
+            eviction: Eviction::default(),
             learner: Learner::default(),
             replication_timers: ReplicationTimers::default(),
         }
@@ -152,12 +156,14 @@ impl Ownership {
         self.dispatch_webhooks(now, out);
         self.slots.sweep_subscribers(&mut self.node.context(now, out));
         self.slots.measure_memory(now, &mut self.node);
+        self.evict_for_replicas(now, out);
     }
 
     /// Sends what was buffered while an event was handled, such as changes for followers. The delivery state machine
     /// calls this after each event.
     pub fn flush(&mut self, now: Millis, out: &mut Output) {
         self.reconcile_replicas(now, out);
+        self.evict_for_this_node(now, out);
         self.slots.send_tails(&mut self.node.context(now, out));
         if !self.node.pending.urgent_snapshots.is_empty() {
             let (urgent, served) =
@@ -267,6 +273,11 @@ impl Ownership {
     /// Sets how many bytes streams, records and waiting operations may use together.
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.node.memory.usage.max_bytes = bytes;
+    }
+
+    /// Sets how much memory values may use, and which of them may be evicted.
+    pub fn set_value_settings(&mut self, settings: ValueSettings) {
+        self.node.memory.value_settings = settings;
     }
 
     /// Sets the headroom of the other nodes that have little or none.

@@ -5,6 +5,8 @@
 //! procedure, and defines the field with its state.
 pub(crate) mod claim;
 pub mod disk;
+pub(crate) mod eviction;
+mod key_summary;
 pub(crate) mod learner;
 pub(crate) mod leases;
 pub(crate) mod orphans;

@@ -6,7 +6,11 @@ pub enum Headroom {
     /// The node accepts everything.
     #[default]
     Enough,
-    /// The node refuses publications to streams, but still accepts small data: new streams and user records.
+    /// The node accepts everything, but its values have nearly used up their share. Owners evict cached keys.
+    ValuesLow,
+    /// The node refuses writes that make its values grow, and accepts all other data.
+    ValuesFull,
+    /// The node also refuses publications to streams, but still accepts small data: new streams and user records.
     Low,
     /// The node refuses all of these.
     Exhausted,
@@ -24,8 +28,21 @@ impl Headroom {
         match self {
             _ if reaches(17) => Self::Exhausted,
             Self::Exhausted if reaches(16) => Self::Exhausted,
-            Self::Enough if reaches(16) => Self::Low,
+            _ if reaches(16) => Self::Low,
             Self::Low | Self::Exhausted if reaches(15) => Self::Low,
+            _ => Self::Enough,
+        }
+    }
+
+    /// The next headroom when values use `used` of their `max` bytes, and all other data has enough memory. A level is
+    /// regained a thirty-second below the threshold at which it was lost.
+    #[must_use]
+    pub fn updated_for_values(self, used: u64, max: u64) -> Self {
+        let reaches = |parts: u64| used >= (max / 32).saturating_mul(parts);
+        match self {
+            _ if reaches(32) => Self::ValuesFull,
+            _ if self >= Self::ValuesFull && reaches(31) => Self::ValuesFull,
+            _ if reaches(30) || self >= Self::ValuesLow && reaches(29) => Self::ValuesLow,
             _ => Self::Enough,
         }
     }
@@ -36,7 +53,14 @@ impl Headroom {
     }
 
     /// All levels.
-    pub const ALL: [Self; 4] = [Self::Enough, Self::Low, Self::Exhausted, Self::DiskFailed];
+    pub const ALL: [Self; 6] = [
+        Self::Enough,
+        Self::ValuesLow,
+        Self::ValuesFull,
+        Self::Low,
+        Self::Exhausted,
+        Self::DiskFailed,
+    ];
 }
 
 #[cfg(test)]

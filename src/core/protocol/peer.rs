@@ -46,7 +46,7 @@ pub use snapshot::{
 };
 pub use value::{
     ChangeLink, EpochChanges, HistoryOrigin, PurgedKey, ReplySnapshot, TablePart, TableVersion,
-    ValueHistory, ValueSnapshot, ValuesSnapshot,
+    ValueDelta, ValueHistory, ValueSnapshot, ValuesSnapshot,
 };
 pub use value_history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 

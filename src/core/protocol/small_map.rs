@@ -103,7 +103,10 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     /// Iterates in order over the entries with keys greater than `key`.
-    pub fn iter_after(&self, key: &K) -> impl Iterator<Item = (&K, &V)> {
+    pub fn iter_after<'a>(
+        &'a self,
+        key: &K,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V> {
         let (vector, tree) = match &self.0 {
             Entries::Vector(vector) => {
                 (&vector[vector.partition_point(|(other, _)| other <= key)..], None)

@@ -1,8 +1,10 @@
 //! Values: replicated key-value entries with an optional TTL. Jobs in a queue are values, too. This module defines the
 //! requests that a gateway (the node of the caller, for any frontend) sends to the owner of a key, and the owner's
 //! replies.
+mod cache;
 mod key;
 mod step;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -14,8 +16,12 @@ use smallvec::{SmallVec, smallvec};
 
 use super::ids::Slot;
 use super::user::Stamp;
+pub use cache::{CacheRule, ValueSettings, ValueUsage};
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
-pub use step::{Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep};
+pub use step::{
+    Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep, append_bytes,
+};
+pub use summary::{KeyCount, KeySummary, SlotBitmap};
 
 /// Maximum size of a value or a job in bytes. A frame can carry one that is written and one that is returned.
 pub const VALUE_BYTES_MAX: usize = 10 << 20;
@@ -36,10 +42,24 @@ pub const LIST_KEYS_MAX: usize = 512;
 /// after the value expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ValueVersion {
-    /// The last change, if the owner remembers one.
+    /// The last change. If the owner has no record of the key: a bound on the last change that it may have forgotten.
     pub stamp: Option<Stamp>,
     /// Whether the key has a value.
     pub exists: bool,
+    /// For a key without a value: the last change of its slot when it was read (version 5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub absent_at: Option<Stamp>,
+}
+
+impl ValueVersion {
+    /// Whether the key may have changed since it had the `earlier` version. Purging a tombstone is no change.
+    pub fn has_changed_since(&self, earlier: &Self) -> bool {
+        match (self.exists, earlier.exists) {
+            (true, true) => self.stamp != earlier.stamp,
+            (false, false) => self.stamp > earlier.stamp.max(earlier.absent_at),
+            _ => true,
+        }
+    }
 }
 
 /// The state of a key at its owner.
@@ -49,6 +69,20 @@ pub struct ValueState {
     pub value: Option<StoredValue>,
     /// The version, for use in a [`ValueGuard`].
     pub version: ValueVersion,
+    /// The length of the value, if its bytes are omitted (version 5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted_bytes: Option<u32>,
+}
+
+impl ValueState {
+    /// Omits the bytes of the value, and keeps their length.
+    #[must_use]
+    pub fn without_bytes(mut self) -> Self {
+        if let Some(value) = &mut self.value {
+            self.omitted_bytes.get_or_insert(std::mem::take(&mut value.bytes).len() as u32);
+        }
+        self
+    }
 }
 
 /// An optimistic lock: the transaction runs only if a key is unchanged since it was read.
@@ -141,8 +175,7 @@ impl ValueRequest {
         }
     }
 
-    /// Whether the request may increase the owner's memory use. A node that is out of memory refuses only such
-    /// requests.
+    /// Whether the request may increase the owner's memory use.
     pub fn may_grow(&self) -> bool {
         match self {
             Self::Run(transaction) => transaction.steps.iter().any(|step| step.edit.may_grow()),
@@ -237,13 +270,17 @@ pub enum ValueQuery {
     /// A worker is idle. The response is [`ValueResponse::JobAvailable`], once a job is available for it. Like any query, it
     /// times out at the gateway after a few seconds.
     Reserve(QueueName),
+
+    // Version 5.
+    /// Like `Read`, but the response omits the bytes of the value.
+    Metadata(ValueKey),
 }
 
 impl ValueQuery {
     /// The slot of the query.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {
-            Self::Read(key) => key.slot(slots),
+            Self::Read(key) | Self::Metadata(key) => key.slot(slots),
             Self::List { slot, .. } => *slot,
             Self::Reserve(queue) => queue.slot(slots),
         }
@@ -252,7 +289,7 @@ impl ValueQuery {
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::Read(key) => key.name().len(),
+            Self::Read(key) | Self::Metadata(key) => key.name().len(),
             Self::List { .. } => 0,
             Self::Reserve(queue) => queue.name().len(),
         }

@@ -109,9 +109,10 @@ impl RedisPipeline {
             _ => None,
         };
         let started = match kind {
-            BatchKind::Reads => {
-                InFlightCommand::Read(store.read_after(previous_read, step.key), reply_kind)
-            }
+            BatchKind::Reads => InFlightCommand::Read(
+                store.read_after(previous_read, step.key, step.return_previous),
+                reply_kind,
+            ),
             BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
         };
         self.in_flight.push_back(started);

@@ -48,6 +48,7 @@ mod tests;
 pub mod token_key;
 mod traces;
 pub mod value;
+mod values;
 mod weak_secrets;
 pub mod web_origin;
 
@@ -75,3 +76,4 @@ pub use size::ByteSize;
 pub use token_key::TokenKey;
 pub use traces::TracesConfig;
 pub use value::MeshListen;
+pub use values::ValuesConfig;

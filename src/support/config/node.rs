@@ -24,6 +24,7 @@ use super::secret::SecretString;
 use super::size::ByteSize;
 use super::traces::TracesConfig;
 use super::value::{MeshListen, keywords};
+use super::values::ValuesConfig;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::ids::{NodeName, SLOTS_DEFAULT};
 use orbweb_runtime::log::LogFormat;
@@ -181,6 +182,8 @@ declare_settings! {
         pub pusher: PusherConfig => table(PusherConfig::settings());
         /// The ports for application processes.
         pub ports: PortsConfig => table(PortsConfig::settings());
+        /// The key-value store.
+        pub values: ValuesConfig => table(ValuesConfig::settings());
         /// Webhook events for the backend.
         pub events: EventsConfig => table(EventsConfig::settings());
         /// The outbox table, whose rows become publications.

@@ -1,11 +1,16 @@
 //! Scans all keys of a key space, slot by slot. A key that exists throughout the scan is returned exactly once.
+//! A summary from each node shows which slots have no keys, so that a scan queries only the others.
+use std::collections::BTreeMap;
+
 use futures_util::future::try_join_all;
 
 use super::{Store, StoreError, StoreFuture};
-use orbweb_delivery::event::Reply;
+use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::peer::{ControlCommand, ControlResult};
 use orbweb_protocol::value::{
-    KeySpace, Transaction, ValueEdit, ValueKey, ValueQuery, ValueResponse, ValueStep,
+    KeyCount, KeySpace, KeySummary, Transaction, ValueEdit, ValueKey, ValueQuery, ValueResponse,
+    ValueStep,
 };
 
 /// How many slots are queried concurrently at first. The number doubles while they return too few keys.
@@ -43,30 +48,92 @@ impl Store {
         min_keys: usize,
     ) -> Result<KeyPage, StoreError> {
         let mut page = KeyPage { keys: Vec::new(), next: cursor };
-        let (slots, mut batch_size) = (self.0.slots, SLOT_BATCH_MIN);
-        while let Some(first) = u16::try_from(page.next >> 32).ok().filter(|slot| *slot < slots) {
-            let from = |slot| if slot == first { page.next as u32 } else { 0 };
-            let requests = (first..slots.min(first.saturating_add(batch_size)))
-                .map(|slot| self.list(Slot(slot), space, from(slot)));
-            for slot_page in try_join_all(requests.collect::<Vec<_>>()).await? {
-                let slot = page.next >> 32;
+        let Some(first) = u16::try_from(cursor >> 32).ok() else { return Ok(KeyPage::default()) };
+        let rest = first.saturating_add(SLOT_BATCH_MIN).min(self.0.slots);
+        // In a large database, the first few slots fill the page, and no summary is needed.
+        let first_slots: Vec<_> = (first..rest).map(Slot).collect();
+        if self.fill_page(&mut page, space, &first_slots, min_keys).await? {
+            return Ok(page);
+        }
+        let summaries = self.summaries(space).await;
+        let may_have_keys = |slot: &Slot| {
+            summaries.iter().any(|summary| summary.with_keys.contains(*slot))
+                || !summaries.iter().any(|summary| summary.served.contains(*slot))
+        };
+        let other_slots: Vec<_> = (rest..self.0.slots).map(Slot).filter(may_have_keys).collect();
+        let is_full = self.fill_page(&mut page, space, &other_slots, min_keys).await?;
+        Ok(KeyPage { next: if is_full { page.next } else { 0 }, ..page })
+    }
+
+    /// Adds the keys of these slots from the page's cursor on. Returns whether the page is full and more may follow.
+    async fn fill_page(
+        &self,
+        page: &mut KeyPage,
+        space: KeySpace,
+        mut slots: &[Slot],
+        min_keys: usize,
+    ) -> Result<bool, StoreError> {
+        let mut batch_size = SLOT_BATCH_MIN;
+        while !slots.is_empty() {
+            let batch = &slots[..slots.len().min(batch_size.into())];
+            let from = |slot: Slot| {
+                if u64::from(slot.0) == page.next >> 32 { page.next as u32 } else { 0 }
+            };
+            let requests: Vec<_> =
+                batch.iter().map(|it| self.list(*it, space, from(*it))).collect();
+            for (slot, slot_page) in batch.iter().zip(try_join_all(requests).await?) {
                 page.keys.extend(slot_page.keys);
-                page.next =
-                    if slot_page.next > 0 { slot << 32 | slot_page.next } else { (slot + 1) << 32 };
-                if page.keys.len() >= min_keys.max(1) && page.next >> 32 < u64::from(slots) {
-                    return Ok(page);
+                page.next = u64::from(slot.0) << 32 | slot_page.next;
+                if slot_page.next == 0 {
+                    (page.next, slots) = (page.next + (1 << 32), &slots[1..]);
+                }
+                if page.keys.len() >= min_keys.max(1) && page.next >> 32 < u64::from(self.0.slots) {
+                    return Ok(true);
                 }
                 if slot_page.next > 0 {
+                    // The other slots of the batch must be queried again, so a large batch would be wasted.
+                    batch_size = 1;
                     break;
                 }
             }
             batch_size = SLOT_BATCH_MAX.min(2 * batch_size);
         }
-        Ok(KeyPage { next: 0, ..page })
+        Ok(false)
+    }
+
+    /// The summary of each node. There are none if a node doesn't respond, because it may own any slot.
+    async fn summaries(&self, space: KeySpace) -> Vec<KeySummary> {
+        let sent = self.send(RequestKind::Control(ControlCommand::Keys(space).into()));
+        let extract = |reply| match reply {
+            Reply::Control { results, unresponsive } if unresponsive.is_empty() => {
+                let summary = |(_, result)| match result {
+                    ControlResult::Keys(summary) => Some(*summary),
+                    _ => None,
+                };
+                results.into_iter().map(summary).collect()
+            }
+            _ => None,
+        };
+        StoreFuture::new(sent, extract, StoreError::ReadTimeout).await.unwrap_or_default()
+    }
+
+    /// The number of keys in each key space that has any. `None` unless each slot has exactly one owner that responds.
+    pub async fn key_counts(&self) -> Option<BTreeMap<KeySpace, KeyCount>> {
+        let summaries = self.summaries(KeySpace::Database(0)).await;
+        let has_one_owner =
+            |slot| summaries.iter().filter(|summary| summary.served.contains(slot)).count() == 1;
+        let mut counts = BTreeMap::<KeySpace, KeyCount>::new();
+        for (space, count) in summaries.iter().flat_map(|summary| &summary.counts) {
+            *counts.entry(*space).or_default() += *count;
+        }
+        (0..self.0.slots).map(Slot).all(has_one_owner).then_some(counts)
     }
 
     /// Counts the keys of a key space.
     pub async fn count(&self, space: KeySpace) -> Result<u64, StoreError> {
+        if let Some(counts) = self.key_counts().await {
+            return Ok(counts.get(&space).map_or(0, |count| count.keys));
+        }
         let (mut cursor, mut count) = (0, 0);
         loop {
             let page = self.keys(space, cursor, 16 * DELETE_BATCH_SIZE).await?;

@@ -84,6 +84,9 @@ impl ControlCommands {
                 let purpose = Purpose::Control { request, command };
                 queries.submit_or_fail(request, to, Query::Gateways, purpose, context);
             }
+            ControlCommand::Keys(_) if context.ownership.cluster_state().has_older_nodes => {
+                context.fail(request, ErrorCode::Internal);
+            }
             // No owner tracks where anonymous clients are connected.
             _ => {
                 let nodes = context.ownership.cluster_state().live.iter().copied().collect();
@@ -109,7 +112,7 @@ impl ControlCommands {
         self.last_number += 1;
         let (started_at, sent_at) = (context.now, context.now);
         let names = match *command {
-            ControlCommand::Channels { .. } | ControlCommand::Count => {
+            ControlCommand::Channels { .. } | ControlCommand::Count | ControlCommand::Keys(_) => {
                 node_names(context.ownership.cluster_state())
             }
             ControlCommand::Connections { .. } => BTreeMap::new(),
@@ -145,7 +148,9 @@ impl ControlCommands {
         let is_live = |node: &Incarnation| cluster_state.is_live(*node);
         let finished = self.calls.extract_if(.., |_, call| {
             let timeout_ms = match *call.command {
-                ControlCommand::Channels { .. } | ControlCommand::Count => BROADCAST_TIMEOUT_MS,
+                ControlCommand::Channels { .. }
+                | ControlCommand::Count
+                | ControlCommand::Keys(_) => BROADCAST_TIMEOUT_MS,
                 ControlCommand::Connections { .. } => OPERATION_TIMEOUT_MS,
             };
             !call.pending_nodes.iter().any(is_live) || now.since(call.started_at) >= timeout_ms
@@ -161,7 +166,9 @@ impl ControlCommands {
                 }
                 // A node that has left in the meantime counts as unresponsive, because its data is missing from the
                 // result.
-                ControlCommand::Channels { .. } | ControlCommand::Count => {
+                ControlCommand::Channels { .. }
+                | ControlCommand::Count
+                | ControlCommand::Keys(_) => {
                     let name = |node| match call.names.get(node) {
                         Some(name) => name.to_string(),
                         None => node.to_string(),

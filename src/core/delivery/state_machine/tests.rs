@@ -19,6 +19,7 @@ mod replicas;
 mod replication_factor;
 mod status;
 mod subscriptions;
+mod value_costs;
 mod values;
 mod webhooks;
 

@@ -101,7 +101,19 @@ impl PartialEq for SlotData {
 }
 
 // Queries.
+/// The memory usage of a slot's data in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DataSize {
+    pub(crate) total: usize,
+    /// The part that values use.
+    pub(crate) values: usize,
+}
+
 impl SlotData {
+    pub(crate) fn size(&self) -> DataSize {
+        DataSize { total: self.bytes(), values: self.values.bytes() }
+    }
+
     /// The stream of a channel.
     pub fn stream(&self, channel: &Channel) -> Option<&Stream> {
         self.streams.get(channel).map(Box::as_ref)
@@ -322,7 +334,7 @@ impl SlotData {
             self.prune_superseded_versions();
         }
         self.expire_removals(now);
-        self.values.existing_mut().into_iter().for_each(|values| values.expire(now));
+        self.values.existing_mut().into_iter().for_each(|values| values.expire_replies(now));
         self.values.free_if_empty();
         let before = self.detached_count();
         self.detached.retain(|_, detached| {

@@ -1,16 +1,20 @@
 //! The values of a slot: a replicated key-value table. Each key stores its last change, and the table's history records
-//! which changes it has applied. A deleted or expired value leaves a tombstone for a while, so that an optimistic check
-//! such as `WATCH` detects the change. A job is a value that never expires: its expiry time is the end of its
+//! which changes it has applied. A deleted value leaves a tombstone for a few seconds. An expired value stays until the
+//! owner logs its removal, so all replicas have the same values (`values/expiry.rs`). A job is a value that never expires: its expiry time is the end of its
 //! reservation by a worker.
 //!
 //! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
 //! tombstones prevent deleted values from reappearing.
 mod changes;
+mod deltas;
+mod eviction;
 mod expiry;
 mod merge;
 mod replies;
 #[cfg(test)]
 mod tests;
+
+use std::cell::Cell;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -18,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::memory_size::ALLOC_OVERHEAD;
 use changes::BufferedChanges;
+use eviction::UsedAt;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -26,13 +31,18 @@ use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
-    KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState,
+    KeyCount, KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState,
     ValueVersion,
 };
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 
 /// Size of a map entry, excluding the key's name and the value. B-tree nodes are one third empty.
 const KEY_OVERHEAD_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOC_OVERHEAD;
+/// Size of an entry in a [`DeadlineIndex`]. It shares the key's name.
+const INDEX_ENTRY_BYTES: usize = size_of::<(Millis, ValueKey)>() / 2 * 3;
+
+/// Keys in the order of a time.
+type DeadlineIndex = SmallMap<(Millis, ValueKey), ()>;
 
 /// The last change of a key.
 #[derive(Clone, Debug)]
@@ -44,13 +54,25 @@ struct LastChange {
     expires_at: Option<Millis>,
     /// See [`ValueSnapshot::in_transaction`].
     in_transaction: bool,
-    /// Whether this node created the tombstone because the value expired by its own clock.
-    has_expired: bool,
+    /// When the value was last written, or read on this node.
+    used_at: Cell<UsedAt>,
 }
 
 impl LastChange {
     fn memory_size(&self, key: &ValueKey) -> usize {
-        KEY_OVERHEAD_BYTES + key.name().len() + self.bytes.len()
+        let index_bytes = if self.expires_at.is_some() { INDEX_ENTRY_BYTES } else { 0 };
+        KEY_OVERHEAD_BYTES + index_bytes + key.name().len() + self.bytes.len()
+    }
+
+    /// When a value expires. A job never does.
+    fn deadline(&self, key: &ValueKey) -> Option<Millis> {
+        self.expires_at.filter(|_| key.space() != KeySpace::Jobs)
+    }
+
+    /// Like [`Self::value`], but counts as a use of the key.
+    fn read(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
+        self.used_at.set(UsedAt::new(now));
+        self.value(key, now)
     }
 
     fn fingerprint(&self, key: &ValueKey) -> u64 {
@@ -81,7 +103,7 @@ pub struct ValueTable {
     /// Changes up to this stamp are known to be committed.
     committed: Stamp,
     buffered: Option<Box<BufferedChanges>>,
-    /// Values may stay here for a few seconds after they expire.
+    /// Includes expired values until the owner removes them.
     live: SmallMap<ValueKey, LastChange>,
     /// Stored separately, so that scans for jobs or keys don't have to skip them.
     tombstones: SmallMap<ValueKey, LastChange>,
@@ -89,8 +111,16 @@ pub struct ValueTable {
     bytes: usize,
     /// The sum of the fingerprints of all keys.
     keys_fingerprint: u64,
-    /// Before this time, no value expires and no tombstone can be purged.
-    next_expiry: Millis,
+    /// The values that have a TTL, by expiry time.
+    expiry_index: DeadlineIndex,
+    /// The tombstones, by deletion time.
+    tombstone_index: DeadlineIndex,
+    /// The number of entries in `live`.
+    counts: SmallMap<KeySpace, KeyCount>,
+    /// The last change that removed an expired or evicted value.
+    last_removal: Stamp,
+    /// No key without an entry was changed after this stamp.
+    last_forgotten: Option<Stamp>,
     /// No tombstone is purged before this time.
     keep_tombstones_until: Millis,
     /// When this node was last the slot's owner or a designated replica.
@@ -108,7 +138,11 @@ impl HasEmpty for ValueTable {
         replies: ReplyCache::new(),
         bytes: 0,
         keys_fingerprint: 0,
-        next_expiry: Millis(u64::MAX),
+        expiry_index: SmallMap::new(),
+        tombstone_index: SmallMap::new(),
+        counts: SmallMap::new(),
+        last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
+        last_forgotten: None,
         keep_tombstones_until: Millis(0),
         touched_at: Millis(0),
     };
@@ -149,10 +183,16 @@ impl ValueTable {
         }
     }
 
-    /// Whether the memory accounting is correct. Slow: meant for tests and checkers.
+    /// Whether the memory accounting, the counts and the indexes are correct. Slow: meant for tests and checkers.
     pub fn is_size_consistent(&self) -> bool {
         let all = self.live.iter().chain(&self.tombstones);
+        let with_ttl = self.live.iter().filter(|(key, last)| last.deadline(key).is_some()).count();
+        let mut total = KeyCount::default();
+        self.counts.values().for_each(|count| total += *count);
         self.bytes == all.map(|(key, last)| last.memory_size(key)).sum::<usize>()
+            && total == KeyCount { keys: self.live.len() as u64, with_ttl: with_ttl as u64 }
+            && (self.expiry_index.len(), self.tombstone_index.len())
+                == (with_ttl, self.tombstones.len())
             && self.replies.is_size_consistent()
     }
 
@@ -194,40 +234,60 @@ impl ValueTable {
     /// The value of a key, and whether a multi-key transaction wrote it.
     pub fn value(&self, key: &ValueKey, now: Millis) -> (Option<StoredValue>, bool) {
         let last = self.live.get(key);
-        let value = last.and_then(|last| last.value(key, now));
+        let value = last.and_then(|last| last.read(key, now));
         let in_transaction = value.is_some() && last.is_some_and(|last| last.in_transaction);
         (value, in_transaction)
     }
 
-    /// The current state of a key, if its last change is known to be committed.
+    /// The current state of a key, if it is known to be committed.
     pub fn committed_state(&self, key: &ValueKey, now: Millis) -> Option<ValueState> {
         let (state, last) = self.look_up(key, now);
-        let is_committed = last.is_none_or(|last| last.stamp <= self.committed);
-        let has_expired = last.is_some() && state.value.is_none() && self.has_expired(key, now);
-        (is_committed && !has_expired).then_some(state)
+        let is_committed = match last {
+            Some(last) if state.value.is_some() => last.stamp <= self.committed,
+            _ => self.is_committed(key) && !self.has_expired(key, now),
+        };
+        is_committed.then_some(state)
     }
 
-    /// Whether a value has expired locally without a logged change. Another replica may have received it later, and
-    /// still have it.
+    /// Whether a value has expired, and the owner hasn't logged its removal yet. Another replica may have received it
+    /// later, and still serve it after a failover.
     pub fn has_expired(&self, key: &ValueKey, now: Millis) -> bool {
-        let has_expired = match self.live.get(key) {
-            Some(last) => last.value(key, now).is_none(),
-            None => self.tombstones.get(key).is_some_and(|last| last.has_expired),
-        };
-        has_expired && !is_disabled(Rule::ExpiryIsLogged)
+        let deadline = self.live.get(key).and_then(|last| last.deadline(key));
+        deadline.is_some_and(|deadline| deadline <= now) && !is_disabled(Rule::ExpiryIsLogged)
     }
 
     fn look_up(&self, key: &ValueKey, now: Millis) -> (ValueState, Option<&LastChange>) {
         let live = self.live.get(key);
-        let value = live.and_then(|last| last.value(key, now));
+        let value = live.and_then(|last| last.read(key, now));
         let last = live.or_else(|| self.tombstones.get(key));
-        let version = ValueVersion { stamp: last.map(|it| it.stamp), exists: value.is_some() };
-        (ValueState { version, value }, last)
+        let version = ValueVersion {
+            stamp: last.map(|it| it.stamp).or(self.last_forgotten),
+            exists: value.is_some(),
+            absent_at: if value.is_none() { self.last_stamp() } else { None },
+        };
+        (ValueState { version, value, omitted_bytes: None }, last)
     }
 
-    /// Whether the last change of a key is known to be committed, if there is one.
+    /// The stamp of the last change, if the table has a history.
+    fn last_stamp(&self) -> Option<Stamp> {
+        Some(Stamp { epoch: self.epoch, index: self.history.as_ref()?.last(self.epoch) })
+    }
+
+    /// Whether the state of a key is known to be committed. Any absent key may be the one that was removed last.
     pub fn is_committed(&self, key: &ValueKey) -> bool {
-        self.last(key).is_none_or(|last| last.stamp <= self.committed)
+        let stamp = match self.live.get(key) {
+            Some(last) => last.stamp,
+            None => self
+                .tombstones
+                .get(key)
+                .map_or(self.last_removal, |it| it.stamp.max(self.last_removal)),
+        };
+        stamp <= self.committed
+    }
+
+    /// The number of keys in each key space, including expired ones that aren't removed yet.
+    pub fn counts(&self) -> &SmallMap<KeySpace, KeyCount> {
+        &self.counts
     }
 
     /// The first job of a queue that isn't reserved.
@@ -266,8 +326,13 @@ impl ValueTable {
             committed: last.stamp <= self.committed,
             in_transaction: last.in_transaction,
         };
-        let live =
-            self.live.iter().map(move |(key, last)| to_snapshot(key, last, last.value(key, now)));
+        // The owner's clock may be behind, and its next delta needs the bytes of a value that has expired here.
+        let expired = |last: &LastChange| {
+            self.has_history().then(|| StoredValue { bytes: last.bytes.clone(), ttl_ms: Some(0) })
+        };
+        let live = self.live.iter().map(move |(key, last)| {
+            to_snapshot(key, last, last.value(key, now).or_else(|| expired(last)))
+        });
         live.chain(self.tombstones.iter().map(move |(key, last)| to_snapshot(key, last, None)))
     }
 
@@ -301,7 +366,7 @@ impl ValueTable {
         }
         match self.last(key).map(|last| last.stamp) {
             Some(known) if known >= *stamp && !is_disabled(Rule::LaterValueWins) => return,
-            Some(_) => self.remove(key),
+            Some(_) => drop(self.remove(key)),
             None if value.is_none() && *deleted_ms >= TOMBSTONE_TTL_MS && !self.has_history() => {
                 return;
             }
@@ -316,7 +381,7 @@ impl ValueTable {
             bytes,
             expires_at,
             in_transaction: *in_transaction,
-            has_expired: false,
+            used_at: Cell::new(UsedAt::new(now)),
         };
         self.insert(key.clone(), last, value.is_some());
     }
@@ -324,15 +389,44 @@ impl ValueTable {
     fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {
         self.bytes += last.memory_size(&key);
         self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
-        self.next_expiry = self.next_expiry.min(expiry::deadline(&key, &last, is_live));
-        let map = if is_live { &mut self.live } else { &mut self.tombstones };
-        map.insert(key, last);
+        if is_live {
+            let deadline = last.deadline(&key);
+            *self.counts.get_or_default(key.space()) +=
+                KeyCount { keys: 1, with_ttl: deadline.is_some().into() };
+            if let Some(deadline) = deadline {
+                self.expiry_index.insert((deadline, key.clone()), ());
+            }
+            self.live.insert(key, last);
+        } else {
+            self.tombstone_index.insert((last.expires_at.unwrap_or(Millis(0)), key.clone()), ());
+            self.tombstones.insert(key, last);
+        }
     }
 
-    fn remove(&mut self, key: &ValueKey) {
-        if let Some(last) = self.live.remove(key).or_else(|| self.tombstones.remove(key)) {
-            self.bytes -= last.memory_size(key);
-            self.keys_fingerprint = self.keys_fingerprint.wrapping_sub(last.fingerprint(key));
-        }
+    fn remove(&mut self, key: &ValueKey) -> Option<LastChange> {
+        let last = if let Some(last) = self.live.remove(key) {
+            let deadline = last.deadline(key);
+            if let Some(count) = self.counts.get_mut(&key.space()) {
+                count.keys -= 1;
+                count.with_ttl -= u64::from(deadline.is_some());
+            }
+            if let Some(deadline) = deadline {
+                self.expiry_index.remove(&(deadline, key.clone()));
+            }
+            last
+        } else {
+            let last = self.tombstones.remove(key)?;
+            self.tombstone_index.remove(&(last.expires_at.unwrap_or(Millis(0)), key.clone()));
+            last
+        };
+        self.bytes -= last.memory_size(key);
+        self.keys_fingerprint = self.keys_fingerprint.wrapping_sub(last.fingerprint(key));
+        Some(last)
+    }
+
+    /// Removes a key without leaving a tombstone.
+    fn forget(&mut self, key: &ValueKey) {
+        let stamp = self.remove(key).map(|last| last.stamp);
+        self.last_forgotten = self.last_forgotten.max(stamp);
     }
 }

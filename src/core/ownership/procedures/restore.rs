@@ -45,7 +45,7 @@ impl DiskState<'_> {
         if data.is_empty() {
             state.drop_data(self.node);
         } else {
-            self.node.memory.usage.record_resize(data, 0);
+            self.node.memory.usage.record_resize(data, Default::default());
         }
         // The next epoch must be above all earlier ones. Otherwise a client could mistake a later publication for an
         // earlier one.

@@ -12,6 +12,7 @@ use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::{GatewayInterest, PromiseResult, Role, SlotState};
 use crate::slot::subscribers::Subscribers;
+use crate::slot::values::KEYS_PER_CHANGE;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
 use orbweb_protocol::time::Millis;
@@ -24,6 +25,8 @@ const SLOTS_PER_SKIP: usize = 2_048;
 const EXPIRY_SLOTS_PER_TICK: usize = 160;
 /// A scan of all slots takes this many ticks, unless there are too many slots.
 const EXPIRY_TICKS: usize = 20;
+/// How many expired values and tombstones one tick removes: about 160,000 per second.
+const REMOVED_KEYS_PER_TICK: usize = 8_192;
 
 /// The slots that a node owns, and how many it is claiming.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -229,6 +232,25 @@ impl Slots {
         for slot in slots {
             self.get_mut(slot).into_iter().for_each(|slot| slot.expire(cx));
         }
+        self.remove_due_values(cx);
+    }
+
+    /// Removes expired values and old tombstones, up to a limit. The next tick continues.
+    fn remove_due_values(&mut self, cx: &mut SlotContext<'_>) {
+        let mut removed = 0;
+        // Each round visits every slot once, so that one slot with many keys delays no other.
+        while !cx.node.pending.due_values.is_empty() {
+            for slot in cx.node.pending.due_values.clone() {
+                let count = self.get_mut(slot).map_or(0, |slot| slot.remove_due_values(cx));
+                if count < KEYS_PER_CHANGE {
+                    cx.node.pending.due_values.remove(&slot);
+                }
+                removed += count;
+                if removed >= REMOVED_KEYS_PER_TICK {
+                    return;
+                }
+            }
+        }
     }
 
     /// Removes a dead gateway from all owned slots.
@@ -273,7 +295,7 @@ impl Slots {
                 self.measure_data(node);
             }
         }
-        node.memory.usage.update_headroom(&node.cluster);
+        node.memory.usage.update_headroom(&node.cluster, node.memory.value_settings.bytes_max);
     }
 
     fn measure_data(&self, node: &mut NodeState) {

@@ -30,6 +30,10 @@ pub struct SlotCounters {
     pub queries_deferred: u64,
     /// Detached publications that were appended again.
     pub publications_reappended: u64,
+    /// Values that this node has removed because they expired.
+    pub values_expired: u64,
+    /// Values that this node has evicted from a cache.
+    pub values_evicted: u64,
     /// Requests refused because this node, or a node that would have stored a replica, was out of memory.
     pub refused_for_memory: u64,
 }

@@ -3,7 +3,6 @@
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::state::{Role, SlotState};
-use super::values::OwnedValues;
 use crate::data::slot_data::IDEMPOTENCY_TTL_MS;
 use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -39,15 +38,12 @@ impl SlotState {
         let is_replica =
             is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
         let handoff = self.handoff();
-        let has_missing_replicas = cx.node.registry.has_missing_replicas(self.id);
+        self.schedule_value_removal(cx);
         let awaits_unreachable_replicas =
             self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
         let Some(data) = self.data_mut() else { return };
         let may_keep_tombstones =
             cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
-        if has_missing_replicas && may_keep_tombstones {
-            data.values.existing_mut().into_iter().for_each(|it| it.keep_tombstones(cx.now));
-        }
         data.expire(cx.now, is_owner);
         data.prune_gateways(|gateway| cluster.is_live(gateway));
         // Protocol version 4 compares fingerprints without change ranges (`ChangeRange`).
@@ -64,14 +60,6 @@ impl SlotState {
         let keeps_tombstones = must_keep || awaits_unreachable_replicas && may_keep_tombstones;
         let tombstones =
             if keeps_tombstones { vec![] } else { data.purgeable_user_tombstones(cx.now) };
-        let value_tombstones =
-            if must_keep { vec![] } else { data.values.purgeable_tombstones(cx.now) };
-        if !is_owner {
-            data.values
-                .existing_mut()
-                .into_iter()
-                .for_each(|values| values.purge(&value_tombstones));
-        }
         let idle = data.idle_streams(cx.now);
         if dropped {
             cx.node.journal.mark_for_rewrite(self.id);
@@ -103,7 +91,6 @@ impl SlotState {
             }
         }
         if let Some(mut owned) = self.owned() {
-            OwnedValues(&mut owned).purge_tombstones(&value_tombstones, cx);
             owned.expire_gateways(cx);
             owned.presence().sync_all(cx);
             owned.presence().expire_sessions(cx);

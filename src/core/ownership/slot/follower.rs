@@ -251,7 +251,7 @@ impl SlotState {
         let (slot, epoch) = (self.id, self.promised());
         for change in new {
             let data = self.data_or_insert(&mut cx.node.slots_with_data);
-            let before = data.bytes();
+            let before = data.size();
             data.apply(change, cx.now);
             if let Change::User { user, stamped, .. } = &**change
                 && cx.node.webhook_filter.includes_change(user, &stamped.change)

@@ -4,13 +4,17 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::state::ClusterState;
-use crate::data::slot_data::SlotData;
+use crate::data::slot_data::{DataSize, SlotData};
 use crate::slot::node_state::NodeState;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::ValueSettings;
+
+/// The default share of values, in quarters of the memory for data. The rest stays for streams and users.
+const VALUES_SHARE: u64 = 3;
 
 /// The memory that a node uses for slots, and its limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +30,8 @@ pub struct MemoryUsage {
     pub queued_bytes: u64,
     /// The limit for stored and queued bytes together.
     pub max_bytes: u64,
+    /// The limit for values and jobs.
+    pub values_max_bytes: u64,
     /// Whether there is capacity for more.
     pub headroom: Headroom,
     pub(crate) measured_at: Millis,
@@ -54,6 +60,7 @@ impl Default for MemoryUsage {
             streams: 0,
             queued_bytes,
             max_bytes: u64::MAX,
+            values_max_bytes: u64::MAX,
             headroom,
             measured_at,
         }
@@ -61,29 +68,33 @@ impl Default for MemoryUsage {
 }
 
 impl MemoryUsage {
-    /// Whether the stored data uses at most half of the limit.
+    /// Whether the stored data, and the values among it, use at most half of their limits.
     pub(crate) fn is_half_free(&self) -> bool {
         self.stored_bytes <= self.max_bytes / 2
+            && self.breakdown.values <= self.values_max_bytes / 2
     }
 
-    /// Accounts for slot data whose size has changed from `before` bytes.
-    pub(crate) fn record_resize(&mut self, data: &SlotData, before: usize) {
-        self.stored_bytes = (self.stored_bytes + data.bytes() as u64).saturating_sub(before as u64);
-        // The first value must be counted before the next measurement: from then on, nodes of older versions are
-        // refused.
-        if self.breakdown.values == 0 && !data.values.is_unallocated() {
-            self.breakdown.values = data.values.bytes() as u64;
-        }
+    /// Accounts for slot data whose size has changed.
+    pub(crate) fn record_resize(&mut self, data: &SlotData, before: DataSize) {
+        let after = data.size();
+        self.stored_bytes =
+            (self.stored_bytes + after.total as u64).saturating_sub(before.total as u64);
+        self.breakdown.values =
+            (self.breakdown.values + after.values as u64).saturating_sub(before.values as u64);
     }
 
     /// Recomputes the headroom. If a member dies, the others take over its replicas, so memory is reserved for that.
-    pub(crate) fn update_headroom(&mut self, cluster: &ClusterState) {
+    pub(crate) fn update_headroom(&mut self, cluster: &ClusterState, values_max: Option<u64>) {
         let members = cluster.view.len() as u64;
         let max = match members > u64::from(cluster.copies) {
             true => self.max_bytes / members * (members - 1),
             false => self.max_bytes,
         };
-        self.headroom = self.headroom.updated(self.stored_bytes + self.queued_bytes, max);
+        self.values_max_bytes = values_max.unwrap_or(max / 4 * VALUES_SHARE).min(max);
+        let of_values =
+            self.headroom.updated_for_values(self.breakdown.values, self.values_max_bytes);
+        self.headroom =
+            self.headroom.updated(self.stored_bytes + self.queued_bytes, max).max(of_values);
     }
 }
 
@@ -91,6 +102,7 @@ impl MemoryUsage {
 #[derive(Debug, Default)]
 pub(crate) struct SlotMemory {
     pub(crate) usage: MemoryUsage,
+    pub(crate) value_settings: ValueSettings,
     /// Other nodes that have little or no headroom.
     pub(crate) peers: BTreeMap<Incarnation, Headroom>,
     /// How many requests were refused because this node, or a node that would have stored a replica, was out of memory.
@@ -109,22 +121,24 @@ impl SlotMemory {
         refused
     }
 
-    /// Returns the error for new data if this node or one of the `replicas` has no headroom for it. Large data, such as
-    /// a publication, is refused before small data.
+    /// The least headroom of this node and the `replicas`.
+    pub(crate) fn least_headroom(&self, replicas: impl FnOnce() -> Vec<Incarnation>) -> Headroom {
+        let replicas = if self.peers.is_empty() { Vec::new() } else { replicas() };
+        let others = replicas.into_iter().filter_map(|node| self.peers.get(&node).copied());
+        others.fold(self.usage.headroom, Headroom::max)
+    }
+
+    /// Returns the error for new data if this node or one of the `replicas` has reached the level `refused_at`.
     fn check_headroom(
         &mut self,
         replicas: impl FnOnce() -> Vec<Incarnation>,
-        is_large: bool,
+        refused_at: Headroom,
     ) -> Option<ErrorCode> {
-        let mut headroom = self.usage.headroom;
-        if !self.peers.is_empty() {
-            let others = replicas().into_iter().filter_map(|node| self.peers.get(&node).copied());
-            headroom = others.fold(headroom, Headroom::max);
-        }
+        let headroom = self.least_headroom(replicas);
         if headroom == Headroom::DiskFailed {
             return Some(ErrorCode::NoDisk);
         }
-        let refused = headroom == Headroom::Exhausted || is_large && headroom == Headroom::Low;
+        let refused = headroom >= refused_at;
         self.refused += u64::from(refused);
         refused.then_some(ErrorCode::NoMemory)
     }
@@ -139,6 +153,29 @@ impl OwnerState {
         is_large: bool,
         node: &mut NodeState,
     ) -> Option<ErrorCode> {
+        self.check_level(slot, if is_large { Headroom::Low } else { Headroom::Exhausted }, node)
+    }
+
+    /// Like [`Self::check_capacity`], for a write of values. It needs memory only if it `grows` the data.
+    pub(crate) fn check_value_capacity(
+        &self,
+        slot: Slot,
+        grows: bool,
+        node: &mut NodeState,
+    ) -> Option<ErrorCode> {
+        self.check_level(
+            slot,
+            if grows { Headroom::ValuesFull } else { Headroom::DiskFailed },
+            node,
+        )
+    }
+
+    fn check_level(
+        &self,
+        slot: Slot,
+        refused_at: Headroom,
+        node: &mut NodeState,
+    ) -> Option<ErrorCode> {
         if !self.accepts_changes() {
             return Some(ErrorCode::TooManyRequests);
         }
@@ -146,7 +183,7 @@ impl OwnerState {
             return Some(ErrorCode::NoDisk);
         }
         let replicas = || node.cluster.replication_targets(node.me, slot);
-        node.memory.check_headroom(replicas, is_large)
+        node.memory.check_headroom(replicas, refused_at)
     }
 }
 
@@ -158,7 +195,7 @@ impl OwnedSlot<'_> {
         update: impl FnOnce(&mut SlotData) -> T,
     ) -> T {
         let data = self.data_or_insert(&mut node.slots_with_data);
-        let before = data.bytes();
+        let before = data.size();
         let result = update(data);
         node.memory.usage.record_resize(data, before);
         result

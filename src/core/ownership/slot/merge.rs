@@ -57,7 +57,7 @@ impl SlotState {
         }
         node.journal.append_snapshot(&snapshot, from_owner);
         let data = self.data_or_insert(&mut node.slots_with_data);
-        let (before, bytes) = (data.digest(), data.bytes());
+        let (before, bytes) = (data.digest(), data.size());
         let is_refused =
             !is_owner && !install_values(&mut data.values, &mut snapshot, from_owner, now);
         let is_applied = data.merge_from(snapshot, from_owner, now);

@@ -25,6 +25,8 @@ pub(crate) struct PendingWork {
     pub(crate) urgent_snapshots: BTreeSet<Slot>,
     /// Slots whose replica sets must be reconciled after this event.
     pub(crate) to_reconcile: BTreeSet<Slot>,
+    /// Slots that may have expired values or old tombstones to remove.
+    pub(crate) due_values: BTreeSet<Slot>,
     /// Slots whose values wait for replicas. They are reconciled when a follower responds, and periodically.
     pub(crate) awaiting_replicas: BTreeSet<Slot>,
     /// Slots whose missing replicas block requests. They are reconciled at each tick.

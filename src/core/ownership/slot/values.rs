@@ -1,9 +1,11 @@
 //! The owner's operations on values. It executes each request once, appends the result to the replication log together
 //! with the reply, and responds when that is committed. A request that changes nothing is logged, too: its reply may
 //! depend on uncommitted changes.
+mod draft;
 mod execution;
 mod inheritance;
 mod reads;
+mod removal;
 mod replicas;
 mod workers;
 
@@ -16,20 +18,16 @@ use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::values::{REPLY_TTL_MS, ValueTable};
-use execution::Execution;
+use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{
-    Change, Outcome, PurgedKey, ReplySnapshot, ValueSnapshot, ValuesSnapshot,
-};
+use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueRequest};
+pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValueSource};
 pub(crate) use workers::IdleWorkers;
-
-/// The maximum number of tombstones that one change purges.
-const TOMBSTONES_PER_CHANGE: usize = 256;
 
 /// An operation whose sequence number the owner has checked.
 #[derive(Clone, Copy)]
@@ -126,37 +124,40 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
-        self.check_request(request, cx).map_or(Ok(()), Err)?;
-        let (epoch, index) = self.0.state.peek_index(self.0.epoch);
-        let is_partial = cx.node.registry.has_missing_replicas(self.0.id);
-        let mut execution =
-            Execution::new(self.table(), is_partial, Stamp { epoch, index }, cx.now);
-        let reply = execution.execute(request);
-        let values = execution.into_written();
-        let written: usize = values.iter().map(ValueSnapshot::size_bytes).sum();
-        if written.max(reply.size_bytes()) > TRANSACTION_BYTES_MAX {
+        if self.0.state.may_miss_values(cx.now) {
+            return Err(Self::missing_replica_error(cx.node));
+        } else if !self.0.state.accepts_changes() {
+            return Err(ErrorCode::TooManyRequests);
+        }
+        let mut execution = self.start_execution(cx);
+        let reply = execution.execute(request).ok_or(ErrorCode::LimitExceeded)?;
+        if request.may_grow() {
+            let refusal = self.0.state.check_value_capacity(self.0.id, execution.grows(), cx.node);
+            refusal.map_or(Ok(()), Err)?;
+        }
+        let mut change = execution.into_change();
+        if change.size_bytes() > TRANSACTION_BYTES_MAX {
             return Err(ErrorCode::LimitExceeded);
         }
         let ready_queues: SmallVec<[_; 1]> =
-            values.iter().filter_map(workers::ready_queue).collect();
-        let replies =
+            change.values.iter().filter_map(workers::ready_queue).collect();
+        change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        self.log(ValuesSnapshot { epoch, values, replies }, lowest, cx);
+        self.log(change, lowest, cx);
         self.0.add_waiter_to_last(id);
         ready_queues.iter().for_each(|queue| self.wake_worker(queue, cx));
         Ok(())
     }
 
-    /// Returns the error for a new request that must be refused.
-    fn check_request(&self, request: &ValueRequest, cx: &mut SlotContext<'_>) -> Option<ErrorCode> {
-        let state = &self.0.state;
-        if state.may_miss_values(cx.now) {
-            Some(Self::missing_replica_error(cx.node))
-        } else if request.may_grow() {
-            state.check_capacity(self.0.id, true, cx.node)
-        } else {
-            (!state.accepts_changes()).then_some(ErrorCode::TooManyRequests)
-        }
+    /// Starts to compute the slot's next change.
+    fn start_execution(&self, cx: &SlotContext<'_>) -> Execution<'_> {
+        let (epoch, index) = self.0.state.peek_index(self.0.epoch);
+        let mode = WriteMode {
+            allows_deltas: self.table().has_history() && !cx.node.cluster.has_older_nodes,
+            is_partial: cx.node.registry.has_missing_replicas(self.0.id),
+            needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
+        };
+        Execution::new(self.table(), mode, Stamp { epoch, index }, cx.now)
     }
 
     /// Applies and logs a change of values. `lowest`: the number of the gateway's oldest pending operation.
@@ -178,14 +179,5 @@ impl OwnedValues<'_, '_> {
         let trusts_replies = !self.0.state.may_miss_data(cx.now);
         let changes = inheritance::inherited_changes(self.table(), epoch, trusts_replies, cx.now);
         changes.into_iter().for_each(|change| self.log(change, 0, cx));
-    }
-
-    /// Purges tombstones, also on the followers.
-    pub(super) fn purge_tombstones(&mut self, idle: &[PurgedKey], cx: &mut SlotContext<'_>) {
-        for keys in idle.chunks(TOMBSTONES_PER_CHANGE) {
-            if self.0.state.can_append(cx.node) {
-                self.0.apply_change(Change::PurgeValueTombstones { keys: keys.to_vec() }, None, cx);
-            }
-        }
     }
 }

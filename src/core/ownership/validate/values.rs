@@ -6,8 +6,8 @@ use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 use orbweb_protocol::peer::{
-    KnownReplicaSet, RangeTerm, Registration, ReplicaSet, TablePart, TableVersion, ValueSnapshot,
-    ValuesSnapshot,
+    KnownReplicaSet, RangeTerm, Registration, ReplicaSet, TablePart, TableVersion, ValueDelta,
+    ValueSnapshot, ValuesSnapshot,
 };
 use orbweb_protocol::value::{VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueRequest};
 
@@ -31,6 +31,14 @@ pub(super) fn check_snapshot(
         replies.all(|it| it.operation.number < COUNTER_MAX && it.ttl_ms <= REPLY_TTL_MS),
         InvalidFrame::OutOfRange,
     )?;
+    for delta in &snapshot.deltas {
+        ensure(delta.key().slot(slots) == slot, InvalidFrame::Slot)?;
+        if let ValueDelta::Update { appended, ttl_ms, .. } = delta {
+            let is_within_limits =
+                appended.len() <= VALUE_BYTES_MAX && *ttl_ms <= Some(VALUE_TTL_MS_MAX);
+            ensure(is_within_limits, InvalidFrame::Value)?;
+        }
+    }
     snapshot.values.iter().try_for_each(|ValueSnapshot { key, stamp, value, .. }| {
         ensure(key.slot(slots) == slot, InvalidFrame::Slot)?;
         check_stamp(stamp)?;

@@ -1,5 +1,6 @@
 //! Samples of what version 5 adds: the version vectors of values, their replica sets, and change ranges.
 use super::*;
+use crate::value::*;
 
 const RANGE: ChangeRange = ChangeRange { term: 7, owner: 5, after: 2, last: 10 };
 
@@ -46,6 +47,49 @@ fn tail() -> SlotTail {
     }
 }
 
+/// The frames that keep large values off the links, and the summary of a node's keys.
+fn value_frames() -> Vec<PeerFrame> {
+    let key = ValueKey::new(KeySpace::Database(0), b"k").expect("a short key");
+    let deltas = vec![
+        ValueDelta::Update {
+            key: key.clone(),
+            appended: "x".into(),
+            ttl_ms: Some(9),
+            in_transaction: false,
+        },
+        ValueDelta::Remove { key: key.clone(), needs_tombstone: true },
+    ];
+    let change = ValuesSnapshot { deltas, ..ValuesSnapshot::new(EPOCH) }.into();
+    let link = Some(ChangeLink { previous: 7, index: 10, merge_id: None });
+    let changes = [Change::Values { change, lowest_pending: 1, link }].map(Arc::new).into();
+    let version = ValueVersion { stamp: None, exists: false, absent_at: Some(STAMP) };
+    let state = ValueState { value: None, version, omitted_bytes: Some(3) };
+    let query = Query::Values(ValueQuery::Metadata(key));
+    let summary = KeySummary {
+        served: [Slot(3)].into_iter().collect(),
+        with_keys: [Slot(3), Slot(9)].into_iter().collect(),
+        counts: [(KeySpace::Database(0), KeyCount { keys: 2, with_ttl: 1 })].into(),
+    };
+    let options = ChannelOptions::default();
+    vec![
+        PeerFrame::Replicate { tails: vec![SlotTail { changes, ..tail() }] },
+        PeerFrame::Query {
+            number: 1,
+            slot: SLOT,
+            epoch: EPOCH,
+            channel: channel(),
+            options,
+            query,
+        },
+        PeerFrame::Response { number: 1, response: Response::Value(ValueResponse::State(state)) },
+        PeerFrame::ControlCommand {
+            number: 1,
+            command: ControlCommand::Keys(KeySpace::Jobs).into(),
+        },
+        PeerFrame::ControlResult { number: 1, result: ControlResult::Keys(summary.into()) },
+    ]
+}
+
 pub(super) fn frames() -> Vec<PeerFrame> {
     let (slot, slots) = (SLOT, SlotRange { first: Slot(3), last: SLOT });
     let history = ValueHistory {
@@ -62,7 +106,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
     let follow_request =
         FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: true };
     let registration = Registration { set: set(), slots: vec![RangeTerm { slots, term: 7 }] };
-    vec![
+    let frames = vec![
         table(TablePart::More, RecordsPart::More),
         table(
             TablePart::Last(TableVersion { history, committed: STAMP }),
@@ -86,5 +130,6 @@ pub(super) fn frames() -> Vec<PeerFrame> {
             omissions: Some(ClaimOmissions::default()),
             replica_sets: vec![known],
         }),
-    ]
+    ];
+    [frames, value_frames()].concat()
 }

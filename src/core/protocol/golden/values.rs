@@ -5,7 +5,7 @@ use super::*;
 use crate::value::*;
 
 const BYTES: Bytes = Bytes::from_static(b"41");
-const VERSION: ValueVersion = ValueVersion { stamp: Some(STAMP), exists: true };
+const VERSION: ValueVersion = ValueVersion { stamp: Some(STAMP), exists: true, absent_at: None };
 
 fn key() -> ValueKey {
     ValueKey::new(KeySpace::Database(2), b"visits").expect("a short name")
@@ -67,7 +67,8 @@ pub(super) fn queries() -> Vec<Query> {
 }
 
 pub(super) fn responses() -> Vec<Response> {
-    let state = ValueResponse::State(ValueState { value: stored(), version: VERSION });
+    let state =
+        ValueResponse::State(ValueState { value: stored(), version: VERSION, omitted_bytes: None });
     let keys = ValueResponse::Keys { keys: vec![key()], next: Some(8) };
     [state, keys, ValueResponse::JobAvailable].map(Response::Value).into()
 }
@@ -83,7 +84,12 @@ fn values() -> ValuesSnapshot {
     };
     let reply =
         ReplySnapshot { operation: OPERATION, reply: Some(ValueReply::Conflict), ttl_ms: 9_000 };
-    ValuesSnapshot { epoch: EPOCH, values: smallvec![value], replies: smallvec![reply] }
+    ValuesSnapshot {
+        epoch: EPOCH,
+        values: smallvec![value],
+        replies: smallvec![reply],
+        deltas: vec![],
+    }
 }
 
 pub(super) fn changes() -> Vec<Arc<Change>> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::channel::Channel;
 use crate::ids::ClientId;
 use crate::message::Recover;
+use crate::value::{KeySpace, KeySummary};
 
 /// A control command for a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,6 +29,10 @@ pub enum ControlCommand {
     },
     /// Count the users and the subscriptions of the node.
     Count,
+
+    // Version 5.
+    /// Summarise the keys that the node stores.
+    Keys(KeySpace),
 }
 
 /// Selects some of a user's connections.
@@ -129,6 +134,10 @@ pub enum ControlResult {
         /// The number of subscriptions of all connections.
         subscriptions: u64,
     },
+
+    // Version 5.
+    /// The keys that the node stores.
+    Keys(Box<KeySummary>),
 }
 
 /// A channel with subscribers at a node.

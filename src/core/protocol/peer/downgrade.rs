@@ -1,7 +1,8 @@
 //! Downgrades frames for a cluster with nodes of version 4, which close the link if they read an unknown field.
 use std::sync::Arc;
 
-use super::{Change, PeerFrame, ValuesSnapshot};
+use super::{Change, OperationBody, PeerFrame, Query, Response, ValuesSnapshot};
+use crate::value::{ValueEdit, ValueQuery, ValueRequest, ValueResponse};
 
 impl PeerFrame {
     /// Removes the fields that version 5 added to the frames of earlier versions.
@@ -18,10 +19,31 @@ impl PeerFrame {
                     part.values.iter_mut().for_each(downgrade_values);
                 }
             }
+            Self::Operation(operation) => {
+                if let OperationBody::Values(values) = &mut operation.body {
+                    downgrade_request(&mut values.request);
+                }
+            }
+            Self::Query { query: Query::Values(query), .. } => {
+                if let ValueQuery::Metadata(key) = query {
+                    *query = ValueQuery::Read(key.clone());
+                }
+            }
+            Self::Response { response: Response::Value(ValueResponse::State(state)), .. } => {
+                state.version.absent_at = None;
+            }
             Self::Follow { slots } => slots.iter_mut().for_each(|slot| slot.urgent = false),
             Self::Promise(response) => response.replica_sets.clear(),
             _ => {}
         }
+    }
+}
+
+fn downgrade_request(request: &mut Arc<ValueRequest>) {
+    let ValueRequest::Run(transaction) = Arc::make_mut(request) else { return };
+    transaction.guards.iter_mut().for_each(|guard| guard.version.absent_at = None);
+    for step in transaction.steps.iter_mut().filter(|step| step.edit == ValueEdit::Length) {
+        (step.edit, step.return_previous) = (ValueEdit::ReadOnly, true);
     }
 }
 
@@ -49,6 +71,8 @@ fn downgrade_change(logged: &mut Arc<Change>) {
     }
 }
 
+/// The owner sends new snapshots to make up for the deltas.
 fn downgrade_values(snapshot: &mut ValuesSnapshot) {
+    snapshot.deltas.clear();
     snapshot.values.iter_mut().for_each(|value| value.in_transaction = false);
 }

@@ -2,6 +2,7 @@
 //! not the request, so no other node decides anything.
 use std::num::NonZeroU64;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
@@ -37,6 +38,45 @@ impl ValueSnapshot {
     }
 }
 
+/// A change that refers to the current value of a key, and so doesn't carry its bytes. It needs a [`ChangeLink`], which
+/// ensures that every replica applies it to the same value.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum ValueDelta {
+    /// Appends to a value, and sets its TTL.
+    Update {
+        /// The key.
+        key: ValueKey,
+        /// The bytes to append, if any.
+        appended: Bytes,
+        /// The new TTL; `None` = the value never expires.
+        ttl_ms: Option<u64>,
+        /// See [`ValueSnapshot::in_transaction`].
+        in_transaction: bool,
+    },
+    /// Removes a value that has expired or is evicted. Unlike a deletion, it doesn't override a write on the other side
+    /// of a partition: its tombstone has the stamp of the value.
+    Remove {
+        /// The key.
+        key: ValueKey,
+        /// Whether a tombstone is needed, because unreachable nodes may have an earlier value.
+        needs_tombstone: bool,
+    },
+}
+
+impl ValueDelta {
+    /// The key.
+    pub fn key(&self) -> &ValueKey {
+        let (Self::Update { key, .. } | Self::Remove { key, .. }) = self;
+        key
+    }
+
+    /// The approximate size in bytes.
+    pub fn size_bytes(&self) -> usize {
+        let appended = if let Self::Update { appended, .. } = self { appended.len() } else { 0 };
+        self.key().name().len() + appended + STEP_OVERHEAD_BYTES
+    }
+}
+
 /// An operation on values that was applied, with its reply.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReplySnapshot {
@@ -64,18 +104,22 @@ pub struct ValuesSnapshot {
     pub values: SmallVec<[ValueSnapshot; 1]>,
     /// The applied operations with their replies.
     pub replies: SmallVec<[ReplySnapshot; 1]>,
+    /// Changes of other keys than those in `values`. Snapshots have none (version 5).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deltas: Vec<ValueDelta>,
 }
 
 impl ValuesSnapshot {
     /// Creates an empty snapshot.
     pub fn new(epoch: Epoch) -> Self {
-        Self { epoch, values: SmallVec::new(), replies: SmallVec::new() }
+        Self { epoch, values: SmallVec::new(), replies: SmallVec::new(), deltas: Vec::new() }
     }
 
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let replies = self.replies.iter().map(ReplySnapshot::size_bytes);
-        self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).sum()
+        let deltas = self.deltas.iter().map(ValueDelta::size_bytes);
+        self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).chain(deltas).sum()
     }
 }
 

@@ -66,6 +66,10 @@ pub enum ValueEdit {
     Add(i64),
     /// Append bytes to the value. A missing value counts as empty. The TTL is unchanged.
     Append(Bytes),
+
+    // Version 5.
+    /// No change: the step returns the length of the value.
+    Length,
 }
 
 impl ValueEdit {
@@ -96,7 +100,7 @@ pub struct ValueStep {
 /// The status of a finished step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StepStatus {
-    /// The change was made. The number is the sum after `Add`, the length after `Append`, and otherwise 0.
+    /// The change was made. The number is the sum after `Add`, the length after `Append` or `Length`, and otherwise 0.
     Done(i64),
     /// The condition wasn't met, or there was no value to delete or to set a TTL on.
     Skipped,
@@ -150,7 +154,7 @@ impl ValueStep {
 
     /// Whether the step is a write.
     pub fn writes(&self) -> bool {
-        self.edit != ValueEdit::ReadOnly
+        !matches!(self.edit, ValueEdit::ReadOnly | ValueEdit::Length)
     }
 
     /// Runs the step on a value. The value was written if the step [`writes`](Self::writes) and its outcome [is
@@ -199,6 +203,7 @@ impl ValueEdit {
         let previous = value.as_ref().map(|value| &value.bytes);
         let (bytes, ttl, number) = match (self, previous) {
             (Self::ReadOnly, _) => return StepStatus::Done(0),
+            (Self::Length, _) => return StepStatus::Done(previous.map_or(0, Bytes::len) as i64),
             (Self::Delete | Self::SetTtl(_), None) => return StepStatus::Skipped,
             (Self::Delete, Some(_)) => (Bytes::new(), Ttl::Ms(0), 0),
             (Self::SetTtl(ttl), Some(bytes)) | (Self::Set(bytes, ttl), _) => {
@@ -212,17 +217,31 @@ impl ValueEdit {
                 (sum.to_string().into(), Ttl::Unchanged, sum)
             }
             (Self::Append(operand), _) => {
-                let previous = previous.map_or(&[][..], |bytes| bytes);
-                let length = previous.len() + operand.len();
+                let length = previous.map_or(0, Bytes::len) + operand.len();
                 if length > VALUE_BYTES_MAX {
                     return StepStatus::TooLong;
                 }
-                ([previous, operand].concat().into(), Ttl::Unchanged, length as i64)
+                append_bytes(&mut value.get_or_insert_default().bytes, operand);
+                return StepStatus::Done(length as i64);
             }
         };
         *value = Some(StoredValue { bytes, ttl_ms: ttl.resolve(ttl_ms) });
         StepStatus::Done(number)
     }
+}
+
+/// Appends to a buffer, in place if nothing else refers to it. A buffer grows by an eighth, so that a series of
+/// appends takes linear time and wastes little memory.
+pub fn append_bytes(bytes: &mut Bytes, suffix: &[u8]) {
+    if suffix.is_empty() {
+        return;
+    }
+    let mut buffer = Vec::from(std::mem::take(bytes));
+    if buffer.capacity() - buffer.len() < suffix.len() {
+        buffer.reserve_exact(suffix.len() + buffer.len() / 8);
+    }
+    buffer.extend_from_slice(suffix);
+    *bytes = buffer.into();
 }
 
 /// Parses an integer in canonical form: without a plus sign, spaces or leading zeros.

@@ -167,7 +167,7 @@ async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> 
     keys.retain(|key| !transaction.watched.contains_key(key));
     let new_names: Vec<_> = keys.iter().map(|key| &key.name()[..]).collect();
     transaction.reserve_memory(&new_names, &service.context.memory)?;
-    read_keys(&service.context.store, keys, |key, state| {
+    read_keys(&service.context.store, keys, false, |key, state| {
         transaction.watched.entry(key).or_insert(state.version);
         Ok(())
     })

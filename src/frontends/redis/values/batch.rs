@@ -134,7 +134,8 @@ impl OpGroup<'_> {
         let steps: Option<Vec<_>> = self.ops.iter().map(Op::step).collect();
         match steps {
             Some(steps) if watched.is_empty() && steps.len() == 1 && !steps[0].writes() => {
-                let state = store.read(steps[0].key.clone()).await?;
+                let state =
+                    store.read_after(None, steps[0].key.clone(), steps[0].return_previous).await?;
                 Ok(Some(vec![OpResult::Step(outcome_of_read(state))]))
             }
             Some(steps) => {

@@ -83,23 +83,25 @@ async fn guards_hold(store: &Store, batches: &[SlotBatch]) -> Result<bool, Resp>
     let keys = guards.iter().map(|guard| guard.key.clone()).collect();
     let (mut guards, mut hold) = (guards.into_iter(), true);
     let compare = |_, state: ValueState| {
-        hold &= guards.next().is_some_and(|guard| guard.version == state.version);
+        hold &= guards.next().is_some_and(|guard| !state.version.has_changed_since(&guard.version));
         Ok(())
     };
-    read_keys(store, keys, compare).await?;
+    read_keys(store, keys, false, compare).await?;
     Ok(hold)
 }
 
-/// Reads keys in concurrent batches, and passes each to the callback in order.
+/// Reads keys in concurrent batches, and passes each to the callback in order. Unless the caller `needs_bytes`, values
+/// may be omitted.
 pub(crate) async fn read_keys(
     store: &Store,
     keys: Vec<ValueKey>,
+    needs_bytes: bool,
     mut on_read: impl FnMut(ValueKey, ValueState) -> Result<(), Resp>,
 ) -> Result<(), Resp> {
     for keys in keys.chunks(CONCURRENT_REQUESTS_MAX) {
         let mut reads = Vec::with_capacity(keys.len());
         for key in keys {
-            reads.push(store.read_after(reads.last(), key.clone()));
+            reads.push(store.read_after(reads.last(), key.clone(), needs_bytes));
         }
         for (key, read) in keys.iter().zip(reads) {
             on_read(key.clone(), read.await?)?;
@@ -108,9 +110,12 @@ pub(crate) async fn read_keys(
     Ok(())
 }
 
-/// The outcome of a read-only step.
+/// The outcome of a read-only step. Its number is the length of the value, if the bytes were omitted.
 pub(crate) fn outcome_of_read(state: ValueState) -> StepOutcome {
-    StepOutcome { status: StepStatus::Done(0), previous: state.value }
+    StepOutcome {
+        status: StepStatus::Done(state.omitted_bytes.unwrap_or(0).into()),
+        previous: state.value,
+    }
 }
 
 /// The error of a command that has already written to other slots. It starts with `ERR`, because client libraries retry

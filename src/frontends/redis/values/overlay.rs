@@ -68,7 +68,7 @@ impl ValueOverlay {
         store: &Store,
         keys: impl IntoIterator<Item = &'a ValueKey>,
     ) -> impl Future<Output = Result<(), Resp>> {
-        self.read(store, keys, |state| state)
+        self.read(store, keys, true)
     }
 
     /// Like [`Self::load`], but loads only versions, for keys that only guard the commit. No step may run afterwards.
@@ -77,20 +77,20 @@ impl ValueOverlay {
         store: &Store,
         keys: impl IntoIterator<Item = &'a ValueKey>,
     ) -> impl Future<Output = Result<(), Resp>> {
-        self.read(store, keys, |state| ValueState { value: None, ..state })
+        self.read(store, keys, false)
     }
 
     fn read<'a>(
         &mut self,
         store: &Store,
         keys: impl IntoIterator<Item = &'a ValueKey>,
-        transform: fn(ValueState) -> ValueState,
+        needs_bytes: bool,
     ) -> impl Future<Output = Result<(), Resp>> {
         let missing_keys: BTreeSet<_> =
             keys.into_iter().filter(|key| self.is_missing(key)).collect();
         let missing_keys = missing_keys.into_iter().cloned().collect();
-        read_keys(store, missing_keys, move |key, state| {
-            let state = transform(state);
+        read_keys(store, missing_keys, needs_bytes, move |key, state| {
+            let state = if needs_bytes { state } else { ValueState { value: None, ..state } };
             self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&state);
             self.keys.insert(key, OverlayEntry { state, written: None });
             self.check_size()
@@ -113,13 +113,15 @@ impl ValueOverlay {
 
     /// Whether a key was loaded with the version that a guard expects.
     pub(super) fn satisfies(&self, guard: &ValueGuard) -> bool {
-        self.keys.get(&guard.key).is_some_and(|key| key.state.version == guard.version)
+        self.keys
+            .get(&guard.key)
+            .is_some_and(|key| !key.state.version.has_changed_since(&guard.version))
     }
 
     /// Whether a watched key was loaded with a different version.
     pub fn conflicts_with(&self, watched: &WatchedKeys) -> bool {
         let differs = |(key, read): (_, &OverlayEntry)| {
-            watched.get(key).is_some_and(|it| *it != read.state.version)
+            watched.get(key).is_some_and(|it| read.state.version.has_changed_since(it))
         };
         self.keys.iter().any(differs)
     }

@@ -53,7 +53,11 @@ impl ReplyKind {
     fn build_single(self, StepOutcome { status, previous: before }: StepOutcome) -> Resp {
         match (self, before) {
             (Self::Number, _) => integer_reply(status),
-            (Self::Length, value) => Resp::count(value.map_or(0, |value| value.bytes.len())),
+            // A local read, and an owner of release 0.3, return the bytes instead of their length.
+            (Self::Length, Some(value)) if !value.bytes.is_empty() => {
+                Resp::count(value.bytes.len())
+            }
+            (Self::Length, _) => integer_reply(status),
             (Self::Range(first, last), value) => {
                 Resp::Bulk(range(&value.unwrap_or_default().bytes, first, last))
             }

@@ -23,7 +23,7 @@ pub(crate) fn mget(call: &ValueCall<'_>) -> PlanResult {
 }
 
 pub(crate) fn strlen(call: &ValueCall<'_>) -> PlanResult {
-    Ok(ValuePlan::step(read_step(call.key(1)?), ReplyKind::Length))
+    Ok(ValuePlan::step(call.step(ValueEdit::Length)?, ReplyKind::Length))
 }
 
 pub(crate) fn getrange(call: &ValueCall<'_>) -> PlanResult {

@@ -77,13 +77,16 @@ impl ValueTable {
             return self.merge_by_stamps(change, lowest_pending, now);
         };
         let last = self.history.as_ref().map(|history| history.last(change.epoch));
-        let continues = last.is_some_and(|last| (link.previous..link.index).contains(&last));
+        let continues = last.is_some_and(|last| (link.previous..link.index).contains(&last))
+            && change.deltas.iter().all(|delta| self.can_apply(delta));
         match &mut self.history {
             Some(history)
                 if (change.epoch, link.merge_id) == (self.epoch, history.merge_id) && continues =>
             {
-                history.add(Stamp { epoch: change.epoch, index: link.index });
+                let stamp = Stamp { epoch: change.epoch, index: link.index };
+                history.add(stamp);
                 self.merge_by_stamps(change, lowest_pending, now);
+                change.deltas.iter().for_each(|delta| self.apply_delta(delta, stamp, now));
             }
             Some(_) if change.epoch < self.epoch || last >= Some(link.index) => {}
             _ => {

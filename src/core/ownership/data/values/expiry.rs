@@ -1,51 +1,27 @@
-//! Expiry of values, and purging of tombstones that are no longer needed.
-use bytes::Bytes;
-
-use super::{LastChange, ValueTable};
+//! Finds expired values, and purges tombstones that are no longer needed. Both have an index, so the work is
+//! proportional to the keys that are due, and callers can do it in steps.
+use super::ValueTable;
 use crate::data::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::peer::PurgedKey;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{KeySpace, ValueKey};
+use orbweb_protocol::value::ValueKey;
 
 /// A node that has been neither owner nor follower for this long drops its values, once other nodes have them.
 pub const STALE_VALUES_MS: u64 = RECORD_TTL_MIN_MS;
-/// How long a tombstone is kept. Tables without a history need it for twice the lifetime of a stale replica.
+/// How long a table without a history keeps a tombstone: twice the lifetime of a stale replica.
 pub const TOMBSTONE_TTL_MS: u64 = 2 * STALE_VALUES_MS;
-
-/// When a key's value expires, or its tombstone can be purged.
-pub(super) fn deadline(key: &ValueKey, last: &LastChange, is_live: bool) -> Millis {
-    match last.expires_at {
-        Some(expires_at) if !is_live => expires_at + TOMBSTONE_TTL_MS,
-        Some(expires_at) if key.space() != KeySpace::Jobs => expires_at,
-        _ => Millis(u64::MAX),
-    }
-}
+/// How long a table with a history keeps a tombstone: until a partition that began before the deletion is detected.
+const DETECTION_MS: u64 = 5_000;
 
 impl ValueTable {
-    /// Turns expired values into tombstones, and drops old replies. A table with a history also purges old tombstones,
-    /// because its fingerprint doesn't depend on them.
-    pub fn expire(&mut self, now: Millis) {
+    /// Drops old replies.
+    pub fn expire_replies(&mut self, now: Millis) {
         self.replies.expire(now);
-        if now < self.next_expiry {
-            return;
-        }
-        let expired = self.live.iter().filter(|(key, last)| deadline(key, last, true) <= now);
-        let expired = expired.map(|(key, it)| {
-            (key.clone(), LastChange { bytes: Bytes::new(), has_expired: true, ..*it })
-        });
-        for (key, tombstone) in expired.collect::<Vec<_>>() {
-            self.remove(&key);
-            self.insert(key, tombstone, false);
-        }
-        if self.history.is_some() {
-            self.purgeable_tombstones(now).iter().for_each(|old| self.remove(&old.key));
-        }
-        let live = self.live.iter().map(|(key, last)| deadline(key, last, true));
-        let tombstones = self
-            .tombstones
-            .iter()
-            .map(|(key, last)| deadline(key, last, false).max(self.keep_tombstones_until));
-        self.next_expiry = live.chain(tombstones).min().unwrap_or(Millis(u64::MAX));
+    }
+
+    /// The keys whose values have expired, oldest first.
+    pub fn expired_keys(&self, now: Millis) -> impl Iterator<Item = &ValueKey> {
+        self.expiry_index.keys().take_while(move |(at, _)| *at <= now).map(|(_, key)| key)
     }
 
     /// Keeps all tombstones for a full TTL from now, because unreachable replicas may come back with older values.
@@ -53,13 +29,31 @@ impl ValueTable {
         self.keep_tombstones_until = now + TOMBSTONE_TTL_MS;
     }
 
-    /// The tombstones that can be purged.
-    pub fn purgeable_tombstones(&self, now: Millis) -> Vec<PurgedKey> {
-        if now < self.next_expiry.max(self.keep_tombstones_until) {
-            return Vec::new();
+    /// Undoes [`Self::keep_tombstones`].
+    pub fn release_tombstones(&mut self) {
+        self.keep_tombstones_until = Millis(0);
+    }
+
+    /// The tombstones that can be purged, oldest first. With a history, the absence of a key implies its deletion, so a
+    /// tombstone isn't needed once it is committed.
+    pub fn purgeable_tombstones(&self, now: Millis) -> impl Iterator<Item = PurgedKey> {
+        let ttl_ms = if self.has_history() { DETECTION_MS } else { TOMBSTONE_TTL_MS };
+        let old = self.tombstone_index.keys().take_while(move |(deleted_at, _)| {
+            (*deleted_at + ttl_ms).max(self.keep_tombstones_until) <= now
+        });
+        old.map_while(|(_, key)| {
+            let stamp = self.tombstones.get(key)?.stamp;
+            (stamp <= self.committed || !self.has_history())
+                .then(|| PurgedKey { key: key.clone(), stamp })
+        })
+    }
+
+    /// Purges tombstones on this node alone. The fingerprint of a table with a history doesn't depend on them.
+    pub fn purge_locally(&mut self, tombstones: &[PurgedKey]) {
+        match self.has_history() {
+            true => tombstones.iter().for_each(|tombstone| self.forget(&tombstone.key)),
+            false => self.purge(tombstones),
         }
-        let old = self.tombstones.iter().filter(|(key, last)| deadline(key, last, false) <= now);
-        old.map(|(key, last)| PurgedKey { key: key.clone(), stamp: last.stamp }).collect()
     }
 
     /// Purges keys from a table without a history, unless they have changed since.

@@ -79,6 +79,7 @@ impl ValueTable {
         let TableVersion { history, committed } = version;
         let mut table = Self { history: Some(history), ..Self::default() };
         table.merge_by_stamps(snapshot, 0, now);
+        table.last_forgotten = table.last_stamp();
         Self { committed, keep_tombstones_until: self.keep_tombstones_until, ..table }
     }
 
@@ -107,11 +108,11 @@ impl ValueTable {
         let fingerprints = (self.fingerprint(), other.fingerprint());
         if self.history.is_some() {
             let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
-            ours.iter().for_each(|key| self.remove(key));
-            theirs.iter().for_each(|key| other.remove(key));
+            ours.iter().for_each(|key| self.forget(key));
+            theirs.iter().for_each(|key| other.forget(key));
             let (ours, theirs) = (self.rolled_back_by(&other), other.rolled_back_by(self));
-            ours.iter().for_each(|key| self.remove(key));
-            theirs.iter().for_each(|key| other.remove(key));
+            ours.iter().for_each(|key| self.forget(key));
+            theirs.iter().for_each(|key| other.forget(key));
         }
         let mut history = other.history.take().unwrap_or_default();
         let has_same_keys = [0, other.keys_fingerprint].contains(&self.keys_fingerprint);
@@ -124,7 +125,9 @@ impl ValueTable {
         }
         let (values, replies) =
             (other.snapshot_entries(now).collect(), other.replies.snapshot_entries(now).collect());
-        self.merge_by_stamps(&ValuesSnapshot { epoch: other.epoch, values, replies }, 0, now);
+        let snapshot = ValuesSnapshot { values, replies, ..ValuesSnapshot::new(other.epoch) };
+        self.merge_by_stamps(&snapshot, 0, now);
+        self.last_forgotten = self.last_forgotten.max(other.last_forgotten);
         self.history = Some(history);
         self.adopt_commits(&other);
     }

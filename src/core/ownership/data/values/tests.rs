@@ -55,28 +55,36 @@ fn table_of<'a>(changes: impl IntoIterator<Item = &'a ValuesSnapshot>) -> ValueT
 }
 
 #[test]
-fn a_value_expires_and_its_tombstone_blocks_earlier_values_until_it_is_purged() {
-    let earlier = change(key(1), 1, 1, value(None));
-    let mut table = table_of([&change(key(1), 1, 2, value(Some(50)))]);
+fn without_a_history_a_tombstone_blocks_earlier_values_until_it_is_purged() {
+    let mut table = table_of([&change(key(1), 1, 2, None), &change(key(1), 1, 1, value(None))]);
+    assert_eq!(table.state(&key(1), Millis(0)).value, None);
+    assert_eq!(table.purgeable_tombstones(Millis(TOMBSTONE_TTL_MS - 1)).count(), 0);
+    let old: Vec<_> = table.purgeable_tombstones(Millis(TOMBSTONE_TTL_MS)).collect();
+    table.purge(&old);
+    assert_eq!((table.is_empty(), table.bytes, table.fingerprint()), (true, 0, 0));
+}
+
+#[test]
+fn the_expiry_index_has_the_latest_ttl_of_each_key() {
+    let ttls =
+        [(1, Some(50)), (2, Some(20)), (3, Some(10)), (3, None), (4, Some(5)), (4, Some(90))];
+    let changes: Vec<_> =
+        (1..).zip(ttls).map(|(at, (n, ttl))| change(key(n), 1, at, value(ttl))).collect();
+    let table = table_of(&changes);
     assert_eq!(table.state(&key(1), Millis(49)).value, value(Some(1)));
     assert_eq!(table.state(&key(1), Millis(50)).value, None);
-    let fingerprint = table.fingerprint();
-    table.expire(Millis(60));
-    table.merge_part(&earlier, Millis(60));
-    assert_eq!((table.state(&key(1), Millis(60)).value, table.fingerprint()), (None, fingerprint));
-    assert!(table.purgeable_tombstones(Millis(49 + TOMBSTONE_TTL_MS)).is_empty());
-    table.purge(&table.purgeable_tombstones(Millis(50 + TOMBSTONE_TTL_MS)));
-    assert_eq!((table.is_empty(), table.bytes, table.fingerprint()), (true, 0, 0));
+    assert_eq!(table.expired_keys(Millis(50)).collect::<Vec<_>>(), [&key(2), &key(1)]);
+    assert!(table.is_size_consistent());
 }
 
 #[test]
 fn a_reserved_job_is_skipped_until_its_reservation_expires() {
     let [queue, other] = [b"a", b"b"].map(|name| QueueName::new(name).expect("a short name"));
     let job = |index| queue.job_key(Stamp { epoch: epoch(1), index });
-    let mut table =
+    let table =
         table_of(&[change(job(1), 1, 3, value(Some(50))), change(job(2), 1, 2, value(None))]);
     assert_eq!(table.next_job(&queue, Millis(49)), Some(&job(2)));
-    table.expire(Millis(50));
+    assert_eq!(table.expired_keys(Millis(50)).count(), 0);
     assert_eq!(table.next_job(&queue, Millis(50)), Some(&job(1)));
     assert_eq!(table.next_job(&other, Millis(50)), None);
 }
@@ -117,7 +125,7 @@ fn a_reply_is_valid_until_a_later_owner_has_continued_without_it() {
                 && is_valid(&table, 2)
                 && table.is_size_consistent()
         );
-        table.expire(Millis(1 + REPLY_TTL_MS));
+        table.expire_replies(Millis(1 + REPLY_TTL_MS));
         assert!(table.is_empty());
     }
 }

@@ -1,7 +1,6 @@
 //! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
 use super::OwnedValues;
-use super::execution::Execution;
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
 use crate::slot::log::{ChangeTarget, DEFERRED_MAX, DeferredResponse};
@@ -9,9 +8,8 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Lane, PeerFrame, Response, ValuesSnapshot};
+use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{ValueKey, ValueQuery, ValueResponse, ValueState};
 
 impl SlotState {
@@ -44,21 +42,15 @@ impl OwnedValues<'_, '_> {
         has_lease
     }
 
-    /// Logs the deletion of an expired key, before any client sees it as expired. Returns false if the replication log
+    /// Logs the removal of an expired key, before any client sees it as expired. Returns false if the replication log
     /// is full.
     fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
-        let (epoch, index) = self.0.state.peek_index(self.0.epoch);
-        let mut execution = Execution::new(self.table(), false, Stamp { epoch, index }, cx.now);
-        execution.confirm_expiry(key);
-        let values = execution.into_written();
-        if values.is_empty() || self.0.state.may_miss_values(cx.now) {
+        if !self.table().has_expired(key, cx.now) || self.0.state.may_miss_values(cx.now) {
             return true;
         }
-        let can_append = self.0.state.can_append(cx.node);
-        if can_append {
-            self.log(ValuesSnapshot { values, ..ValuesSnapshot::new(epoch) }, 0, cx);
-        }
-        can_append
+        let removed = self.remove(vec![key.clone()], cx);
+        cx.node.counters.values_expired += removed as u64;
+        removed > 0
     }
 
     /// Responds to a gateway's query with this `number`, at once or after a commit.
@@ -69,7 +61,7 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
-        if let ValueQuery::Read(key) = query
+        if let ValueQuery::Read(key) | ValueQuery::Metadata(key) = query
             && !self.log_expiry(key, cx)
         {
             // The gateway retries.
@@ -83,6 +75,10 @@ impl OwnedValues<'_, '_> {
             }
             ValueQuery::Read(key) => {
                 let state = ValueResponse::State(table.state(key, cx.now));
+                (Response::Value(state), table.is_committed(key))
+            }
+            ValueQuery::Metadata(key) => {
+                let state = ValueResponse::State(table.state(key, cx.now).without_bytes());
                 (Response::Value(state), table.is_committed(key))
             }
             ValueQuery::List { space, from, .. } => {

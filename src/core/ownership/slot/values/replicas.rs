@@ -236,7 +236,8 @@ impl OwnedValues<'_, '_> {
             self.0.data_or_insert(&mut cx.node.slots_with_data).values.drop_history();
             // A change without a `ChangeLink` makes the followers drop their histories, too.
             self.log(ValuesSnapshot::new(self.0.epoch), 0, cx);
-            self.log_inherited(cx);
+            // Deltas in the replication log can no longer be sent, so the followers need snapshots.
+            self.0.handle_merged_data(cx);
         }
     }
 }

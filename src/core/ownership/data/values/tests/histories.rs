@@ -63,7 +63,8 @@ fn keys_after_merging(one: &ValueTable, other: &ValueTable) -> Vec<usize> {
 }
 
 fn purge_tombstones(table: &mut ValueTable) {
-    table.expire(NOW + TOMBSTONE_TTL_MS);
+    let old: Vec<_> = table.purgeable_tombstones(NOW + TOMBSTONE_TTL_MS).collect();
+    table.purge_locally(&old);
     assert!(table.tombstones.is_empty());
 }
 

@@ -1,0 +1,52 @@
+//! Reports on the values of all slots of this node: which slots have keys, and how much memory they use.
+use std::collections::BTreeMap;
+
+use crate::owner::Ownership;
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::{KeyCount, KeySpace, KeySummary, ValueUsage};
+
+/// The maximum number of expired keys that one summary examines. The counts include further ones until they are
+/// removed, as in Redis.
+const EXPIRED_KEYS_MAX: usize = 16_384;
+
+impl Ownership {
+    /// Summarises this node's keys. The work doesn't depend on their number.
+    pub fn key_summary(&self, space: KeySpace, now: Millis) -> KeySummary {
+        let is_serving = self.node.cluster.required_replicas() > 0;
+        let served = self.slots.iter().filter(|slot| {
+            slot.owner().is_some_and(|owned| is_serving && !owned.may_miss_values(now))
+        });
+        let mut summary =
+            KeySummary { served: served.map(|slot| slot.id).collect(), ..KeySummary::default() };
+        let (mut with_keys, mut budget) = (Vec::new(), EXPIRED_KEYS_MAX);
+        let mut counts = BTreeMap::<KeySpace, KeyCount>::new();
+        for slot in &self.node.slots_with_data {
+            let Some(table) = self.slots.data(*slot).map(|data| &data.values) else { continue };
+            with_keys.extend(table.counts().get(&space).filter(|it| it.keys > 0).map(|_| *slot));
+            if !summary.served.contains(*slot) {
+                continue;
+            }
+            table.counts().iter().for_each(|(space, it)| *counts.entry(*space).or_default() += *it);
+            for key in table.expired_keys(now).take(budget) {
+                let count = counts.entry(key.space()).or_default();
+                (count.keys, count.with_ttl, budget) =
+                    (count.keys - 1, count.with_ttl - 1, budget - 1);
+            }
+        }
+        counts.retain(|_, count| count.keys > 0);
+        (summary.with_keys, summary.counts) = (with_keys.into_iter().collect(), counts);
+        summary
+    }
+
+    /// The memory usage of values, and the numbers of removed keys.
+    pub fn value_usage(&self) -> ValueUsage {
+        let (memory, counters) = (&self.node.memory, &self.node.counters);
+        ValueUsage {
+            bytes: memory.usage.breakdown.values,
+            bytes_max: memory.usage.values_max_bytes,
+            expired: counters.values_expired,
+            evicted: counters.values_evicted,
+            has_caches: !memory.value_settings.caches.is_empty(),
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The memory that values may use on a node, and the keys that may be evicted when it is full.
+use bytes::Bytes;
+
+use super::{KeySpace, ValueKey};
+
+/// Declares the keys of a database that start with a prefix to be a cache.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CacheRule {
+    /// The number of the database.
+    pub database: u8,
+    /// The prefix; empty = all keys.
+    pub prefix: Bytes,
+}
+
+impl CacheRule {
+    /// Whether a key belongs to this cache.
+    pub fn matches(&self, key: &ValueKey) -> bool {
+        key.space() == KeySpace::Database(self.database) && key.name().starts_with(&self.prefix)
+    }
+}
+
+/// A node's settings for values.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ValueSettings {
+    /// How many bytes values may use; `None` = the default share of the memory for data.
+    pub bytes_max: Option<u64>,
+    /// The keys that may be evicted.
+    pub caches: Vec<CacheRule>,
+}
+
+/// The memory that values use on a node, and how many keys the node has removed as their owner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ValueUsage {
+    /// Bytes of values and jobs, including replicas.
+    pub bytes: u64,
+    /// The limit for these bytes.
+    pub bytes_max: u64,
+    /// Keys that have expired.
+    pub expired: u64,
+    /// Keys that were evicted.
+    pub evicted: u64,
+    /// Whether any keys may be evicted.
+    pub has_caches: bool,
+}

@@ -1,0 +1,58 @@
+//! A node's summary of its keys. With one from each node, a scan skips the slots without keys.
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::KeySpace;
+use crate::ids::Slot;
+
+/// A number of keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeyCount {
+    /// The keys that have a value.
+    pub keys: u64,
+    /// How many of them have a TTL.
+    pub with_ttl: u64,
+}
+
+impl AddAssign for KeyCount {
+    fn add_assign(&mut self, other: Self) {
+        self.keys = self.keys.saturating_add(other.keys);
+        self.with_ttl = self.with_ttl.saturating_add(other.with_ttl);
+    }
+}
+
+/// A set of slots, with one bit for each.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SlotBitmap(Bytes);
+
+impl SlotBitmap {
+    /// Whether the set contains a slot.
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.0.get(slot.index() / 8).is_some_and(|byte| byte >> (slot.0 % 8) & 1 == 1)
+    }
+}
+
+impl FromIterator<Slot> for SlotBitmap {
+    fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
+        let mut bytes = Vec::new();
+        for slot in slots {
+            bytes.resize(bytes.len().max(slot.index() / 8 + 1), 0);
+            bytes[slot.index() / 8] |= 1 << (slot.0 % 8);
+        }
+        Self(bytes.into())
+    }
+}
+
+/// The keys that a node stores.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeySummary {
+    /// The slots whose values the node serves as their owner.
+    pub served: SlotBitmap,
+    /// The slots in which the node has keys of the requested key space, in any role.
+    pub with_keys: SlotBitmap,
+    /// The keys of the served slots, for all key spaces.
+    pub counts: BTreeMap<KeySpace, KeyCount>,
+}

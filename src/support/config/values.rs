@@ -1,0 +1,47 @@
+//! Settings of the key-value store: `[values]`.
+use orbweb_protocol::value::{CacheRule, ValueSettings};
+
+use super::declaration::declare_settings;
+use super::size::ByteSize;
+
+/// The number of databases that clients can select.
+const DATABASES: u8 = 16;
+/// The maximum number of caches. Eviction compares a key with each of them.
+const CACHES_MAX: usize = 256;
+
+declare_settings! {
+    /// The memory for values, and which of them are caches.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct ValuesConfig in "values." {
+        /// Memory limit for the values and jobs on this node, including replicas. It is a share of `memory_max`, and
+        /// never more than the memory for data. At the limit, the node refuses writes that make values grow, and still
+        /// accepts publications. Default: three quarters of the memory for data.
+        pub memory_max: Option<ByteSize> =>
+            allowed("a size from 16MiB, such as \"512MiB\", or a number of bytes"),
+            check(|size| size.is_none_or(|size| size.0 >= 16 << 20));
+        /// The keys that are evicted near `values.memory_max`, least recently used first. `"1"` is database 1, and
+        /// `"0:page:"` the keys of database 0 that start with `page:`. Other keys are never evicted. Must be the same on
+        /// all nodes.
+        pub caches: Vec<String> = Vec::new() =>
+            allowed("a list of up to 256 strings, each DATABASE or DATABASE:PREFIX, with a database from 0 to 15 and no `*`"),
+            check(|caches| caches.len() <= CACHES_MAX && caches.iter().all(|it| parse_cache(it).is_some())),
+            cluster_wide;
+    }
+}
+
+impl ValuesConfig {
+    /// The settings in the form that the state machines use.
+    pub fn to_settings(&self) -> ValueSettings {
+        ValueSettings {
+            bytes_max: self.memory_max.map(|size| size.0),
+            caches: self.caches.iter().filter_map(|cache| parse_cache(cache)).collect(),
+        }
+    }
+}
+
+/// A prefix that ends with `*` is refused: it was meant as a pattern, and would match nothing.
+fn parse_cache(text: &str) -> Option<CacheRule> {
+    let (database, prefix) = text.split_once(':').unwrap_or((text, ""));
+    let database = database.parse().ok().filter(|database| *database < DATABASES)?;
+    (!prefix.ends_with('*')).then(|| CacheRule { database, prefix: prefix.to_owned().into() })
+}
