@@ -308,3 +308,21 @@ async def test_a_reload_changes_the_connection_limit():
         first.send(get)
         assert await first.next() == b"N;"
         await c[0].wait_for_log("reason=too_many")
+
+
+async def test_events_pass_jobs_that_the_cluster_does_not_accept():
+    async with cluster(2, args=(*PORTS, "--set", "degraded=refuse")) as c, frames(c[0], "channel") as client:
+        c[1].pause()
+        client.send({"type": "subscribe", "channels": ["a"]})
+        # More jobs than may be in flight.
+        client.send(*({"type": "enqueue", "channels": ["q"], "data": n} for n in range(300)))
+        client.send({"type": "publish", "channels": ["a"], "data": 1})
+        assert await client.next() == delivery("event", "a", 1)
+        c[1].resume()
+        client.send({"type": "watch", "channels": ["q"]})
+        missing = {delivery("queue", "q", n) for n in range(300)}
+        while missing:
+            client.send({"type": "reserve"})
+            job = await client.next()
+            assert job is not None
+            missing.discard(job)

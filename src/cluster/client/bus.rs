@@ -18,7 +18,7 @@ mod transport;
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -101,9 +101,10 @@ impl Bus {
         self.state().router.set_syntax(space, syntax);
     }
 
-    /// Creates a subscriber without subscriptions. A connection uses one subscriber for all topic spaces.
-    pub fn subscriber(&self) -> BusSubscriber {
-        BusSubscriber::new(self.clone())
+    /// Creates a subscriber without subscriptions. A connection uses one subscriber for all topic spaces. It is
+    /// disconnected when its queue exceeds the current value of `queued_bytes_max`.
+    pub fn subscriber(&self, queued_bytes_max: Arc<AtomicUsize>) -> BusSubscriber {
+        BusSubscriber::new(self.clone(), queued_bytes_max)
     }
 
     /// Whether publishers may proceed. They may not while peers lag behind, or before this node has learned the peers'

@@ -1,13 +1,13 @@
 //! The state of a connection that other tasks can see: its identity, credentials, statistics and close request.
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::task::Context;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
-use super::{PortProtocol, PortRights, PortSettings};
+use super::{ConnectionError, PortProtocol, PortRights, PortSettings};
 use orbweb_config::ApiKey;
 use orbweb_runtime::tasks::lock;
 
@@ -45,6 +45,8 @@ pub(super) struct ConnectionState {
     pub(super) commands: AtomicU64,
     pub(super) unread_bytes: AtomicU64,
     close_requested: AtomicBool,
+    /// Set when the connection must end at once, without finishing its work.
+    abort_reason: OnceLock<ConnectionError>,
     waker: AtomicWaker,
 }
 
@@ -67,6 +69,7 @@ impl ConnectionState {
             commands: AtomicU64::new(0),
             unread_bytes: AtomicU64::new(0),
             close_requested: AtomicBool::new(false),
+            abort_reason: OnceLock::new(),
             waker: AtomicWaker::new(),
         }
     }
@@ -99,6 +102,21 @@ impl ConnectionState {
     pub(super) fn request_close(&self) {
         self.close_requested.store(true, Ordering::Release);
         self.waker.wake();
+    }
+
+    pub(super) fn abort(&self, reason: ConnectionError) {
+        self.abort_reason.get_or_init(|| reason);
+        self.waker.wake();
+    }
+
+    pub(super) fn check_aborted(&self) -> Result<(), ConnectionError> {
+        self.abort_reason.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Fails if the connection was aborted, and registers the task to be woken when that happens.
+    pub(super) fn poll_aborted(&self, cx: &Context<'_>) -> Result<(), ConnectionError> {
+        self.waker.register(cx.waker());
+        self.check_aborted()
     }
 
     /// Returns whether the connection must close, and registers the task to be woken on such a request.

@@ -1,6 +1,6 @@
 //! A connection's handle to its entry in the connection list. Protocols authenticate and count through it.
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -40,7 +40,11 @@ impl ConnectionEntry {
             state.request_close();
         }
         let _memory = ports.0.memory.charge_clients(CONNECTION_BYTES);
-        Self { ports: ports.clone(), state, ready_wait: Duration::ZERO, _memory }
+        let entry = Self { ports: ports.clone(), state, ready_wait: Duration::ZERO, _memory };
+        if entry.needs_password() {
+            lock(&ports.0.pending_logins).insert(id);
+        }
+        entry
     }
 
     /// The connection id, starting at 1.
@@ -89,6 +93,11 @@ impl ConnectionEntry {
         self.ports.0.leaving.child_token()
     }
 
+    /// The maximum bytes that may wait for this client. A reload changes the value.
+    pub fn unread_bytes_max(&self) -> Arc<AtomicUsize> {
+        self.ports.0.unread_bytes_max[self.state.protocol as usize].clone()
+    }
+
     /// Whether the current settings require a password on this port.
     pub fn needs_password(&self) -> bool {
         self.ports.0.settings.load().for_protocol(self.state.protocol).passwords.is_some()
@@ -97,22 +106,25 @@ impl ConnectionEntry {
     /// Returns the rights that a password grants. Returns `None` for a wrong password, and keeps any earlier
     /// authentication.
     pub fn authenticate(&self, password: &[u8]) -> Option<PortRights> {
-        // The lock ensures that a reload either happens first or sees this authentication.
+        // A reload skips the pending logins. So if one happens now, it either comes first or sees this authentication.
+        let mut pending_logins = lock(&self.ports.0.pending_logins);
         let mut identity = lock(&self.state.identity);
         let settings = self.ports.0.settings.load();
         let passwords = settings.for_protocol(self.state.protocol).passwords.as_deref();
         let Some(key) = ApiKey::find_match(passwords.unwrap_or_default(), [password]) else {
-            drop(identity);
+            drop((identity, pending_logins));
             self.record_refusal("wrong_password", "the password is not valid for this port");
             return None;
         };
         identity.key = Some(key.clone());
+        pending_logins.remove(&self.state.id);
         Some(PortRights::from_key(key))
     }
 }
 
 impl Drop for ConnectionEntry {
     fn drop(&mut self) {
+        lock(&self.ports.0.pending_logins).remove(&self.state.id);
         lock(&self.ports.0.connections).remove(&self.state.id);
         self.ports.metrics(self.state.protocol).connections.fetch_sub(1, Ordering::Relaxed);
     }

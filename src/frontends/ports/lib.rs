@@ -4,6 +4,7 @@
 //! in the connection list.
 //!
 //! - `listener.rs` binds an address, and `admission.rs` accepts or rejects connections.
+//! - `tls.rs` performs TLS handshakes, and `time_slice.rs` keeps a busy connection from occupying its thread.
 //! - `registry.rs` has the connection list, and `connection_state.rs` the items of that list.
 //! - `settings.rs` has the reloadable settings, and `metrics.rs` the metrics.
 //! - `sentinel.rs` has the addresses at which nodes serve Redis.
@@ -15,6 +16,7 @@
 mod admission;
 mod connection_state;
 mod entry;
+mod error;
 mod listener;
 mod metrics;
 mod registry;
@@ -24,13 +26,18 @@ mod settings;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod time_slice;
+mod tls;
 
 pub use connection_state::ConnectionInfo;
 pub use entry::ConnectionEntry;
+pub use error::ConnectionError;
 pub use listener::PortListener;
 pub use orbweb_config::PortProtocol;
 pub use registry::Ports;
 pub use sentinel::RedisAddresses;
 pub use service::{PortConnection, PortService, RejectReason};
 pub use settings::{PortRights, PortSettings};
-pub use socket::{BufferedSocket, ConnectionError, SocketEvent};
+pub use socket::{BufferedSocket, SocketEvent};
+pub use time_slice::yield_if_due;
+pub use tls::PortTls;

@@ -1,9 +1,10 @@
 //! A listener on a TCP address or a Unix socket. Accepted connections have one type for both.
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{Access, access};
@@ -11,7 +12,7 @@ use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
-use super::PortProtocol;
+use super::{PortProtocol, PortTls};
 use orbweb_config::PortAddress;
 
 /// Maximum number of connections waiting to be accepted.
@@ -23,14 +24,33 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// Interval between keep-alive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A connected TCP or Unix socket.
+/// A connected TCP or Unix socket, with or without TLS.
 pub(super) trait PortSocket:
-    AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sync + std::fmt::Debug
+    AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug
 {
+    /// Reads bytes that have already arrived, and returns their number.
+    fn read_now(&mut self, buffer: &mut [u8]) -> usize;
+    /// Sends the last bytes of the connection, if the socket accepts them immediately.
+    fn close_now(&mut self, last_bytes: &[u8]);
 }
 
-impl PortSocket for TcpStream {}
-impl PortSocket for tokio::net::UnixStream {}
+/// A socket without TLS. It bypasses tokio, which doesn't know yet whether a new socket is ready.
+trait PlainSocket: AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sync + std::fmt::Debug {}
+
+impl PlainSocket for TcpStream {}
+impl PlainSocket for tokio::net::UnixStream {}
+
+impl<S: PlainSocket> PortSocket for S {
+    fn read_now(&mut self, buffer: &mut [u8]) -> usize {
+        (&*SockRef::from(&*self)).read(buffer).unwrap_or(0)
+    }
+
+    fn close_now(&mut self, last_bytes: &[u8]) {
+        if !last_bytes.is_empty() {
+            let _ignored = SockRef::from(&*self).send(last_bytes);
+        }
+    }
+}
 
 /// A newly accepted connection.
 pub(super) struct AcceptedConnection {
@@ -45,6 +65,8 @@ pub struct PortListener {
     pub protocol: PortProtocol,
     /// The bound address. Port 0 is replaced by the port that the kernel chose.
     pub address: PortAddress,
+    /// If set, the port accepts only TLS.
+    pub tls: Option<Arc<PortTls>>,
     socket: ListeningSocket,
 }
 
@@ -64,7 +86,7 @@ impl PortListener {
                 socket.bind(&(*address).into())?;
                 let socket = TcpListener::from_std(start_listening(socket)?.into())?;
                 let address = PortAddress::Tcp(socket.local_addr()?);
-                Ok(Self { protocol, address, socket: ListeningSocket::Tcp(socket) })
+                Ok(Self { protocol, address, tls: None, socket: ListeningSocket::Tcp(socket) })
             }
             PortAddress::Unix(path) => {
                 remove_stale_socket(path)?;
@@ -75,6 +97,7 @@ impl PortListener {
                 Ok(Self {
                     protocol,
                     address: address.clone(),
+                    tls: None,
                     socket: ListeningSocket::Unix(socket),
                 })
             }

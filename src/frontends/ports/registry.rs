@@ -1,14 +1,15 @@
 //! The state that all ports of a node share: the connection list, the settings, the counters and the shutdown signals.
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection_state::ConnectionState;
-use super::{ConnectionInfo, PortProtocol, PortSettings};
+use super::{ConnectionError, ConnectionInfo, PortProtocol, PortSettings};
 use orbweb_runtime::log::{LogThrottle, span};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks::lock;
@@ -22,6 +23,11 @@ pub(super) struct Inner {
     pub(super) settings: ArcSwap<PortSettings>,
     pub(super) memory: MemoryBudget,
     pub(super) connections: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
+    /// The ids of the connections that need a password and have never logged in.
+    pub(super) pending_logins: Mutex<BTreeSet<u64>>,
+    /// The current `unread_max` of each protocol, which the queues of its subscribers share.
+    pub(super) unread_bytes_max: [Arc<AtomicUsize>; PortProtocol::ALL.len()],
+    reloaded: Notify,
     pub(super) last_id: AtomicU64,
     pub(super) metrics: [ProtocolMetrics; PortProtocol::ALL.len()],
     pub(super) log_throttle: Mutex<LogThrottle>,
@@ -41,6 +47,10 @@ impl Ports {
     /// Creates the ports. Connections wait until [`Ports::open`] is called.
     pub fn new(settings: PortSettings, memory: MemoryBudget) -> Self {
         Self(Arc::new(Inner {
+            unread_bytes_max: PortProtocol::ALL
+                .map(|it| Arc::new(settings.for_protocol(it).unread_bytes_max.into())),
+            pending_logins: Mutex::default(),
+            reloaded: Notify::new(),
             settings: ArcSwap::from_pointee(settings),
             memory,
             connections: Mutex::default(),
@@ -64,11 +74,27 @@ impl Ports {
     pub fn apply_settings(&self, settings: PortSettings) {
         self.0.settings.store(Arc::new(settings));
         let settings = self.0.settings.load();
-        let connections = lock(&self.0.connections);
-        connections
-            .values()
-            .filter(|it| !it.is_allowed_by(&settings))
-            .for_each(|it| it.request_close());
+        for protocol in PortProtocol::ALL {
+            let bytes = settings.for_protocol(protocol).unread_bytes_max;
+            self.0.unread_bytes_max[protocol as usize].store(bytes, Ordering::Relaxed);
+        }
+        let pending_logins = lock(&self.0.pending_logins).clone();
+        for connection in lock(&self.0.connections).values() {
+            if !pending_logins.contains(&connection.id) && !connection.is_allowed_by(&settings) {
+                connection.abort(ConnectionError::Revoked);
+            }
+        }
+        self.0.reloaded.notify_one();
+    }
+
+    /// Waits for the next call of [`Self::apply_settings`]. Only one task may wait.
+    pub async fn reloaded(&self) {
+        self.0.reloaded.notified().await;
+    }
+
+    /// Whether the node has announced that it is leaving.
+    pub fn is_leaving(&self) -> bool {
+        self.0.leaving.is_cancelled()
     }
 
     /// Notifies connections that the node is about to leave. They keep running, but start no work that would delay the

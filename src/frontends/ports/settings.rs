@@ -2,6 +2,9 @@
 use super::PortProtocol;
 use orbweb_config::{ApiKey, ApiRight, Config, PortLimits};
 
+/// Workerman's ports have no setting for this limit. It allows several of the largest frames.
+const WORKERMAN_UNREAD_BYTES_MAX: usize = 64 << 20;
+
 /// The access rights of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PortRights {
@@ -37,7 +40,7 @@ pub struct PortSettings {
 #[derive(Clone, Debug)]
 pub(super) struct ProtocolSettings {
     pub(super) connections_max: u64,
-    /// Maximum number of bytes that may wait in the write buffer of a connection.
+    /// Maximum number of bytes that may wait for a connection, in its write buffer or its message queue.
     pub(super) unread_bytes_max: usize,
     /// `None` means that no password is required. An empty list admits no client.
     pub(super) passwords: Option<Vec<ApiKey>>,
@@ -52,7 +55,10 @@ impl PortSettings {
         let passwords = redis.has_password().then(|| port_password.chain(api_keys).collect());
         Self {
             redis: ProtocolSettings::new(redis.limits, passwords),
-            workerman: ProtocolSettings::new(config.ports.workerman.limits, None),
+            workerman: ProtocolSettings {
+                unread_bytes_max: WORKERMAN_UNREAD_BYTES_MAX,
+                ..ProtocolSettings::new(config.ports.workerman.limits, None)
+            },
         }
     }
 

@@ -1,6 +1,5 @@
 //! Buffered I/O for one connection. Both buffers are charged to the node's memory budget.
 use std::future::poll_fn;
-use std::io::Read as _;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,16 +7,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use socket2::SockRef;
-use thiserror::Error;
 use tokio::io::AsyncReadExt as _;
-use tokio::time::timeout;
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::connection_state::ConnectionState;
 use super::entry::BUFFER_BYTES;
 use super::listener::PortSocket;
-use super::{ConnectionEntry, Ports};
-use orbweb_runtime::memory::MemoryTracker;
+use super::{ConnectionEntry, ConnectionError, Ports};
+use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 
 /// Capacity to reserve after a read that filled the buffer.
 const LARGE_READ_BYTES: usize = 64 << 10;
@@ -25,6 +22,15 @@ const LARGE_READ_BYTES: usize = 64 << 10;
 const HIGH_WATERMARK_BYTES: usize = 256 << 10;
 /// How long a closing connection may make no progress on its remaining output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a large request waits for memory that other requests or replies use.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often it checks for memory meanwhile.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A client that reads nothing of a large reply for this long is a slow consumer. Shorter than [`MEMORY_TIMEOUT`], so
+/// that a waiting request gets its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Memory is scarce if it has no room for this many bytes: the size of the largest value.
+const VALUE_BYTES: usize = 10 << 20;
 /// Maximum bytes read after the node has asked a connection to close. It exceeds the kernel's socket buffer.
 const FINAL_READ_BYTES_MAX: usize = 8 << 20;
 
@@ -37,38 +43,10 @@ pub enum SocketEvent {
     Flushed,
     /// The client has stopped sending. `input` may still contain commands. Reported once.
     Eof,
-    /// The node is draining, or the connection's password was revoked. The protocol must finish its work and return.
-    /// Reported once.
+    /// The node is draining. The protocol must finish its work and return. Reported once.
     Closing,
-}
-
-/// Why the node closes a connection.
-#[derive(Debug, PartialEq, Eq, Error)]
-pub enum ConnectionError {
-    /// The client reads too slowly.
-    #[error("closed because the client reads too slowly: see `unread_max` and `memory_max`")]
-    SlowConsumer,
-    /// The node has no memory for the client's input.
-    #[error("closed because the node has no memory for a command this large: raise `memory_max`")]
+    /// There is no memory for more input. The protocol must consume or discard what is in `input`.
     OutOfMemory,
-    /// A protocol-specific reason.
-    #[error("closed: {detail}")]
-    Refused {
-        /// The metric label.
-        reason: &'static str,
-        /// The description for the log.
-        detail: String,
-    },
-}
-
-impl ConnectionError {
-    pub(super) fn reason(&self) -> &'static str {
-        match self {
-            Self::SlowConsumer => "unread",
-            Self::OutOfMemory => "no_memory",
-            Self::Refused { reason, .. } => reason,
-        }
-    }
 }
 
 /// A socket with a read buffer and a write buffer.
@@ -84,6 +62,16 @@ pub struct BufferedSocket {
     /// Track the bytes by which each buffer exceeds its default size.
     input_growth: MemoryTracker,
     output_growth: MemoryTracker,
+    /// The length that `input` must reach to hold the current request, as far as the protocol knows.
+    expected_input: usize,
+    /// Since when the input has been waiting for memory, and the timer of the next attempt.
+    memory_wait: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// Whether the budget has granted the memory of `output`.
+    is_output_reserved: bool,
+    /// Runs while the client reads nothing of a grown `output`.
+    stall_timer: Option<Pin<Box<Sleep>>>,
+    /// Whether the TLS layer may still hold bytes that it has accepted.
+    needs_flush: bool,
     last_read_was_full: bool,
     /// Whether the socket accepted only a part of `output`.
     is_write_blocked: bool,
@@ -101,8 +89,13 @@ impl BufferedSocket {
             inner: socket,
             ports: entry.ports.clone(),
             state: entry.state.clone(),
-            input_growth: memory.incoming_tracker(),
-            output_growth: memory.unsent_tracker(),
+            input_growth: memory.tracker(MemoryCategory::Ports),
+            output_growth: memory.tracker(MemoryCategory::Ports),
+            expected_input: 0,
+            memory_wait: None,
+            is_output_reserved: false,
+            stall_timer: None,
+            needs_flush: false,
             last_read_was_full: false,
             is_write_blocked: false,
             write_failed: false,
@@ -117,11 +110,36 @@ impl BufferedSocket {
         poll_fn(|cx| self.poll_event(cx, may_read)).await
     }
 
+    /// Fails if the connection must end at once, for example because its password was revoked.
+    pub fn check_aborted(&self) -> Result<(), ConnectionError> {
+        self.state.check_aborted()
+    }
+
+    /// Announces the length that `input` must reach, so that it grows once and no more than necessary.
+    pub fn expect_input(&mut self, bytes: usize) {
+        self.expected_input = bytes;
+    }
+
+    /// Makes room in `output` for a reply of this size. Returns `false` if the node has no memory for it.
+    pub fn try_reserve_output(&mut self, bytes: usize) -> bool {
+        let capacity = self.output.len() + bytes;
+        let is_reserved = self.output.try_reclaim(bytes)
+            || try_resize(&mut self.output, &mut self.output_growth, capacity);
+        self.is_output_reserved |= is_reserved;
+        is_reserved
+    }
+
     /// Writes all of `output`. Fails if the client reads nothing within the flush timeout.
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
-        while !self.output.is_empty() {
-            let written = poll_fn(|cx| self.poll_write_some(cx));
-            timeout(FLUSH_TIMEOUT, written).await.map_err(|_| ConnectionError::SlowConsumer)?;
+        while self.has_unwritten() {
+            let written = poll_fn(|cx| {
+                self.state.poll_aborted(cx)?;
+                match self.poll_write_some(cx) {
+                    Poll::Ready(()) => Poll::Ready(Ok(())),
+                    Poll::Pending => self.check_output_limits(cx).map(|()| Poll::Pending)?,
+                }
+            });
+            timeout(FLUSH_TIMEOUT, written).await.map_err(|_| ConnectionError::SlowConsumer)??;
         }
         Ok(())
     }
@@ -149,21 +167,18 @@ impl BufferedSocket {
     /// Appends the bytes that the kernel has already received to `input`, and stops reading. This matters for commands
     /// without a reply, whose senders would never notice their loss.
     pub fn read_remaining(&mut self) {
-        let mut remaining = Vec::new();
-        // The read ends with `WouldBlock`.
-        let _would_block = (&*SockRef::from(&self.inner))
-            .take(FINAL_READ_BYTES_MAX as u64)
-            .read_to_end(&mut remaining);
-        self.input.extend_from_slice(&remaining);
+        let (mut chunk, mut total) = ([0; BUFFER_BYTES], 0);
+        while total < FINAL_READ_BYTES_MAX
+            && let read @ 1.. = self.inner.read_now(&mut chunk)
+        {
+            self.input.extend_from_slice(&chunk[..read]);
+            total += read;
+        }
         self.is_eof = true;
     }
 
-    /// Sends a short reply if the socket accepts it immediately, and closes the socket.
-    pub(super) fn close_with(self, reply: &[u8]) {
-        let socket = SockRef::from(&self.inner);
-        // Closing with unread input would reset the connection, and the client might not see the reply.
-        let _ignored = (&*socket).read(&mut [0; BUFFER_BYTES]);
-        let _ignored = socket.send(reply);
+    fn has_unwritten(&self) -> bool {
+        !self.output.is_empty() || self.needs_flush
     }
 
     fn poll_event(
@@ -171,13 +186,14 @@ impl BufferedSocket {
         cx: &mut Context<'_>,
         may_read: bool,
     ) -> Poll<Result<SocketEvent, ConnectionError>> {
+        self.state.poll_aborted(cx)?;
         // A protocol that paused for backpressure needs an event to resume, even if the socket accepts everything at
         // once.
         let was_blocked = self.is_write_blocked || self.is_congested();
         self.write_until_blocked(cx);
         self.is_write_blocked = !self.output.is_empty();
         if self.is_write_blocked || was_blocked {
-            self.check_output_limits()?;
+            self.check_output_limits(cx)?;
         }
         if was_blocked && !self.is_write_blocked {
             return Poll::Ready(Ok(SocketEvent::Flushed));
@@ -194,13 +210,20 @@ impl BufferedSocket {
     }
 
     fn write_until_blocked(&mut self, cx: &mut Context<'_>) {
-        while !self.output.is_empty() && self.poll_write_some(cx).is_ready() {}
+        while self.has_unwritten() && self.poll_write_some(cx).is_ready() {}
     }
 
     fn poll_write_some(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.output.is_empty() {
+            self.write_failed |= ready!(Pin::new(&mut *self.inner).poll_flush(cx)).is_err();
+            self.needs_flush = false;
+            return Poll::Ready(());
+        }
         let growth = untracked_bytes(&self.output, &self.output_growth);
         self.output_growth.add(growth);
-        match ready!(Pin::new(&mut *self.inner).poll_write(cx, &self.output)) {
+        let written = ready!(Pin::new(&mut *self.inner).poll_write(cx, &self.output));
+        (self.stall_timer, self.needs_flush) = (None, written.is_ok());
+        match written {
             Ok(written) if written < self.output.len() => self.output.advance(written),
             Ok(_) => self.output.clear(),
             // The client has disconnected. The commands that it sent earlier are still read.
@@ -212,33 +235,65 @@ impl BufferedSocket {
         Poll::Ready(())
     }
 
-    fn check_output_limits(&mut self) -> Result<(), ConnectionError> {
+    fn check_output_limits(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectionError> {
         let (ports, protocol, unread) = (&self.ports, self.state.protocol, self.output.len());
         self.state.unread_bytes.store(unread as u64, Ordering::Relaxed);
-        let connections = usize::try_from(ports.connection_count(protocol)).unwrap_or(usize::MAX);
-        let has_memory = self.output_growth.is_within_capacity()
-            || self.output_growth.is_within_fair_share(connections);
-        let is_within_limit =
-            unread <= ports.0.settings.load().for_protocol(protocol).unread_bytes_max;
-        if unread == 0 || (has_memory && is_within_limit) {
-            Ok(())
-        } else {
-            Err(ConnectionError::SlowConsumer)
+        if unread <= BUFFER_BYTES {
+            return Ok(());
         }
+        let connections = usize::try_from(ports.connection_count(protocol)).unwrap_or(usize::MAX);
+        let has_memory = self.output_growth.is_within_capacity();
+        let is_fair = self.output_growth.is_within_fair_share(connections);
+        if !has_memory && !is_fair && !self.is_output_reserved {
+            return Err(ConnectionError::SlowConsumer);
+        }
+        // A client that keeps reading gets even a reply above the limits.
+        let timer = self.stall_timer.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
+        while timer.as_mut().poll(cx).is_ready() {
+            let unread_max = ports.0.unread_bytes_max[protocol as usize].load(Ordering::Relaxed);
+            let is_scarce = || !ports.0.memory.tracker(MemoryCategory::Ports).try_add(VALUE_BYTES);
+            if unread > unread_max || (!is_fair && is_scarce()) {
+                return Err(ConnectionError::SlowConsumer);
+            }
+            timer.as_mut().reset(Instant::now() + STALL_TIMEOUT);
+        }
+        Ok(())
+    }
+
+    /// Makes room for a read. Returns `false` if there is no memory for it.
+    fn try_grow_input(&mut self) -> bool {
+        let (length, input, growth) = (self.input.len(), &mut self.input, &mut self.input_growth);
+        if length <= BUFFER_BYTES {
+            // Small commands keep working while large ones on other connections use up the memory.
+            let is_large_read = self.last_read_was_full && growth.is_within_capacity();
+            input.reserve(if is_large_read { LARGE_READ_BYTES } else { BUFFER_BYTES / 2 });
+            growth.add(untracked_bytes(input, growth));
+            return true;
+        }
+        // Growing by a factor keeps the copying linear for a request with many arguments.
+        let capacity = (length + length / 2).max(self.expected_input) + LARGE_READ_BYTES;
+        input.try_reclaim(1) || try_resize(input, growth, capacity)
+    }
+
+    /// Waits until there is room for a read. Returns `false` after the timeout.
+    fn poll_input_room(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        while !self.try_grow_input() {
+            let start = || (Instant::now(), Box::pin(sleep(MEMORY_POLL_INTERVAL)));
+            let (since, timer) = self.memory_wait.get_or_insert_with(start);
+            if since.elapsed() >= MEMORY_TIMEOUT {
+                self.memory_wait = None;
+                return Poll::Ready(false);
+            }
+            ready!(timer.as_mut().poll(cx));
+            timer.as_mut().reset(Instant::now() + MEMORY_POLL_INTERVAL);
+        }
+        self.memory_wait = None;
+        Poll::Ready(true)
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<SocketEvent, ConnectionError>> {
-        self.input.reserve(BUFFER_BYTES / 2);
-        if self.last_read_was_full && self.input_growth.is_within_capacity() {
-            self.input.reserve(LARGE_READ_BYTES);
-        }
-        let growth = untracked_bytes(&self.input, &self.input_growth);
-        if growth > 0 && !self.input_growth.try_add(growth) {
-            // Small commands keep working while large ones on other connections use up the memory.
-            if self.input.len() > BUFFER_BYTES {
-                return Poll::Ready(Err(ConnectionError::OutOfMemory));
-            }
-            self.input_growth.add(growth);
+        if !ready!(self.poll_input_room(cx)) {
+            return Poll::Ready(Ok(SocketEvent::OutOfMemory));
         }
         let read = pin!(self.inner.read_buf(&mut self.input)).poll(cx);
         self.last_read_was_full = self.input.len() == self.input.capacity();
@@ -248,6 +303,7 @@ impl BufferedSocket {
 
     /// Shrinks grown buffers that are nearly empty.
     fn shrink(&mut self) {
+        self.is_output_reserved &= !self.output.is_empty();
         for (buffer, growth) in
             [(&mut self.input, &mut self.input_growth), (&mut self.output, &mut self.output_growth)]
         {
@@ -261,6 +317,25 @@ impl BufferedSocket {
             }
         }
     }
+}
+
+impl Drop for BufferedSocket {
+    fn drop(&mut self) {
+        self.inner.close_now(&[]);
+    }
+}
+
+/// Moves a buffer to an allocation of this capacity, if the budget allows it.
+fn try_resize(buffer: &mut BytesMut, tracker: &mut MemoryTracker, capacity: usize) -> bool {
+    let (before, after) = (tracker.bytes() as usize, capacity.saturating_sub(BUFFER_BYTES));
+    if after > before && !tracker.try_add(after - before) {
+        return false;
+    }
+    tracker.sub(before.saturating_sub(after));
+    let mut resized = BytesMut::with_capacity(capacity);
+    resized.extend_from_slice(buffer);
+    *buffer = resized;
+    true
 }
 
 /// The capacity of a buffer that neither its default size nor its memory tracker accounts for.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::listener::AcceptedConnection;
 use super::*;
 use orbweb_config::{ByteSize, Config, PortAddress, SecretString};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
@@ -21,13 +20,8 @@ impl Ports {
     /// Returns a connection and the client's side of its socket.
     pub(crate) fn connect(&self, protocol: PortProtocol) -> (PortConnection, UnixStream) {
         let (server, client) = UnixStream::pair().expect("two sockets");
-        (
-            self.register(
-                protocol,
-                AcceptedConnection { socket: Box::new(server), address: "unix".to_owned() },
-            ),
-            client,
-        )
+        let entry = ConnectionEntry::register(self, protocol, "unix".to_owned());
+        (PortConnection { socket: BufferedSocket::new(Box::new(server), &entry), entry }, client)
     }
 }
 
@@ -41,7 +35,7 @@ impl PortService for Echo {
         loop {
             match socket.next_event(!socket.is_congested()).await? {
                 SocketEvent::Read => socket.output.extend_from_slice(&socket.input.split()),
-                SocketEvent::Flushed => {}
+                SocketEvent::Flushed | SocketEvent::OutOfMemory => {}
                 SocketEvent::Eof => return socket.flush().await,
                 SocketEvent::Closing => {
                     socket.output.extend_from_slice(b"bye");
@@ -163,10 +157,26 @@ async fn changing_the_password_closes_connections_that_use_the_old_one() {
     client.write_all(b"x").await.expect("written");
     assert_eq!(socket.next_event(true).await, Ok(SocketEvent::Read));
     ports.apply_settings(password("new"));
-    assert_eq!(socket.next_event(true).await, Ok(SocketEvent::Closing));
+    assert_eq!(socket.next_event(true).await, Err(ConnectionError::Revoked));
 }
 
 #[tokio::test]
+async fn connections_that_never_log_in_lose_their_place() {
+    let settings = settings_with(|it| {
+        it.ports.redis.password = Some(SecretString::new("password"));
+        it.ports.redis.limits.connections_max = 1;
+    });
+    let ports = Ports::new(settings, MemoryBudget::default());
+    let address = start_echo_server(&ports);
+    ports.open();
+    let (evicted, timed_out) = (connect_and_echo(address).await, connect_and_echo(address).await);
+    assert_eq!(read_to_end(evicted).await, "");
+    tokio::time::pause();
+    assert_eq!(read_to_end(timed_out).await, "");
+    assert_eq!(ports.refusals(PortProtocol::Redis), [("no_login", 2)].into());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_is_disconnected() {
     let settings = settings_with(|it| it.ports.redis.limits.unread_max = ByteSize(1 << 20));
     let ports = Ports::new(settings, MemoryBudget::default());
@@ -176,9 +186,9 @@ async fn a_client_that_does_not_read_is_disconnected() {
     assert!(entry.info().unread_bytes > 1 << 20);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_commands_are_charged_to_memory_until_they_are_consumed() {
-    let memory = MemoryBudget::new(32 << 20);
+    let memory = MemoryBudget::new(8 << 20);
     let ports = Ports::new(settings_with(|_| {}), memory.clone());
     let (PortConnection { mut socket, entry: _entry }, mut client) =
         ports.connect(PortProtocol::Redis);
@@ -186,12 +196,12 @@ async fn large_commands_are_charged_to_memory_until_they_are_consumed() {
     while socket.input.len() < 300_000 {
         assert_eq!(socket.next_event(true).await, Ok(SocketEvent::Read));
     }
-    assert!(memory.used_by(MemoryCategory::Incoming) >= 290_000);
+    assert!(memory.used_by(MemoryCategory::Ports) >= 290_000);
     socket.input.clear();
     assert_eq!(futures_util::FutureExt::now_or_never(socket.next_event(false)), None);
-    assert_eq!(memory.used_by(MemoryCategory::Incoming), 0);
-    while socket.next_event(true).await != Err(ConnectionError::OutOfMemory) {
-        assert!(socket.input.len() <= 2 << 20, "a sixteenth of the memory");
+    assert_eq!(memory.used_by(MemoryCategory::Ports), 0);
+    while socket.next_event(true).await != Ok(SocketEvent::OutOfMemory) {
+        assert!(socket.input.len() <= 4 << 20, "half of the memory");
     }
 }
 

@@ -169,6 +169,19 @@ fn lookup_key(arg: &[u8]) -> Option<u128> {
 }
 
 impl RedisCommand {
+    /// The number of keys in a request with this many arguments.
+    pub(super) fn key_count(&self, args: usize) -> usize {
+        match self.keys {
+            KeyPositions { last: ..0, .. } => (args - 1).div_ceil(self.args_per_key()),
+            KeyPositions { last, .. } => last.unsigned_abs().into(),
+        }
+    }
+
+    /// The distance between two keys among the arguments.
+    pub(super) fn args_per_key(&self) -> usize {
+        self.keys.step.unsigned_abs().into()
+    }
+
     fn is_subcommand(&self) -> bool {
         self.name.contains('|')
     }

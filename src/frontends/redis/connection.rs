@@ -5,20 +5,32 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::resp::{ProtocolError, RequestReader, Resp, RespRequest};
+use super::errors::NO_MEMORY_FOR_REPLY;
+use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
 use super::session::{RedisSession, RequestOutcome};
 use orbweb_ports::{
     BufferedSocket, ConnectionError, PortConnection, PortService, RejectReason, SocketEvent,
+    yield_if_due,
 };
+use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 
 /// Many client libraries write a whole pipeline before they read. So the node keeps reading, up to this limit, while
 /// its replies are blocked.
 const BUFFERED_INPUT_BYTES_MAX: usize = 64 << 20;
+/// Memory for each argument of a request: its entries in the parser, and a confirmation if it is a channel.
+const ARG_BYTES: usize = 96;
+/// The memory of a connection covers a request with this many arguments.
+const FREE_ARGS_MAX: usize = 64;
+/// A larger reply needs its memory before it is encoded.
+const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
 
 impl PortService for RedisService {
     async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
-        RedisConnection::new(self, connection).serve().await
+        let mut connection = RedisConnection::new(self, connection);
+        let result = connection.serve().await;
+        connection.session.subscriptions.clear().await;
+        result
     }
 
     fn rejection_reply(&self, reason: RejectReason) -> &'static [u8] {
@@ -36,6 +48,10 @@ struct RedisConnection {
     reader: RequestReader,
     session: RedisSession,
     is_eof: bool,
+    /// The memory for the arguments of the current request.
+    args_memory: MemoryTracker,
+    /// Whether the current request is skipped for lack of memory.
+    is_out_of_memory: bool,
     /// A protocol error in the input. The replies to earlier requests are still sent.
     protocol_error: Option<ProtocolError>,
 }
@@ -55,17 +71,20 @@ enum StopReason {
 
 impl RedisConnection {
     fn new(service: Arc<RedisService>, PortConnection { socket, entry }: PortConnection) -> Self {
+        let args_memory = service.context.memory.tracker(MemoryCategory::Ports);
         let session = RedisSession::new(service, entry);
         Self {
             socket,
             reader: RequestReader::default(),
             session,
             is_eof: false,
+            args_memory,
+            is_out_of_memory: false,
             protocol_error: None,
         }
     }
 
-    async fn serve(mut self) -> Result<(), ConnectionError> {
+    async fn serve(&mut self) -> Result<(), ConnectionError> {
         loop {
             let stop_reason = self.process_requests().await?;
             self.finish_batch().await;
@@ -92,7 +111,9 @@ impl RedisConnection {
 
     async fn process_requests(&mut self) -> Result<StopReason, ConnectionError> {
         loop {
-            let Self { socket, reader, session, .. } = self;
+            yield_if_due().await;
+            let Self { socket, session, .. } = self;
+            socket.check_aborted()?;
             if session.has_quit {
                 return Ok(StopReason::Quit);
             } else if let Some(protocol_error) = self.protocol_error {
@@ -107,18 +128,15 @@ impl RedisConnection {
             if let Some(delay) = session.throttle.take_delay() {
                 return Ok(StopReason::Throttled(delay));
             }
-            let outcome = match reader.next(&mut socket.input, session.limits()) {
-                Ok(Some(RespRequest::Command(args))) => {
-                    session.handle_request(&args, &mut socket.output).await?
-                }
-                Ok(Some(RespRequest::TooLarge)) => session.reject_oversized(&mut socket.output),
-                Ok(None) => return Ok(StopReason::NeedsInput),
-                Err(protocol_error) => {
-                    return Ok(StopReason::InvalidInput(
-                        *self.protocol_error.insert(protocol_error),
-                    ));
-                }
+            let Some((outcome, reply)) = self.handle_next_request().await? else {
+                self.socket.expect_input(self.reader.expected_bytes());
+                return Ok(self
+                    .protocol_error
+                    .map_or(StopReason::NeedsInput, StopReason::InvalidInput));
             };
+            if let Some(reply) = reply {
+                write_reply(&reply, self.session.version, &mut self.socket);
+            }
             if outcome != RequestOutcome::Accepted {
                 self.reader.put_back();
                 if outcome == RequestOutcome::WaitForBus {
@@ -129,25 +147,61 @@ impl RedisConnection {
         }
     }
 
+    /// Returns `None` if the input has no complete request, or is invalid.
+    async fn handle_next_request(
+        &mut self,
+    ) -> Result<Option<(RequestOutcome, Option<Resp>)>, ConnectionError> {
+        let Self { socket, reader, session, args_memory, is_out_of_memory, protocol_error, .. } =
+            self;
+        loop {
+            let request = reader.next(&mut socket.input, session.limits());
+            let Ok(request) = request.map_err(|error| *protocol_error = Some(error)) else {
+                return Ok(None);
+            };
+            if !try_charge_args(args_memory, reader.arg_count()) {
+                *is_out_of_memory = reader.skip();
+                if request.is_some() {
+                    reader.put_back();
+                }
+                continue;
+            }
+            return Ok(match request {
+                Some(RespRequest::Command(args)) => {
+                    Some(session.handle_request(&args, &mut socket.output).await?)
+                }
+                Some(RespRequest::TooLarge) => {
+                    let outcome = session.reject_oversized(*is_out_of_memory, &mut socket.output);
+                    *is_out_of_memory &= outcome != RequestOutcome::Accepted;
+                    Some((outcome, None))
+                }
+                None => None,
+            });
+        }
+    }
+
     /// Writes the replies of the in-flight commands, until the output buffer is congested.
     async fn finish_batch(&mut self) {
         let RedisSession { pipeline, service, version, .. } = &mut self.session;
         pipeline.sync_subscriptions(&service.context.bus).await;
         while !self.socket.is_congested()
-            && let Some(reply) = pipeline.next_reply().await
+            && let Some(reply) = pipeline.next_reply(&service.context.store).await
         {
-            reply.write(*version, &mut self.socket.output);
+            write_reply(&reply, *version, &mut self.socket);
+        }
+        if self.socket.is_congested() {
+            pipeline.drop_large_values().await;
         }
     }
 
     /// Waits for requests or messages.
     async fn wait_for_event(&mut self) -> Result<(), ConnectionError> {
         let Some(subscriber) = self.session.subscriptions.subscriber() else {
-            return self.socket.next_event(true).await.map(|event| self.handle_event(event));
+            let event = self.socket.next_event(true).await?;
+            return self.handle_event(event);
         };
         tokio::select! {
             biased;
-            event = self.socket.next_event(true) => event.map(|event| self.handle_event(event)),
+            event = self.socket.next_event(true) => self.handle_event(event?),
             () = subscriber.ready() => Ok(()),
         }
     }
@@ -157,21 +211,30 @@ impl RedisConnection {
         if self.is_eof || self.socket.input.len() > BUFFERED_INPUT_BYTES_MAX {
             return self.socket.flush().await;
         }
-        tokio::select! {
-            event = self.socket.next_event(true) => event.map(|event| self.handle_event(event)),
-            error = self.session.subscriptions.disconnected() => Err(error),
+        let event = tokio::select! {
+            event = self.socket.next_event(true) => event?,
+            error = self.session.subscriptions.disconnected() => return Err(error),
+        };
+        // The input may hold many complete requests. They run once the client has read its replies.
+        if event == SocketEvent::OutOfMemory {
+            return self.socket.flush().await;
         }
+        self.handle_event(event)
     }
 
-    fn handle_event(&mut self, event: SocketEvent) {
-        if event == SocketEvent::Closing {
-            self.socket.read_remaining();
+    fn handle_event(&mut self, event: SocketEvent) -> Result<(), ConnectionError> {
+        match event {
+            SocketEvent::Closing => self.socket.read_remaining(),
+            SocketEvent::OutOfMemory if self.reader.skip() => self.is_out_of_memory = true,
+            SocketEvent::OutOfMemory => return Err(ConnectionError::OutOfMemory),
+            _ => {}
         }
         self.is_eof |= matches!(event, SocketEvent::Eof | SocketEvent::Closing);
+        Ok(())
     }
 
     async fn close_with_error(
-        mut self,
+        &mut self,
         protocol_error: ProtocolError,
     ) -> Result<(), ConnectionError> {
         let error = Resp::error(format!("ERR Protocol error: {protocol_error}"));
@@ -180,5 +243,26 @@ impl RedisConnection {
         let detail =
             format!("the client sent invalid RESP: {}", protocol_error.to_string().escape_debug());
         Err(ConnectionError::Refused { reason: "protocol", detail })
+    }
+}
+
+/// Sets the memory for a request with this many arguments. Returns `false` if the node doesn't have it.
+fn try_charge_args(memory: &mut MemoryTracker, args: usize) -> bool {
+    let (before, after) = (memory.bytes() as usize, args.saturating_sub(FREE_ARGS_MAX) * ARG_BYTES);
+    if after < before {
+        memory.sub(before - after);
+        // A memory tracker reports small changes to the budget only when it is queried.
+        memory.is_within_capacity();
+    }
+    after <= before || memory.try_add(after - before)
+}
+
+/// Appends a reply to the output, or an error if the node has no memory for it.
+fn write_reply(reply: &Resp, version: RespVersion, socket: &mut BufferedSocket) {
+    let bytes = reply.encoded_size();
+    // The size is an estimate.
+    match bytes <= SMALL_REPLY_BYTES_MAX || socket.try_reserve_output(bytes + bytes / 64) {
+        true => reply.write(version, &mut socket.output),
+        false => NO_MEMORY_FOR_REPLY.write(version, &mut socket.output),
     }
 }

@@ -15,6 +15,12 @@ pub(super) const NOT_AN_INTEGER: Resp =
     Resp::static_error("ERR value is not an integer or out of range");
 pub(super) const OOM: Resp =
     Resp::static_error("OOM command not allowed when used memory > 'maxmemory'.");
+pub(super) const NO_MEMORY_FOR_REQUEST: Resp = Resp::static_error(
+    "OOM the node has no memory for a request this large; send less at once, or raise `memory_max`",
+);
+pub(super) const NO_MEMORY_FOR_REPLY: Resp = Resp::static_error(
+    "OOM the command has run, but the node has no memory for its reply; raise `memory_max`",
+);
 pub(super) const NOAUTH: Resp = Resp::static_error("NOAUTH Authentication required.");
 
 /// Parses an argument that must be an integer.

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::resp::Resp;
 use super::values::{ReplyKind, outcome_of_read};
 use orbweb_client::bus::Bus;
-use orbweb_client::store::{Store, StoreFuture};
+use orbweb_client::store::{Store, StoreError, StoreFuture};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{Condition, StepOutcome, ValueEdit, ValueState, ValueStep};
 
@@ -14,8 +14,10 @@ use orbweb_protocol::value::{Condition, StepOutcome, ValueEdit, ValueState, Valu
 const BATCH_LEN_MIN: usize = 16;
 /// The maximum batch size.
 const BATCH_LEN_MAX: usize = 128;
-/// A reply with a value above this size resets the batch size limit, because all replies of a batch are held in memory.
-const LARGE_VALUE_BYTES: usize = 64 << 10;
+/// A value above this size lowers the batch size limit, because all replies of a batch are held in memory.
+const LARGE_VALUE_BYTES: usize = 16 << 10;
+/// The approximate size of a batch of such values.
+const BATCH_BYTES: usize = 2 << 20;
 
 /// The in-flight key-value commands of one connection.
 #[derive(Debug)]
@@ -31,7 +33,11 @@ pub(super) struct RedisPipeline {
 
 #[derive(Debug)]
 enum InFlightCommand {
-    Read(StoreFuture<ValueState>, ReplyKind),
+    Read(StoreFuture<ValueState>, ValueStep, ReplyKind),
+    /// A read whose result waits for the client.
+    Completed(Result<ValueState, StoreError>, ReplyKind),
+    /// A read whose result was dropped. It is repeated when the client is ready.
+    Deferred(ValueStep, ReplyKind),
     Write(StoreFuture<StepOutcome>, ReplyKind),
 }
 
@@ -95,7 +101,9 @@ impl RedisPipeline {
         step: ValueStep,
         reply_kind: ReplyKind,
     ) -> bool {
-        if self.in_flight.len() >= self.len_max {
+        if matches!(self.in_flight.back(), Some(InFlightCommand::Deferred(..))) {
+            return false;
+        } else if self.in_flight.len() >= self.len_max {
             self.len_max = BATCH_LEN_MAX.min(2 * self.len_max);
             return false;
         }
@@ -105,14 +113,14 @@ impl RedisPipeline {
         let Some(kind) = kind.filter(|_| !self.needs_sync) else { return false };
         self.kind = kind;
         let previous_read = match self.in_flight.back() {
-            Some(InFlightCommand::Read(read, _)) => Some(read),
+            Some(InFlightCommand::Read(read, ..)) => Some(read),
             _ => None,
         };
         let started = match kind {
-            BatchKind::Reads => InFlightCommand::Read(
-                store.read_after(previous_read, step.key, step.return_previous),
-                reply_kind,
-            ),
+            BatchKind::Reads => {
+                let read = store.read_after(previous_read, step.key.clone(), step.return_previous);
+                InFlightCommand::Read(read, step, reply_kind)
+            }
             BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
         };
         self.in_flight.push_back(started);
@@ -132,17 +140,42 @@ impl RedisPipeline {
         }
     }
 
+    /// Keeps a client that doesn't read from holding a batch of large values in memory.
+    pub(super) async fn drop_large_values(&mut self) {
+        let mut kept_bytes = 0;
+        for command in &mut self.in_flight {
+            if let InFlightCommand::Read(read, step, reply_kind) = command {
+                let result = read.await;
+                let value = result.as_ref().ok().and_then(|state| state.value.as_ref());
+                kept_bytes += value.map_or(0, |value| value.bytes.len());
+                // All later reads are repeated, too, so that none returns an older value than an earlier one.
+                *command = match kept_bytes <= BATCH_BYTES {
+                    true => InFlightCommand::Completed(result, *reply_kind),
+                    false => InFlightCommand::Deferred(step.clone(), *reply_kind),
+                };
+            }
+        }
+    }
+
     /// Waits for the reply to the oldest in-flight command.
-    pub(super) async fn next_reply(&mut self) -> Option<Resp> {
+    pub(super) async fn next_reply(&mut self, store: &Store) -> Option<Resp> {
         let (outcome, reply_kind) = match self.in_flight.pop_front()? {
-            InFlightCommand::Read(read, reply_kind) => {
+            InFlightCommand::Completed(result, reply_kind) => {
+                (result.map(outcome_of_read), reply_kind)
+            }
+            InFlightCommand::Deferred(step, reply_kind) => {
+                let read = store.read_after(None, step.key, step.return_previous);
+                (read.await.map(outcome_of_read), reply_kind)
+            }
+            InFlightCommand::Read(read, _, reply_kind) => {
                 (read.await.map(outcome_of_read), reply_kind)
             }
             InFlightCommand::Write(step, reply_kind) => (step.await, reply_kind),
         };
         Some(outcome.map_or_else(Resp::from, |outcome| {
-            if outcome.previous.as_ref().is_some_and(|it| it.bytes.len() > LARGE_VALUE_BYTES) {
-                self.len_max = BATCH_LEN_MIN;
+            let bytes = outcome.previous.as_ref().map_or(0, |it| it.bytes.len());
+            if bytes > LARGE_VALUE_BYTES {
+                self.len_max = self.len_max.min(BATCH_BYTES.div_ceil(bytes));
             }
             reply_kind.build(std::iter::once(outcome))
         }))

@@ -6,9 +6,9 @@ use bytes::{Bytes, BytesMut};
 use super::glob;
 use super::resp::{Resp, RespVersion, write_push};
 use orbweb_client::bus::{
-    Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic, DisconnectReason, TopicKind,
+    BusDelivery, BusSpace, BusSubscriber, BusTopic, DisconnectReason, TopicKind,
 };
-use orbweb_ports::ConnectionError;
+use orbweb_ports::{ConnectionError, yield_if_due};
 
 /// Maximum number of subscriptions per connection. SignalR uses one for each of its clients, users and groups.
 const SUBSCRIPTIONS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
@@ -67,17 +67,18 @@ impl RedisSubscriptions {
     }
 
     /// Subscribes to each name and writes a confirmation for it.
-    pub(super) fn subscribe(
+    pub(super) async fn subscribe(
         &mut self,
-        bus: &Bus,
+        new_subscriber: impl Fn() -> BusSubscriber,
         pubsub_type: PubSubType,
         names: &[&[u8]],
         version: RespVersion,
         out: &mut BytesMut,
     ) {
         for name in names {
+            yield_if_due().await;
             // Client libraries treat an error as the reply to the whole command.
-            if let Err(error) = self.add(bus, pubsub_type.topic(name)) {
+            if let Err(error) = self.add(&new_subscriber, pubsub_type.topic(name)) {
                 error.write(version, out);
                 break;
             }
@@ -86,12 +87,16 @@ impl RedisSubscriptions {
         self.reset_if_empty();
     }
 
-    fn add(&mut self, bus: &Bus, topic: BusTopic<'_>) -> Result<bool, Resp> {
+    fn add(
+        &mut self,
+        new_subscriber: impl Fn() -> BusSubscriber,
+        topic: BusTopic<'_>,
+    ) -> Result<bool, Resp> {
         if topic.kind == TopicKind::Pattern {
             glob::check_length(topic.name)?;
         }
         let is_full = self.total() >= SUBSCRIPTIONS_MAX;
-        let subscriber = self.subscriber.get_or_insert_with(|| bus.subscriber());
+        let subscriber = self.subscriber.get_or_insert_with(new_subscriber);
         if is_full && !subscriber.is_subscribed(topic) {
             let text =
                 format!("ERR a connection may have at most {SUBSCRIPTIONS_MAX} subscriptions");
@@ -101,7 +106,7 @@ impl RedisSubscriptions {
     }
 
     /// Unsubscribes from each name, or from all if none is given, and writes a confirmation for each.
-    pub(super) fn unsubscribe(
+    pub(super) async fn unsubscribe(
         &mut self,
         pubsub_type: PubSubType,
         names: &[&[u8]],
@@ -117,12 +122,20 @@ impl RedisSubscriptions {
             self.confirmation(pubsub_type, "unsubscribe", Resp::Nil).write(version, out);
         }
         for name in names {
+            yield_if_due().await;
             let subscriber = self.subscriber.as_mut();
             self.has_stale_messages |=
                 subscriber.is_some_and(|it| it.unsubscribe(pubsub_type.topic(&name)));
             self.confirmation(pubsub_type, "unsubscribe", Resp::Bulk(name)).write(version, out);
         }
         self.reset_if_empty();
+    }
+
+    /// Removes all subscriptions, without confirmations.
+    pub(super) async fn clear(&mut self) {
+        if let Some(subscriber) = std::mem::take(self).subscriber {
+            subscriber.close().await;
+        }
     }
 
     fn confirmation(&self, pubsub_type: PubSubType, action: &str, name: Resp) -> Resp {
@@ -189,33 +202,39 @@ fn disconnect_error(reason: DisconnectReason) -> ConnectionError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use orbweb_client::bus::Bus;
     use orbweb_runtime::memory::MemoryBudget;
 
     #[tokio::test]
     async fn subscriptions_per_connection_are_limited() {
         let (bus, mut subscriptions) =
             (Bus::standalone(MemoryBudget::default()), RedisSubscriptions::default());
+        let new_subscriber = || bus.subscriber(Default::default());
         for number in 0..SUBSCRIPTIONS_MAX {
             subscriptions
-                .add(&bus, PubSubType::Channels.topic(&number.to_le_bytes()))
+                .add(new_subscriber, PubSubType::Channels.topic(&number.to_le_bytes()))
                 .expect("within the limit");
         }
         let (first, mut out) = (0_usize.to_le_bytes(), BytesMut::new());
-        subscriptions.subscribe(
-            &bus,
-            PubSubType::Sharded,
-            &[b"x", b"y"],
-            RespVersion::Two,
-            &mut out,
-        );
+        subscriptions
+            .subscribe(
+                new_subscriber,
+                PubSubType::Sharded,
+                &[b"x", b"y"],
+                RespVersion::Two,
+                &mut out,
+            )
+            .await;
         let refusal =
             format!("-ERR a connection may have at most {SUBSCRIPTIONS_MAX} subscriptions\r\n");
         assert_eq!(out, refusal);
         assert!(
-            subscriptions.add(&bus, PubSubType::Channels.topic(&first)).is_ok(),
+            subscriptions.add(new_subscriber, PubSubType::Channels.topic(&first)).is_ok(),
             "already subscribed"
         );
-        subscriptions.unsubscribe(PubSubType::Channels, &[&first], RespVersion::Two, &mut out);
-        assert!(subscriptions.add(&bus, PubSubType::Sharded.topic(b"x")).is_ok());
+        subscriptions
+            .unsubscribe(PubSubType::Channels, &[&first], RespVersion::Two, &mut out)
+            .await;
+        assert!(subscriptions.add(new_subscriber, PubSubType::Sharded.topic(b"x")).is_ok());
     }
 }

@@ -11,17 +11,20 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
-use super::errors::NOAUTH;
+use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH};
 use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalThrottle;
 use super::resp::{Resp, RespLimits, RespVersion};
 use super::script::{ScriptCaller, ScriptOutcome};
 use super::service::RedisService;
-use super::values::{ValueCall, ValuePlan, WatchedKeys, run_plans};
+use super::values::{
+    ValueCall, ValuePlan, WatchedKeys, plan_in_steps, reserve_for_keys, run_plans,
+};
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
+use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 use transaction::RedisTransaction;
 
 /// Size limits of a request. They allow several of the largest values.
@@ -102,26 +105,27 @@ impl RedisSession {
         self.version == RespVersion::Two && self.subscriptions.subscriber().is_some()
     }
 
-    /// Handles a request. Appends the reply to `out`, unless the pipeline will produce it later.
+    /// Handles a request. Returns no reply if the pipeline will produce it later, or if the request changes
+    /// subscriptions: their confirmations are appended to `out`.
     pub(super) async fn handle_request(
         &mut self,
         args: &[&[u8]],
         out: &mut BytesMut,
-    ) -> Result<RequestOutcome, ConnectionError> {
+    ) -> Result<(RequestOutcome, Option<Resp>), ConnectionError> {
         let command = match self.check_request(args) {
             Ok(command) => command,
-            Err(_) if !self.pipeline.is_idle() => return Ok(RequestOutcome::WaitForBatch),
+            Err(_) if !self.pipeline.is_idle() => return Ok((RequestOutcome::WaitForBatch, None)),
             Err(rejection) => {
-                self.reject(rejection, args)?.write(self.version, out);
-                return Ok(RequestOutcome::Accepted);
+                return Ok((RequestOutcome::Accepted, Some(self.reject(rejection, args)?)));
             }
         };
-        let outcome = self.dispatch(command, args, out).await;
+        let mut reply = None;
+        let outcome = self.dispatch(command, args, out, &mut reply).await;
         if outcome == RequestOutcome::Accepted {
             self.unreported_commands += 1;
             self.service.command_counts.increment(command);
         }
-        Ok(outcome)
+        Ok((outcome, reply))
     }
 
     fn check_request(&self, args: &[&[u8]]) -> Result<&'static RedisCommand, Rejection> {
@@ -147,14 +151,21 @@ impl RedisSession {
         command: &'static RedisCommand,
         args: &[&[u8]],
         out: &mut BytesMut,
+        reply: &mut Option<Resp>,
     ) -> RequestOutcome {
         let (context, is_idle) = (&self.service.context, self.pipeline.is_idle());
         let accepted_if = |is_accepted| {
             if is_accepted { RequestOutcome::Accepted } else { RequestOutcome::WaitForBatch }
         };
-        let reply = match command.kind {
+        *reply = Some(match command.kind {
             _ if self.transaction.should_queue(command) => {
                 self.transaction.queue(command, args, &context.memory)
+            }
+            CommandKind::Read(_) | CommandKind::Write(_) if command.key_count(args.len()) > 1 => {
+                if !is_idle {
+                    return RequestOutcome::WaitForBatch;
+                }
+                Box::pin(self.run_on_keys(command, args)).await.unwrap_or_else(|error| error)
             }
             CommandKind::Read(plan) | CommandKind::Write(plan) => {
                 match plan(&self.value_call(args)) {
@@ -166,26 +177,26 @@ impl RedisSession {
                         ));
                     }
                     _ if !is_idle => return RequestOutcome::WaitForBatch,
-                    Ok(plan) => Box::pin(self.run_plan(plan)).await,
+                    Ok(plan) => {
+                        Box::pin(self.run_plan(plan, context.memory.tracker(MemoryCategory::Ports)))
+                            .await
+                    }
                     Err(error) => error,
                 }
             }
             CommandKind::Subscribe(pubsub_type)
                 if self.pipeline.try_start_subscription_change() =>
             {
-                self.subscriptions.subscribe(
-                    &context.bus,
-                    pubsub_type,
-                    &args[1..],
-                    self.version,
-                    out,
-                );
+                let new_subscriber = || context.bus.subscriber(self.entry.unread_bytes_max());
+                self.subscriptions
+                    .subscribe(new_subscriber, pubsub_type, &args[1..], self.version, out)
+                    .await;
                 return RequestOutcome::Accepted;
             }
             CommandKind::Unsubscribe(pubsub_type)
                 if self.pipeline.try_start_subscription_change() =>
             {
-                self.subscriptions.unsubscribe(pubsub_type, &args[1..], self.version, out);
+                self.subscriptions.unsubscribe(pubsub_type, &args[1..], self.version, out).await;
                 return RequestOutcome::Accepted;
             }
             _ if !is_idle => return RequestOutcome::WaitForBatch,
@@ -197,15 +208,22 @@ impl RedisSession {
                 Box::pin(transaction::execute(self, transaction_command, args)).await
             }
             _ => Box::pin(self.execute(command, args)).await,
-        };
-        reply.write(self.version, out);
+        });
         RequestOutcome::Accepted
     }
 
     /// Executes a command that has no [`ValuePlan`] and exactly one reply, inside or outside a transaction.
     async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
-            CommandKind::Local(reply) | CommandKind::NoAuth(reply) => reply(self, args),
+            CommandKind::Local(reply) => reply(self, args),
+            CommandKind::NoAuth(reply) => {
+                let reply = reply(self, args);
+                // A client that has logged in with another key must not keep what only the earlier one allowed.
+                if command.name == "reset" || !self.rights.is_some_and(|rights| rights.read) {
+                    self.subscriptions.clear().await;
+                }
+                reply
+            }
             CommandKind::LocalAsync(reply) => reply(self, args).await,
             CommandKind::ClusterWide(cluster_command) => {
                 cluster_command.execute(&self.service.context, self.database, args).await
@@ -227,8 +245,15 @@ impl RedisSession {
         ValueCall { args, database: self.database, now_ms }
     }
 
-    async fn run_plan(&self, plan: ValuePlan) -> Resp {
-        match run_plans(&self.service.context.store, &[plan], &[]).await {
+    /// Runs a key-value command with several keys.
+    async fn run_on_keys(&self, command: &RedisCommand, args: &[&[u8]]) -> Result<Resp, Resp> {
+        let memory = reserve_for_keys(&self.service.context.memory, command.key_count(args.len()))?;
+        let plan = plan_in_steps(command, &self.value_call(args)).await?;
+        Ok(self.run_plan(plan, memory).await)
+    }
+
+    async fn run_plan(&self, plan: ValuePlan, mut memory: MemoryTracker) -> Resp {
+        match run_plans(&self.service.context.store, &[plan], &[], &mut memory).await {
             Ok(result) => result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil),
             Err(error) => error,
         }
@@ -283,7 +308,11 @@ impl RedisSession {
     }
 
     /// Replies to an oversized request that the reader has skipped.
-    pub(super) fn reject_oversized(&mut self, out: &mut BytesMut) -> RequestOutcome {
+    pub(super) fn reject_oversized(
+        &mut self,
+        is_out_of_memory: bool,
+        out: &mut BytesMut,
+    ) -> RequestOutcome {
         if !self.pipeline.is_idle() {
             return RequestOutcome::WaitForBatch;
         }
@@ -292,6 +321,7 @@ impl RedisSession {
         let text =
             format!("ERR a request may have at most {args_max} arguments and {bytes_max} bytes");
         let error = match self.rights {
+            Some(_) if is_out_of_memory => self.count_rejection("no_memory", NO_MEMORY_FOR_REQUEST),
             Some(_) => self.count_rejection("too_large", Resp::error(text)),
             None => self.count_rejection("no_login", NOAUTH),
         };

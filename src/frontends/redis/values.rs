@@ -7,12 +7,14 @@
 //! - `strings.rs`, `expiry.rs` and `keyspace.rs` implement the commands. `decimal.rs` does the arithmetic for
 //!   `INCRBYFLOAT`.
 //! - `reply.rs` builds the reply from the outcomes of the steps.
+//! - `many_keys.rs` bounds the memory and the time of a command with many keys.
 //! - `batch.rs` runs plans together. `commit.rs` runs steps under version guards, slot by slot.
 mod batch;
 mod commit;
 mod decimal;
 pub(super) mod expiry;
 pub(super) mod keyspace;
+mod many_keys;
 mod overlay;
 mod reply;
 pub(super) mod strings;
@@ -24,6 +26,7 @@ use super::errors::integer_arg;
 use super::resp::Resp;
 pub(super) use batch::{PlanReplies, run_plans};
 pub(super) use commit::{outcome_of_read, read_keys};
+pub(super) use many_keys::{plan_in_steps, reserve_for_keys};
 use orbweb_protocol::value::{
     KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
 };

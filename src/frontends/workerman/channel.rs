@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::body::FrameBody;
-use super::frame;
+use super::frame::{self, FrameReader};
 use super::labels::name_for_log;
 use super::producer::JobProducer;
 use super::worker::QueueWorker;
@@ -19,6 +19,7 @@ use orbweb_client::store::Store;
 use orbweb_php::PhpValue;
 use orbweb_ports::{
     BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, SocketEvent,
+    yield_if_due,
 };
 use orbweb_protocol::value::QueueName;
 use orbweb_runtime::memory::MemoryBudget;
@@ -51,6 +52,8 @@ impl PortService for ChannelService {
             bus: &self.bus,
             entry: &entry,
             socket,
+            frames: FrameReader::default(),
+            outcome: None,
             subscriber: None,
             needs_sync: false,
             deliveries: Vec::new(),
@@ -58,8 +61,8 @@ impl PortService for ChannelService {
             worker: QueueWorker::new(&self.store, &entry, &self.memory),
             drain_deadline: None,
         };
-        let result = client.run().await;
-        client.finish(result).await
+        client.run().await;
+        client.finish().await
     }
 }
 
@@ -67,6 +70,9 @@ struct ChannelClient<'a> {
     bus: &'a Bus,
     entry: &'a ConnectionEntry,
     socket: BufferedSocket,
+    frames: FrameReader,
+    /// Set once the connection has ended. The commands that it has received are still executed.
+    outcome: Option<Result<(), ConnectionError>>,
     subscriber: Option<BusSubscriber>,
     /// Whether the client has a subscription that other nodes may not know yet.
     needs_sync: bool,
@@ -90,43 +96,64 @@ enum ChannelCommand {
 }
 
 impl ChannelClient<'_> {
-    async fn run(&mut self) -> Result<(), ConnectionError> {
-        loop {
-            self.ack_written_jobs().await;
-            // A job counts as written only once the output buffer is empty, so no events are added until then.
-            let accepts_events = !self.socket.is_congested() && !self.worker.has_unwritten();
-            // Every arm is cancel-safe.
-            tokio::select! {
-                event = self.socket.next_event(true) => match event? {
-                    SocketEvent::Read => self.handle_frames().await?,
-                    SocketEvent::Flushed => {}
-                    SocketEvent::Eof => return Ok(()),
-                    SocketEvent::Closing => {
-                        self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
-                        self.socket.read_remaining();
-                        return Ok(());
-                    }
-                },
-                () = wait_for_subscriber(self.subscriber.as_ref(), accepts_events) => self.forward_events()?,
-                () = self.producer.complete_oldest(), if !self.producer.is_empty() => {}
-                job = self.worker.next_job(), if self.worker.has_pending() => {
-                    self.socket.output.extend_from_slice(&job.unwrap_or_default());
-                }
+    async fn run(&mut self) {
+        while self.outcome.is_none() {
+            self.step(true).await;
+            if let Err(error) = self.handle_frames().await {
+                self.outcome = Some(Err(error));
             }
         }
     }
 
-    /// Executes the remaining commands, and completes all in-flight jobs.
-    async fn finish(mut self, outcome: Result<(), ConnectionError>) -> Result<(), ConnectionError> {
+    /// Waits for the socket, the bus or the store, and handles what happens first.
+    async fn step(&mut self, may_read: bool) {
+        self.ack_written_jobs().await;
+        // A job counts as written only once the output buffer is empty, so no events are added until then.
+        let accepts_events = !self.socket.is_congested() && !self.worker.has_unwritten();
+        let is_open = self.outcome.is_none();
+        // Every arm is cancel-safe.
+        tokio::select! {
+            event = self.socket.next_event(may_read), if is_open => self.handle_event(event),
+            () = wait_for_subscriber(self.subscriber.as_ref(), accepts_events), if is_open => {
+                self.outcome = self.forward_events().err().map(Err);
+            }
+            () = self.producer.complete_oldest(), if !self.producer.is_empty() => {}
+            job = self.worker.next_job(), if self.worker.has_pending() => {
+                self.socket.output.extend_from_slice(&job.unwrap_or_default());
+            }
+        }
+    }
+
+    fn handle_event(&mut self, event: Result<SocketEvent, ConnectionError>) {
+        match event {
+            Ok(SocketEvent::Read | SocketEvent::Flushed) => {}
+            Ok(SocketEvent::OutOfMemory) => {
+                self.frames.skip(&self.socket);
+                let detail = "ignored a frame: the node has no memory for it; raise `memory_max`";
+                self.entry.record_refusal("no_memory", detail);
+            }
+            Ok(SocketEvent::Closing) => {
+                self.drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
+                self.socket.read_remaining();
+                self.outcome = Some(Ok(()));
+            }
+            Ok(SocketEvent::Eof) | Err(_) => self.outcome = Some(event.map(drop)),
+        }
+    }
+
+    /// Completes all jobs.
+    async fn finish(mut self) -> Result<(), ConnectionError> {
         self.worker.cancel_reservations();
-        let outcome = outcome.and(self.handle_frames().await);
+        let outcome = self.outcome.take().unwrap_or(Ok(()));
         if self.drain_deadline.is_some() {
             let _disconnected = self.forward_events();
             let _ignored = timeout(DRAIN_TIMEOUT / 5, self.socket.flush()).await;
         }
         self.worker.ack_or_requeue_jobs(self.drain_deadline.is_some() && self.socket.is_flushed());
         let Self { subscriber, mut producer, mut worker, drain_deadline, .. } = self;
-        drop(subscriber);
+        if let Some(subscriber) = subscriber {
+            subscriber.close().await;
+        }
         let flush_producer = async {
             drain_deadline.inspect(|deadline| producer.cap_deadlines(*deadline));
             while !producer.is_empty() {
@@ -167,7 +194,12 @@ impl ChannelClient<'_> {
     }
 
     async fn handle_frames(&mut self) -> Result<(), ConnectionError> {
-        while let Some(body) = frame::decode(&mut self.socket.input)? {
+        // A connection that has ended must not lease further jobs while its last commands wait.
+        if self.outcome.is_some() {
+            self.worker.cancel_reservations();
+        }
+        while let Some(body) = self.frames.next(&mut self.socket)? {
+            yield_if_due().await;
             // An empty body is a ping.
             if !body.is_empty() {
                 self.entry.count_commands(1);
@@ -209,7 +241,7 @@ impl ChannelClient<'_> {
                 );
             }
             // A frame may list very many channels.
-            tokio::task::consume_budget().await;
+            yield_if_due().await;
         }
         Ok(())
     }
@@ -227,7 +259,9 @@ impl ChannelClient<'_> {
         };
         match command {
             ChannelCommand::Subscribe => {
-                let subscriber = self.subscriber.get_or_insert_with(|| self.bus.subscriber());
+                let subscriber = self
+                    .subscriber
+                    .get_or_insert_with(|| self.bus.subscriber(self.entry.unread_bytes_max()));
                 self.needs_sync |= subscriber.subscribe(topic(&name))?;
             }
             ChannelCommand::Unsubscribe => {
@@ -268,18 +302,11 @@ impl ChannelClient<'_> {
         }
     }
 
-    /// While waiting, this keeps acknowledging the jobs that the connection has received, so that none is delivered
-    /// twice.
+    /// While waiting, the connection still receives its events and jobs.
     async fn wait_for_producer_capacity(&mut self) {
-        self.drain_deadline.inspect(|deadline| self.producer.cap_deadlines(*deadline));
         while !self.producer.has_capacity() {
-            self.ack_written_jobs().await;
-            tokio::select! {
-                () = self.producer.complete_oldest() => {}
-                job = self.worker.next_job(), if self.worker.has_pending() => {
-                    self.socket.output.extend_from_slice(&job.unwrap_or_default());
-                }
-            }
+            self.drain_deadline.inspect(|deadline| self.producer.cap_deadlines(*deadline));
+            self.step(false).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 use bytes::{Buf as _, BufMut as _, BytesMut};
 
 use orbweb_php::{PhpValue, PhpWriter};
-use orbweb_ports::ConnectionError;
+use orbweb_ports::{BufferedSocket, ConnectionError};
 
 /// Maximum frame size, as in Workerman.
 pub const FRAME_BYTES_MAX: usize = 10 << 20;
@@ -27,6 +27,37 @@ pub(super) fn decode(input: &mut BytesMut) -> Result<Option<BytesMut>, Connectio
     }
     input.advance(HEADER_BYTES);
     Ok(Some(input.split_to(length - HEADER_BYTES)))
+}
+
+/// Reads the frames of one connection, and discards those for which the node has no memory.
+#[derive(Debug, Default)]
+pub(super) struct FrameReader {
+    /// The bytes of a discarded frame that are still to come.
+    skipped_bytes_left: usize,
+}
+
+impl FrameReader {
+    /// Like [`decode`], but also tells the socket how much input an incomplete frame needs.
+    pub(super) fn next(
+        &mut self,
+        socket: &mut BufferedSocket,
+    ) -> Result<Option<BytesMut>, ConnectionError> {
+        let skipped = self.skipped_bytes_left.min(socket.input.len());
+        socket.input.advance(skipped);
+        self.skipped_bytes_left -= skipped;
+        let body = decode(&mut socket.input)?;
+        socket.expect_input(if body.is_none() { first_length(&socket.input) } else { 0 });
+        Ok(body)
+    }
+
+    /// Discards the incomplete frame at the start of the input.
+    pub(super) fn skip(&mut self, socket: &BufferedSocket) {
+        self.skipped_bytes_left = first_length(&socket.input);
+    }
+}
+
+fn first_length(input: &[u8]) -> usize {
+    input.first_chunk().map_or(0, |header| u32::from_be_bytes(*header) as usize)
 }
 
 /// Appends a frame with this body.

@@ -10,16 +10,20 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::body::FrameBody;
-use super::frame;
+use super::frame::{self, FrameReader};
 use super::labels::{LOGGED_BYTES_MAX, error_label};
 use super::variables::SharedVariable;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_php::{FALSE, PhpNumber, PhpValue, PhpWriter, TRUE};
-use orbweb_ports::{BufferedSocket, ConnectionError, PortConnection, PortService, SocketEvent};
+use orbweb_ports::{
+    BufferedSocket, ConnectionError, PortConnection, PortService, SocketEvent, yield_if_due,
+};
 use orbweb_protocol::value::{KeySpace, ValueKey};
 
 /// Timeout for a reply. The PHP client waits for 5 s.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
+/// A larger reply needs its memory before it is encoded.
+const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// Serves the GlobalData protocol.
 #[derive(Debug)]
@@ -89,21 +93,31 @@ impl PortService for GlobalDataService {
         let PortConnection { mut socket, entry } = connection;
         // The client's timeout was already running while its first command waited for the node to become ready.
         let mut waited = entry.ready_wait;
+        let mut frames = FrameReader::default();
         loop {
             let event = socket.next_event(!socket.is_congested()).await?;
             if event == SocketEvent::Closing {
                 socket.read_remaining();
+            } else if event == SocketEvent::OutOfMemory {
+                return Err(ConnectionError::OutOfMemory);
             }
             let is_closing = matches!(event, SocketEvent::Eof | SocketEvent::Closing);
             while (is_closing || !socket.is_congested())
-                && let Some(body) = frame::decode(&mut socket.input)?
+                && let Some(body) = frames.next(&mut socket)?
             {
+                yield_if_due().await;
                 if body == b"ping"[..] {
                     continue;
                 }
                 entry.count_commands(1);
                 let time_left = REPLY_TIMEOUT.saturating_sub(std::mem::take(&mut waited));
                 match self.execute_until(&body, Instant::now() + time_left).await {
+                    Ok(reply)
+                        if reply.len() > SMALL_REPLY_BYTES_MAX
+                            && !socket.try_reserve_output(size_of::<u32>() + reply.len()) =>
+                    {
+                        return Err(ConnectionError::OutOfMemory);
+                    }
                     Ok(reply) => frame::encode(&mut socket.output, &reply),
                     Err(error) => return Err(error.close(&mut socket).await),
                 }

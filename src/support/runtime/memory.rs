@@ -28,6 +28,8 @@ orbweb_protocol::named_enum! {
         Unauthenticated: "strangers",
         /// Incomplete messages and queued commands of connected clients.
         Messages: "messages",
+        /// Large requests and replies of application processes on the Redis and Workerman ports.
+        Ports: "ports",
         /// State that the node keeps for clients: subscriptions, filters and token claims.
         Clients: "clients",
         /// The program itself, and its connections.
@@ -150,6 +152,15 @@ impl MemoryBudget {
             MemoryCategory::Incoming => self.share(INCOMING_SHARE),
             MemoryCategory::Unauthenticated | MemoryCategory::Messages => {
                 self.share(MESSAGES_SHARE)
+            }
+            // A value may be larger than any fixed share, so the ports borrow what other categories leave unused. Half
+            // of the free storage remains for the data that their requests write.
+            MemoryCategory::Ports => {
+                let unused = |it| self.capacity_of(it).saturating_sub(self.used_by(it));
+                let storage = unused(MemoryCategory::Stored);
+                unused(MemoryCategory::Incoming)
+                    + unused(MemoryCategory::Unsent)
+                    + storage.saturating_sub(self.used_by(MemoryCategory::Pending)) / 2
             }
             MemoryCategory::Clients => self.client_capacity(),
             MemoryCategory::Process => self.max(),

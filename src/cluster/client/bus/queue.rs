@@ -2,6 +2,7 @@
 //! skipped silently.
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -14,8 +15,6 @@ use super::router::{LocalSubscribers, SubscriberKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryTracker};
 use orbweb_runtime::tasks::lock;
 
-/// Maximum bytes queued for one subscriber: twice Redis' limit, and enough for several of the largest messages.
-pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The limit that applies while the node's memory budget for unsent data is exhausted.
 const LOW_MEMORY_BYTES_MAX: usize = 256 << 10;
 /// Approximate size of a batch that a subscriber receives at once.
@@ -48,6 +47,8 @@ pub enum DisconnectReason {
 /// The queue of one subscriber.
 pub(super) struct SubscriberQueue {
     state: Mutex<QueueState>,
+    /// Maximum bytes queued. One more message fits, however large.
+    bytes_max: Arc<AtomicUsize>,
     /// Notified when the queue becomes non-empty or the subscriber is disconnected.
     changed: Notify,
 }
@@ -110,7 +111,7 @@ impl SubscriberQueue {
             return Ok(false);
         }
         let queued_bytes = state.bytes;
-        if queued_bytes > QUEUED_BYTES_MAX
+        if queued_bytes > self.bytes_max.load(Ordering::Relaxed)
             || (queued_bytes > LOW_MEMORY_BYTES_MAX && !memory.has_unsent_capacity(0))
         {
             return Err(DisconnectReason::SlowConsumer);
@@ -155,11 +156,18 @@ impl SubscriberQueues {
         Self { queues: Slab::new(), memory, delivered: 0, disconnected: 0 }
     }
 
-    pub(super) fn open(&mut self) -> (SubscriberKey, Arc<SubscriberQueue>) {
+    pub(super) fn open(
+        &mut self,
+        bytes_max: Arc<AtomicUsize>,
+    ) -> (SubscriberKey, Arc<SubscriberQueue>) {
         let overhead = self.memory.unsent_tracker();
         let state =
             QueueState { deliveries: VecDeque::new(), bytes: 0, overhead, disconnected: None };
-        let queue = Arc::new(SubscriberQueue { state: Mutex::new(state), changed: Notify::new() });
+        let queue = Arc::new(SubscriberQueue {
+            state: Mutex::new(state),
+            bytes_max,
+            changed: Notify::new(),
+        });
         (SubscriberKey(self.queues.insert(queue.clone())), queue)
     }
 

@@ -2,6 +2,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -20,8 +21,8 @@ pub struct BusSubscriber {
 }
 
 impl BusSubscriber {
-    pub(super) fn new(bus: Bus) -> Self {
-        let (key, queue) = bus.state().queues.open();
+    pub(super) fn new(bus: Bus, queued_bytes_max: Arc<AtomicUsize>) -> Self {
+        let (key, queue) = bus.state().queues.open(queued_bytes_max);
         Self { bus, key, queue, topics: Default::default() }
     }
 
@@ -49,6 +50,18 @@ impl BusSubscriber {
             });
         }
         existed
+    }
+
+    /// Removes all subscriptions. Unlike a drop, this yields to other tasks, however many there are.
+    pub async fn close(mut self) {
+        for space in BusSpace::ALL {
+            for kind in TopicKind::ALL {
+                while let Some(name) = self.topic_set(space, kind).first().cloned() {
+                    self.unsubscribe(BusTopic { space, kind, name: &name });
+                    tokio::task::consume_budget().await;
+                }
+            }
+        }
     }
 
     /// Whether this subscriber is subscribed to a topic.

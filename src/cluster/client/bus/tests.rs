@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::queue::QUEUED_BYTES_MAX;
 use super::*;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryCategory;
 
+const QUEUED_BYTES_MAX: usize = 32 << 20;
 const SPACE: BusSpace = BusSpace::Redis;
 
 fn topic(name: &str) -> BusTopic<'_> {
@@ -16,7 +16,7 @@ fn topic(name: &str) -> BusTopic<'_> {
 }
 
 fn subscriber(bus: &Bus, name: &str) -> BusSubscriber {
-    let mut subscriber = bus.subscriber();
+    let mut subscriber = bus.subscriber(Arc::new(QUEUED_BYTES_MAX.into()));
     assert_eq!(subscriber.subscribe(topic(name)), Ok(true));
     subscriber
 }
@@ -81,7 +81,8 @@ fn oversized_names_and_payloads_are_rejected() {
     assert_eq!(bus.publish(SPACE, &name, b""), Err(BusError::NameTooLong(name.len())));
     assert_eq!(bus.publish(SPACE, b"", &payload), Err(BusError::PayloadTooLarge(payload.len())));
     assert_eq!(bus.publish(SPACE, &name[1..], &payload[1..]), Ok(0));
-    let refused = bus.subscriber().subscribe(BusTopic::name(SPACE, &name));
+    let refused =
+        bus.subscriber(Arc::new(QUEUED_BYTES_MAX.into())).subscribe(BusTopic::name(SPACE, &name));
     assert_eq!(refused, Err(BusError::NameTooLong(name.len())));
 }
 
@@ -89,7 +90,7 @@ fn oversized_names_and_payloads_are_rejected() {
 fn subscriptions_are_limited_by_memory_and_release_it() {
     let memory = MemoryBudget::new(1 << 20);
     let bus = Bus::standalone(memory.clone());
-    let mut subscriber = bus.subscriber();
+    let mut subscriber = bus.subscriber(Arc::new(QUEUED_BYTES_MAX.into()));
     let refused = (0..10_000).find_map(|n| subscriber.subscribe(topic(&n.to_string())).err());
     assert_eq!(refused, Some(BusError::Full));
     assert!(subscriber.count(SPACE, TopicKind::Name) > 1_000);

@@ -63,6 +63,9 @@ impl RequestReader {
         input: &'a mut BytesMut,
         limits: RespLimits,
     ) -> Result<Option<RespRequest<'a>>, ProtocolError> {
+        if self.is_skipping {
+            input.advance(std::mem::take(&mut self.pos));
+        }
         let replay = std::mem::take(&mut self.replay);
         while !replay && self.args_left == 0 && self.bulk_bytes_left.is_none() {
             if self.is_complete {
@@ -94,6 +97,28 @@ impl RequestReader {
         }
         let input: &'a [u8] = input;
         Ok(Some(RespRequest::Command(self.args.iter().map(|arg| &input[arg.clone()]).collect())))
+    }
+
+    /// The number of arguments of the current request, as far as it is known. A skipped request has none.
+    pub fn arg_count(&self) -> usize {
+        let is_in_bulk = self.bulk_bytes_left.is_some();
+        if self.is_skipping {
+            0
+        } else {
+            self.args.len() + self.args_left + usize::from(is_in_bulk)
+        }
+    }
+
+    /// The length that the input must reach to hold the current argument.
+    pub fn expected_bytes(&self) -> usize {
+        if self.is_skipping { 0 } else { self.pos + self.bulk_bytes_left.unwrap_or(0) }
+    }
+
+    /// Skips the rest of the current request, as if it exceeded the limits. Returns `false` if no request has begun.
+    pub fn skip(&mut self) -> bool {
+        self.is_skipping |= self.arg_count() > 0;
+        self.args = Vec::new();
+        self.is_skipping
     }
 
     /// Makes the next call return the last request again.

@@ -109,8 +109,7 @@ pub(crate) fn quit(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp
 
 pub(crate) fn reset(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     client::set_client_name(session, b"")?;
-    (session.version, session.database, session.transaction, session.subscriptions) =
-        Default::default();
+    (session.version, session.database, session.transaction) = Default::default();
     session.pipeline.try_start_subscription_change();
     session.rights = (!session.entry.needs_password()).then_some(PortRights::ALL);
     Ok(Resp::status("RESET"))

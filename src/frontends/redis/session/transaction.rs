@@ -6,7 +6,7 @@ use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::{CommandKind, RedisCommand};
 use crate::errors::OOM;
 use crate::resp::{Args, Resp};
-use crate::values::{WatchedKeys, read_keys};
+use crate::values::{WatchedKeys, read_keys, reserve_for_keys};
 use orbweb_protocol::value::{KeySpace, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
@@ -162,6 +162,7 @@ pub(super) async fn execute(
 
 async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> {
     let RedisSession { transaction, service, database, .. } = session;
+    let _memory = reserve_for_keys(&service.context.memory, names.len())?;
     let keys = names.iter().map(|name| ValueKey::new(KeySpace::Database(*database), name));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.retain(|key| !transaction.watched.contains_key(key));

@@ -3,17 +3,23 @@
 //! other slots then run concurrently.
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 
 use super::commit::{
     CONCURRENT_REQUESTS_MAX, StepResult, commit, outcome_of_read, partial_write_error,
 };
 use super::{ConflictRetry, ValueOverlay, ValuePlan};
-use crate::errors::{REPLY_BYTES_MAX, is_try_again, reply_too_large};
+use crate::errors::{NO_MEMORY_FOR_REPLY, REPLY_BYTES_MAX, is_try_again, reply_too_large};
 use crate::resp::Resp;
 use orbweb_client::store::Store;
+use orbweb_ports::yield_if_due;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{StepOutcome, ValueGuard, ValueKey, ValueStep};
+use orbweb_runtime::memory::MemoryTracker;
+
+/// The values that a batch returns need no reservation up to this total size.
+const FREE_VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The results of a batch of plans.
 pub(crate) struct PlanReplies {
@@ -48,33 +54,37 @@ struct OpGroup<'a> {
     indexes: Vec<usize>,
 }
 
-/// Runs the plans. Returns `None` and writes nothing if a watched key has changed.
+/// Runs the plans. Returns `None` and writes nothing if a watched key has changed. The values that they return are
+/// charged to `memory`.
 pub(crate) async fn run_plans(
     store: &Store,
     plans: &[ValuePlan],
     watched: &[ValueGuard],
+    memory: &mut MemoryTracker,
 ) -> Result<Option<PlanReplies>, Resp> {
-    let mut groups = group_by_slot(store, plans, watched);
+    let mut groups = group_by_slot(store, plans, watched).await;
     let mut op_results = OpResults::new(groups.values().map(|group| group.ops.len()).sum());
     let coupled = groups.remove(&None).unwrap_or_default();
     match coupled.run(store, watched).await {
         Ok(None) => return Ok(None),
         Err(error) if !watched.is_empty() => return Err(error),
-        result => op_results.record(&coupled, result),
+        result => op_results.record(&coupled, result, memory),
     }
-    let groups: Vec<_> = groups.into_values().collect();
-    for groups in groups.chunks(CONCURRENT_REQUESTS_MAX) {
-        let futures: Vec<_> = groups.iter().map(|group| group.run(store, &[])).collect();
-        groups
-            .iter()
-            .zip(join_all(futures).await)
-            .for_each(|(group, result)| op_results.record(group, result));
+    // Each result is recorded when it arrives, so that values beyond the limits are dropped at once.
+    let (mut groups, mut running) = (groups.into_values(), FuturesUnordered::new());
+    loop {
+        for group in groups.by_ref().take(CONCURRENT_REQUESTS_MAX - running.len()) {
+            running.push(async move { (group.run(store, &[]).await, group) });
+        }
+        let Some((result, group)) = running.next().await else { break };
+        op_results.record(&group, result, memory);
+        yield_if_due().await;
     }
-    Ok(Some(op_results.into_replies(plans)))
+    Ok(Some(op_results.into_replies(plans).await))
 }
 
 /// Groups the operations by slot. Those on coupled slots are grouped under `None`.
-fn group_by_slot<'a>(
+async fn group_by_slot<'a>(
     store: &Store,
     plans: &'a [ValuePlan],
     watched: &[ValueGuard],
@@ -97,6 +107,7 @@ fn group_by_slot<'a>(
         let group = groups.entry(slot.filter(|slot| !coupled.contains(slot))).or_default();
         group.ops.push(op);
         group.indexes.push(index);
+        yield_if_due().await;
     }
     groups
 }
@@ -181,7 +192,7 @@ impl OpResults {
         Self { op_results: vec![OpResult::Failed(Resp::Nil); ops], bytes: 0, written: Vec::new() }
     }
 
-    fn record(&mut self, group: &OpGroup<'_>, result: GroupResult) {
+    fn record(&mut self, group: &OpGroup<'_>, result: GroupResult, memory: &mut MemoryTracker) {
         let op_results =
             result.unwrap_or_else(|error| Some(vec![OpResult::Failed(error); group.ops.len()]));
         let ops = group.indexes.iter().zip(&group.ops);
@@ -197,19 +208,28 @@ impl OpResults {
                 self.bytes += value.bytes.len();
                 if self.bytes > REPLY_BYTES_MAX && !value.bytes.is_empty() {
                     op_result = OpResult::Failed(reply_too_large());
+                } else if self.bytes > FREE_VALUE_BYTES_MAX
+                    && !value.bytes.is_empty()
+                    && !memory.try_add(value.bytes.len())
+                {
+                    op_result = OpResult::Failed(NO_MEMORY_FOR_REPLY);
                 }
             }
             self.op_results[*index] = op_result;
         }
     }
 
-    fn into_replies(self, plans: &[ValuePlan]) -> PlanReplies {
+    async fn into_replies(self, plans: &[ValuePlan]) -> PlanReplies {
         let failure = self.op_results.iter().find_map(|op_result| match op_result {
             OpResult::Failed(error) => Some(error.clone()),
             _ => None,
         });
         let mut op_results = self.op_results.into_iter();
-        let replies = plans.iter().map(|plan| build_reply(plan, &mut op_results)).collect();
+        let mut replies = Vec::with_capacity(plans.len());
+        for plan in plans {
+            replies.push(build_reply(plan, &mut op_results));
+            yield_if_due().await;
+        }
         PlanReplies { replies, failure, written: self.written }
     }
 }

@@ -40,6 +40,10 @@ fn help(category: MemoryCategory) -> &'static str {
             "Bytes of partially received messages and queued commands of connected clients. Persistently large: \
              clients upload over slow networks"
         }
+        MemoryCategory::Ports => {
+            "Bytes of large requests and replies on the Redis and Workerman ports. Persistently large: processes read \
+             slowly"
+        }
         MemoryCategory::Clients => {
             "Bytes of per-client state: subscriptions, filters, token claims. Large: too many clients for this node"
         }

@@ -3,8 +3,6 @@
 //! A later segment rechecks those that it uses or whose slot it writes to, unless an earlier segment has written them.
 use std::collections::BTreeMap;
 
-use tokio::task::coop::consume_budget;
-
 use super::QueuedCommand;
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::CommandKind;
@@ -12,10 +10,12 @@ use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
 use crate::resp::Resp;
 use crate::session::RedisSession;
 use crate::values::{
-    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, run_plans,
-    watched_in_same_slots,
+    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
+    reserve_for_keys, run_plans, watched_in_same_slots,
 };
+use orbweb_ports::yield_if_due;
 use orbweb_protocol::value::{KeySpace, ValueGuard};
+use orbweb_runtime::memory::MemoryTracker;
 
 /// A reply up to this size is always returned, because it may report the result of a write.
 const SMALL_REPLY_BYTES: usize = 256;
@@ -32,7 +32,12 @@ pub(super) async fn run_queued(
     watched: WatchedKeys,
 ) -> Resp {
     let selected_database = session.database;
-    let mut exec = Exec { session, watched, replies: Vec::new(), bytes: 0 };
+    let keys = queued.iter().map(|it| it.command.key_count(it.args.len())).sum::<usize>();
+    let memory = match reserve_for_keys(&session.service.context.memory, keys + watched.len()) {
+        Ok(memory) => memory,
+        Err(error) => return error,
+    };
+    let mut exec = Exec { session, memory, watched, replies: Vec::new(), bytes: 0 };
     let Err(reason) = exec.run(queued).await else { return Resp::Array(exec.replies) };
     let has_side_effects = queued[..exec.replies.len()].iter().any(QueuedCommand::has_side_effects);
     if !has_side_effects {
@@ -58,6 +63,8 @@ enum AbortReason {
 /// A running transaction.
 struct Exec<'a> {
     session: &'a mut RedisSession,
+    /// The memory of the keys and of the values that were read.
+    memory: MemoryTracker,
     /// The watched keys that the transaction hasn't written yet.
     watched: WatchedKeys,
     replies: Vec<Resp>,
@@ -78,15 +85,16 @@ impl Exec<'_> {
 
     /// Runs the key-value commands of a segment, and then its other commands.
     async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
-        let plans = self.plans(segment);
+        let plans = self.plans(segment).await;
         let guards = self.guards(segment, &plans);
-        let result = run_plans(&self.session.service.context.store, &plans, &guards).await;
+        let result =
+            run_plans(&self.session.service.context.store, &plans, &guards, &mut self.memory).await;
         let PlanReplies { replies, failure, written } =
             result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
         written.iter().for_each(|key| _ = self.watched.remove(key));
         let mut plan_replies = replies.into_iter();
         for queued in segment {
-            consume_budget().await;
+            yield_if_due().await;
             let reply = match queued.command.kind {
                 CommandKind::Read(_) | CommandKind::Write(_) => {
                     let Some(reply) = plan_replies.next() else { continue };
@@ -113,14 +121,14 @@ impl Exec<'_> {
     }
 
     /// Builds a plan for each key-value command.
-    fn plans(&self, segment: &[QueuedCommand]) -> Vec<ValuePlan> {
+    async fn plans(&self, segment: &[QueuedCommand]) -> Vec<ValuePlan> {
         let (mut call, mut plans) = (self.session.value_call(&[]), Vec::new());
         for queued in segment {
             let args = queued.args();
-            if let CommandKind::Read(plan) | CommandKind::Write(plan) = queued.command.kind {
-                plans.push(
-                    plan(&ValueCall { args: &args, ..call }).unwrap_or_else(ValuePlan::failed),
-                );
+            yield_if_due().await;
+            if let CommandKind::Read(_) | CommandKind::Write(_) = queued.command.kind {
+                let plan = plan_in_steps(queued.command, &ValueCall { args: &args, ..call }).await;
+                plans.push(plan.unwrap_or_else(ValuePlan::failed));
             } else if queued.command.name == "select" {
                 call.database = parse_database(args[1]).unwrap_or(call.database);
             }
