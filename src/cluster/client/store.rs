@@ -147,6 +147,11 @@ impl Store {
         Self(Arc::new(Inner { engine, local, outage, shard, slots, placeholder_channel, pending }))
     }
 
+    /// Whether this node accepts requests. It doesn't during a prolonged [`Outage`].
+    pub fn is_serving(&self) -> bool {
+        !self.0.outage.is_prolonged()
+    }
+
     /// The slot of a key. All keys of a transaction must be in one slot.
     pub fn slot(&self, key: &ValueKey) -> Slot {
         key.slot(self.0.slots)

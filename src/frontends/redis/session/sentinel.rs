@@ -1,14 +1,24 @@
 //! Sentinel emulation. Each node reports itself as the master and its peers as other sentinels. So a client with a list
-//! of nodes finds a live one when its own node fails.
+//! of nodes finds a live one when its own node fails. A node that can't serve reports no master, so that the client
+//! asks the next one.
+use rand::seq::IndexedRandom as _;
+
 use super::RedisSession;
 use crate::context::RedisContext;
 use crate::resp::Resp;
 use orbweb_config::HostPort;
 
+/// Returns the address that clients should use, if there is one.
+fn current_master(context: &RedisContext) -> Option<HostPort> {
+    let local = context.addresses.local().filter(|_| context.store.is_serving())?;
+    let peers = if context.ports.is_leaving() { context.addresses.peers() } else { Vec::new() };
+    Some(peers.choose(&mut rand::rng()).cloned().unwrap_or(local))
+}
+
 /// Returns the address of the master with this name.
 fn master_address(context: &RedisContext, name: &[u8]) -> Result<HostPort, Resp> {
-    let local = context.addresses.local().filter(|_| name == context.sentinel_name.as_bytes());
-    local.ok_or(Resp::static_error("ERR No such master with that name"))
+    let master = current_master(context).filter(|_| name == context.sentinel_name.as_bytes());
+    master.ok_or(Resp::static_error("ERR No such master with that name"))
 }
 
 /// The fields of a master or sentinel. All values are strings.
@@ -47,7 +57,7 @@ pub(crate) fn master(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp,
 pub(crate) fn masters(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     let context = &session.service.context;
     Ok(Resp::Array(
-        context.addresses.local().iter().map(|local| master_entry(context, local)).collect(),
+        current_master(context).iter().map(|master| master_entry(context, master)).collect(),
     ))
 }
 
