@@ -7,14 +7,16 @@ use anyhow::Context as _;
 use prometheus_client::registry::Registry;
 use tokio::time::sleep;
 
+use super::certificates::clients::CertificateFiles;
 use super::task_set::TaskSet;
 use orbweb_api::{NodeContext, NodeState, ServingState};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_config::{Config, HostPort, PortAddress};
+use orbweb_gateway::socket::tls::Certificate;
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Membership, Snapshot};
-use orbweb_ports::{PortListener, PortProtocol, PortService, Ports, RedisAddresses};
+use orbweb_ports::{PortListener, PortProtocol, PortService, PortTls, Ports, RedisAddresses};
 use orbweb_protocol::time::WallClock;
 use orbweb_redis::{RedisContext, RedisService};
 use orbweb_runtime::memory::MemoryBudget;
@@ -39,7 +41,11 @@ pub(super) struct PortDependencies<'a> {
 }
 
 /// The bound sockets of the ports.
-pub(super) struct PortSockets(Vec<PortListener>);
+pub(super) struct PortSockets {
+    listeners: Vec<PortListener>,
+    /// The certificate of the Redis port, if it uses TLS.
+    certificate: Option<(CertificateFiles, Arc<Certificate>)>,
+}
 
 impl PortSockets {
     pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
@@ -48,12 +54,21 @@ impl PortSockets {
                 format!("`{}`: cannot serve processes on {address}", protocol.listen_key())
             })
         };
-        config.ports.enabled().map(bind).collect::<Result<_, _>>().map(Self)
+        let mut listeners = config.ports.enabled().map(bind).collect::<Result<Vec<_>, _>>()?;
+        let redis = listeners.iter_mut().find(|it| it.protocol == PortProtocol::Redis);
+        let files = CertificateFiles::new("redis.tls", &config.ports.redis.tls);
+        let Some((redis, files)) = redis.zip(files) else {
+            return Ok(Self { listeners, certificate: None });
+        };
+        let certificate = files.load()?;
+        let current = certificate.clone();
+        redis.tls = Some(Arc::new(PortTls::new(move || current.config())));
+        Ok(Self { listeners, certificate: Some((files, certificate)) })
     }
 
     /// Returns the address at which processes reach the Redis port. `mesh` is the address advertised to other nodes.
     pub(super) fn redis_address(&self, config: &Config, mesh: Option<IpAddr>) -> Option<HostPort> {
-        let listener = self.0.iter().find(|it| it.protocol == PortProtocol::Redis)?;
+        let listener = self.listeners.iter().find(|it| it.protocol == PortProtocol::Redis)?;
         if let Some(advertised) = &config.ports.redis.advertise {
             return Some(advertised.0.clone());
         }
@@ -70,7 +85,7 @@ impl PortSockets {
         registry: &mut Registry,
         tasks: &mut TaskSet,
     ) {
-        if self.0.is_empty() {
+        if self.listeners.is_empty() {
             return;
         }
         orbweb_runtime::metrics::register(registry, deps.ports.clone());
@@ -78,7 +93,13 @@ impl PortSockets {
             "open ports",
             open_when_ready(deps.ports.clone(), deps.node_context.clone()),
         );
-        let mut unassigned = UnassignedListeners { listeners: self.0, ports: &deps.ports, tasks };
+        if let Some((files, certificate)) = self.certificate {
+            let ports = deps.ports.clone();
+            let watcher = async move { files.watch(certificate, || ports.reloaded()).await };
+            tasks.spawn_background("redis certificate", watcher);
+        }
+        let mut unassigned =
+            UnassignedListeners { listeners: self.listeners, ports: &deps.ports, tasks };
         let PortDependencies { bus, store, memory, .. } = deps;
         unassigned.serve(PortProtocol::Channel, || {
             Arc::new(ChannelService::new(bus.clone(), store.clone(), memory.clone()))

@@ -1,10 +1,11 @@
-//! Reloads the TLS certificate of the client listener.
+//! Loads and reloads the TLS certificate of the client listener, and that of the Redis port.
+use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use super::super::credentials::read;
 use super::{POLL_INTERVAL, read_regular_file};
@@ -13,79 +14,100 @@ use orbweb_gateway::socket::tls::{Certificate, CertificateError, Pem};
 use orbweb_protocol::time::wall_time;
 use orbweb_transport::identity::WarningThrottle;
 
+/// The table of the client listener's certificate settings.
+const CLIENT_TABLE: &str = "client.tls";
+
 /// Reads the certificate at startup. Returns `None` if the client listener doesn't use TLS.
 pub(in super::super) fn load_certificate(
     config: &Config,
 ) -> anyhow::Result<Option<Arc<Certificate>>> {
-    let Some(files) = CertificateFiles::from_config(&config.client.tls) else { return Ok(None) };
-    let certificate = Certificate::new(files.read_pem(read)?, wall_time);
-    Ok(Some(Arc::new(certificate.map_err(|error| files.with_file_context(&error))?)))
+    CertificateFiles::new(CLIENT_TABLE, &config.client.tls).map(|files| files.load()).transpose()
 }
 
-/// Polls the certificate files.
+/// Polls the certificate files of the client listener.
 pub(in super::super) async fn watch_files(tls: ClientTls, certificate: Arc<Certificate>) {
-    let (mut warning_throttle, mut last_error) = (WarningThrottle::default(), None);
-    loop {
-        let error = reload(&tls, &certificate).await.err().map(|error| format!("{error:#}"));
-        if error != last_error
-            && let Some(error) = &error
-        {
-            tracing::warn!(error, "client_certificate.not_renewed");
-        }
-        last_error = error;
-        certificate.warn_about_expiry(&mut warning_throttle);
-        sleep(POLL_INTERVAL).await;
+    if let Some(files) = CertificateFiles::new(CLIENT_TABLE, &tls) {
+        files.watch(certificate, pending).await;
     }
 }
 
-/// Rereads the files. After an error, the listener keeps its current certificate.
+/// Rereads the files of the client listener.
 pub(in super::super) async fn reload(
     tls: &ClientTls,
     certificate: &Arc<Certificate>,
 ) -> anyhow::Result<()> {
-    let Some(files) = CertificateFiles::from_config(tls) else { return Ok(()) };
-    let certificate = certificate.clone();
-    // Uses a blocking thread, because the file may be on an unresponsive disk.
-    let renewed = spawn_blocking(move || {
-        certificate
-            .renew(files.read_pem(read_regular_file)?)
-            .map_err(|error| files.with_file_context(&error))
-    });
-    if let Some(expires_at) = renewed.await?? {
-        tracing::info!(until = %expires_at, "client_certificate.renewed");
-    }
-    Ok(())
+    let Some(files) = CertificateFiles::new(CLIENT_TABLE, tls) else { return Ok(()) };
+    files.reload(certificate.clone()).await
 }
 
 /// The paths of the certificate file and the key file.
-struct CertificateFiles {
+#[derive(Clone)]
+pub(in super::super) struct CertificateFiles {
+    /// The table of their settings.
+    table: &'static str,
     cert: PathBuf,
     key: PathBuf,
 }
 
 impl CertificateFiles {
-    fn from_config(tls: &ClientTls) -> Option<Self> {
-        Some(Self { cert: tls.cert.clone()?, key: tls.key.clone()? })
+    pub(in super::super) fn new(table: &'static str, tls: &ClientTls) -> Option<Self> {
+        Some(Self { table, cert: tls.cert.clone()?, key: tls.key.clone()? })
+    }
+
+    pub(in super::super) fn load(&self) -> anyhow::Result<Arc<Certificate>> {
+        let certificate = Certificate::new(self.read_pem(read)?, wall_time);
+        Ok(Arc::new(certificate.map_err(|error| self.with_file_context(&error))?))
+    }
+
+    /// Rereads the files periodically, and whenever `requested` completes.
+    pub(in super::super) async fn watch<F: Future<Output = ()>>(
+        self,
+        certificate: Arc<Certificate>,
+        requested: impl Fn() -> F,
+    ) {
+        let (mut warning_throttle, mut last_error) = (WarningThrottle::default(), None);
+        loop {
+            let result = self.clone().reload(certificate.clone()).await;
+            let error = result.err().map(|error| format!("{error:#}"));
+            if error != last_error
+                && let Some(error) = &error
+            {
+                tracing::warn!(error, "client_certificate.not_renewed");
+            }
+            last_error = error;
+            certificate.warn_about_expiry(&mut warning_throttle);
+            let _timed_out = timeout(POLL_INTERVAL, requested()).await;
+        }
+    }
+
+    /// Rereads the files. After an error, the listener keeps its current certificate.
+    async fn reload(self, certificate: Arc<Certificate>) -> anyhow::Result<()> {
+        // Uses a blocking thread, because the file may be on an unresponsive disk.
+        let renewed = spawn_blocking(move || {
+            certificate
+                .renew(self.read_pem(read_regular_file)?)
+                .map_err(|error| self.with_file_context(&error))
+        });
+        if let Some(expires_at) = renewed.await?? {
+            tracing::info!(until = %expires_at, "client_certificate.renewed");
+        }
+        Ok(())
     }
 
     fn read_pem(&self, read: fn(&Path) -> anyhow::Result<Vec<u8>>) -> anyhow::Result<Pem> {
         let read = |key: &str, path: &Path| {
-            read(path).with_context(|| format!("`{key}`: cannot read {}", path.display()))
+            read(path)
+                .with_context(|| format!("`{}.{key}`: cannot read {}", self.table, path.display()))
         };
-        Ok(Pem {
-            cert: read("client.tls.cert", &self.cert)?,
-            key: read("client.tls.key", &self.key)?,
-        })
+        Ok(Pem { cert: read("cert", &self.cert)?, key: read("key", &self.key)? })
     }
 
     /// Adds the setting and the path of the affected file to an error.
     fn with_file_context(&self, error: &CertificateError) -> anyhow::Error {
         let (key, path) = match error {
-            CertificateError::Key(_) => ("client.tls.key", &self.key),
-            CertificateError::Cert(_) | CertificateError::Invalid(_) => {
-                ("client.tls.cert", &self.cert)
-            }
+            CertificateError::Key(_) => ("key", &self.key),
+            CertificateError::Cert(_) | CertificateError::Invalid(_) => ("cert", &self.cert),
         };
-        anyhow!("`{key}`: {}: {error}", path.display())
+        anyhow!("`{}.{key}`: {}: {error}", self.table, path.display())
     }
 }

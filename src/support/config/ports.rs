@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use toml::Value;
 
 use super::address::{HostPort, addresses_overlap};
+use super::client::ClientTls;
 use super::declaration::declare_settings;
 use super::secret::SecretString;
 use super::size::ByteSize;
@@ -95,7 +96,7 @@ declare_settings! {
         /// that is 0.0.0.0, its port on the address advertised to other nodes.
         pub advertise: Option<AdvertisedAddress>;
         /// The password for the Redis port; it grants all rights. At least 16 characters if other machines can reach
-        /// the port. It is sent unencrypted. Default: none.
+        /// the port. Without `redis.tls.cert`, it is sent unencrypted. Default: none.
         pub password: Option<SecretString> =>
             allowed("a non-empty string"),
             check(|password| password.as_ref().is_none_or(|it| !it.expose().is_empty())), secret,
@@ -112,6 +113,20 @@ declare_settings! {
             check(|name| !name.is_empty() && !name.contains(char::is_whitespace)), cluster_wide;
         /// Connection limits.
         pub limits: PortLimits => table(PortLimits::redis());
+        /// TLS on the port.
+        pub tls: ClientTls => table(ClientTls::redis());
+    }
+}
+
+declare_settings! {
+    /// The certificate files in `[redis.tls]`.
+    fn redis() for ClientTls in "redis.tls." {
+        /// The server certificate (PEM) of the Redis port, followed by its intermediate certificates. If set, the port
+        /// accepts only TLS: rediss://. The node reloads the file when it changes. Requires `redis.tls.key`. Default:
+        /// none, processes connect without TLS.
+        cert;
+        /// The unencrypted private key (PEM) for `redis.tls.cert`.
+        key;
     }
 }
 
@@ -151,9 +166,10 @@ impl Default for PortLimits {
 declare_settings! {
     /// The limits in `[redis]`.
     fn redis() for PortLimits in "redis." {
-        /// Maximum number of connections on the Redis port. Each counts as 20 KiB towards `memory_max`.
+        /// Maximum number of connections on the Redis port. Each counts as 20 KiB (84 KiB with TLS) towards `memory_max`.
         connections_max => allowed(CONNECTIONS_ALLOWED), check(|count| *count > 0), reloadable;
-        /// Maximum bytes queued for a process that reads slowly. Beyond that, its connection is closed.
+        /// Maximum bytes of messages queued for a subscriber. Beyond that, its connection is closed. So is the
+        /// connection of a process that has more bytes of replies waiting, and reads nothing for 2 s.
         unread_max =>
             allowed("a size from 1MiB to 1GiB, or a number of bytes"),
             check(|size| (1 << 20..=1 << 30).contains(&size.0)), reloadable;

@@ -12,6 +12,12 @@ impl Config {
             ));
         }
         problems.extend(redis.exposure_error(redis.listen.as_ref()));
+        if redis.tls.cert.is_some() != redis.tls.key.is_some() {
+            problems.push(
+                "`redis.tls.cert` and `redis.tls.key` require each other: set both or neither"
+                    .to_owned(),
+            );
+        }
         if redis.api_keys && self.api.keys.is_empty() && self.api.keys_file.is_none() {
             problems.push(
                 "`redis.api_keys` accepts API keys as passwords, but there are none: set `api.keys`"
@@ -77,6 +83,12 @@ mod tests {
             assert!(conflicts(&[public]).contains("`workerman.listen_anywhere`"));
             assert_eq!(conflicts(&[public, ("workerman.listen_anywhere", "true")]), "");
         }
+    }
+
+    #[test]
+    fn a_certificate_needs_its_key() {
+        assert!(conflicts(&[("redis.tls.cert", "/a")]).ends_with("set both or neither"));
+        assert_eq!(conflicts(&[("redis.tls.cert", "/a"), ("redis.tls.key", "/b")]), "");
     }
 
     #[test]
