@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
-from harness import DEADLINE_S, settings
+from harness import DEADLINE_S, eventually, settings
 from harness.redis import RedisClient, redis_cluster, redis_server
 
 # The scripts run in order, each with the keys {t}a and {t}b and the arguments "10" and "x".
@@ -53,12 +53,58 @@ local t = cjson.decode('{"a": [1, 2.5, null, "\\u00e4\\ud83d\\ude00"], "b": {}}'
 return {(pcall(cjson.decode, '{')), (pcall(cjson.encode, {[100] = 1})), (pcall(cjson.encode, type))}
 local t = {3, 1, 2} table.sort(t) table.insert(t, 1, 0) table.insert(t, 9) return {table.remove(t, 2), t, unpack(t, 2)}
 return {('a:1'):match('(%a):(%d)'), string.format('%5.2f', math.sqrt(2)), ('ab'):rep(2), math.floor(7 / 2), 7 % 3}
+return {bit.tobit(2^32 + 5), bit.tobit(2^31), bit.tobit(-1.5), bit.bnot(0), bit.bswap(0x12345678), bit.band(7, '14', 12)}
+return {bit.bor(1, 2, 2^31), bit.bxor(5, 3), bit.lshift(1, 33), bit.rshift(-1, 28), bit.arshift(-256, 4), bit.rol(-2, 1), bit.ror(1, 1)}
+return {bit.tohex(255), bit.tohex(-1, -4), bit.tohex(0x1234, 2), bit.tohex(1, 20), bit.tohex(1, 0)}
+return bit.band(1, {})
+return bit.lshift(1)
+return cmsgpack.pack(0, -0, 127, 128, 65536, 2^32, 2^53, 2^63, -1, -33, -129, -2^31 - 1, 1.5, 0.1, 1/0, true, nil, type)
+return cmsgpack.pack('', ('a'):rep(32), ('b'):rep(256), {}, {1, {2}}, {k = 'v'}, {[2] = 1}, {('c'):rep(16):byte(1, -1)})
+local t = {} t[1] = t return cmsgpack.pack(t)
+return {cmsgpack.unpack(cmsgpack.pack(1, -200, 2^40, -2^40, 7.5, ('x'):rep(300), {1, {2}}, true))}
+return {cmsgpack.unpack('\129\161k\161v').k, {cmsgpack.unpack_one('\1\2\3', 1)}, {cmsgpack.unpack_limit('\1\2\3', 2, 1)}}
+return cmsgpack.unpack('\146\1')
+return cmsgpack.unpack('\196\1a')
+return cmsgpack.unpack_one('\1', 2)
+return cmsgpack.pack()
+return {struct.pack('>bBhHi3I<lLT', -1, 255, -2, 258, -3, 4, -5, 6, 7), struct.pack('fd>d xsc2c0', 1.5, 0.1, 2, 's', 'abc', 'all')}
+return {struct.pack('!4bib!d', 1, 2, 3, 4), struct.size('!bhbdc3'), struct.size('bi')}
+return {struct.unpack('>bBhi3<Ixsc2', '\255\255\255\254\255\255\253\1\2\3\4\0s\0ab')}
+return {{struct.unpack('Bc0d', struct.pack('Bc0d', 3, 'abc', 9))}, {struct.unpack('f', 'x' .. struct.pack('f', 8), 2)}}
+return struct.unpack('i', 'abc')
+return struct.unpack('s', 'abc')
+return (pcall(struct.pack, 'c5', 'abc'))
+return struct.pack('z')
+return struct.pack('!3i', 1)
+return struct.size('s')
+redis.call('select', 5) redis.call('set', KEYS[1], 'five') redis.call('select', 0) return redis.call('get', KEYS[1])
+return {redis.call('select', 5), redis.call('getdel', KEYS[1]), redis.pcall('select', 16), redis.pcall('select', 'x')}
+local t = {} for n = 1, 7900 do t[n] = '{t}' .. n end redis.call('mset', unpack(t)) return redis.call('del', unpack(t))
+local t = {} for n = 1, 3900 do t[n] = 'v' .. n end return select('#', cmsgpack.unpack(cmsgpack.pack(unpack(t))))
 """.strip().splitlines()
+SHEBANGS = [
+    "#!lua",
+    "#!lua flags=",
+    "#!lua flags=no-writes",
+    "#!lua flags=allow-oom,allow-stale,no-cluster,allow-cross-slot-keys",
+    "#!lua flags=fast",
+    "#!lua name=library",
+    "#!python",
+]
 ONE = "return 1"
 HASH = hashlib.sha1(ONE.encode()).hexdigest()
 COMMANDS = [
     *(["EVAL", script, 2, "{t}a", "{t}b", 10, "x"] for script in SCRIPTS),
     ["EVAL", "local a = 1\n\nredis.call('incr', KEYS[1])", 1, "{t}b"],
+    *(
+        [command, f"{shebang}\nreturn redis.call('{call}', KEYS[1])", 1, "{t}a"]
+        for shebang in SHEBANGS
+        for command in ("EVAL", "EVAL_RO")
+        for call in ("get", "del")
+    ),
+    ["EVAL", "#!lua", 0],
+    ["EVAL", "return redis.call('exists', unpack(KEYS))", 5000, *(f"{{t}}{n}" for n in range(5000))],
+    ["EVAL", "redis.call('select', 5) for _, key in ipairs(KEYS) do redis.call('get', key) end", 50, *range(50)],
     *(["EVAL", ONE, count] for count in (-1, 1, "x")),
     ["EVAL_RO", "return redis.call('get', KEYS[1])", 1, "{t}b"],
     ["EVAL_RO", "return redis.call('del', KEYS[1])", 1, "{t}b"],
@@ -121,6 +167,31 @@ async def test_scripts_get_the_same_replies_as_from_redis() -> None:
                 COMMANDS, await replies(c[0].redis_port, protocol), await replies(reference.port, protocol), strict=True
             )
             assert [each for each in both if each[1] != each[2]] == []
+
+
+async def test_all_nodes_know_a_script_until_one_flushes_it() -> None:
+    sources = ["return 'loaded'", "return 'evaluated'"]
+    hashes = [hashlib.sha1(source.encode()).hexdigest() for source in sources]
+    async with redis_cluster(3) as c, contextlib.AsyncExitStack() as stack:
+        a, b, other = [stack.enter_context(contextlib.closing(await RedisClient.connect(n.redis_port))) for n in c]
+        for _ in range(2):
+            await a.pipeline([["SCRIPT", "LOAD", sources[0]], ["EVAL", sources[1], 0]])
+            assert await other("SCRIPT", "EXISTS", *hashes, HASH) == [1, 1, 0]
+            assert await b.pipeline([["EVALSHA", it, 0] for it in hashes]) == [b"loaded", b"evaluated"]
+            assert await other("SCRIPT", "FLUSH") == "OK"
+            for client in (a, b, other):
+                assert (await client("EVALSHA", hashes[0], 0)).text.startswith("NOSCRIPT")
+                assert await client("SCRIPT", "EXISTS", *hashes) == [0, 0]
+
+        # The cluster keeps 4 MiB of sources. These evict the oldest ones, and a failed node loses none.
+        large = await a.pipeline([["SCRIPT", "LOAD", f"return {n} --" + "x" * 60_000] for n in range(75)])
+        c[0].kill()
+
+        async def has_the_newest() -> bool:
+            return await b("SCRIPT", "EXISTS", *large) == [0] * 6 + [1] * 69
+
+        await eventually(has_the_newest)
+        assert await b("EVALSHA", large[-1], 0) == 74
 
 
 async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> None:

@@ -2,28 +2,33 @@
 //! its writes are committed only if the values that it read are unchanged. Otherwise it runs again. Its messages are
 //! published after the commit.
 //!
-//! - `cache.rs`: the script cache.
+//! - `compile.rs`: turns a source into a script.
+//! - `registry.rs`: finds scripts, in this node's cache (`cache.rs`) or in the cluster (`shared.rs`).
 //! - `contention.rs`: serializes scripts on the same key, to reduce conflicts.
 //! - `attempt.rs`: one attempt to run a script, and the commands that it calls.
-//! - `sandbox.rs` with `budget.rs`, `pattern.rs` and `json.rs`: the Lua environment and its limits.
+//! - `sandbox.rs` with `budget.rs`, `pattern.rs`, `json.rs` and `library.rs`: the Lua environment and its limits.
+//!   `threads.rs` has the threads that it runs on.
 //! - `convert.rs`: converts between replies and Lua values.
 mod attempt;
 mod budget;
 mod cache;
+mod compile;
 mod contention;
 mod convert;
 mod json;
+mod library;
 mod pattern;
+mod registry;
 mod sandbox;
+mod shared;
 #[cfg(test)]
 mod tests;
+mod threads;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::errors::OOM;
@@ -31,8 +36,8 @@ use super::resp::{Resp, parse_integer};
 use super::values::{ValueOverlay, WatchedKeys, watched_in_same_slots};
 use attempt::{ScriptAttempt, ScriptCall};
 pub use budget::{SCRIPT_INSTRUCTIONS_MAX, SCRIPT_MEMORY_BYTES_MAX};
-pub use cache::SCRIPT_BYTES_MAX;
-use cache::{Script, ScriptCache};
+pub use compile::SCRIPT_BYTES_MAX;
+use compile::{DeclaredAccess, Script, ScriptHash};
 use contention::{KeyPermit, KeyQueues};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError};
@@ -40,12 +45,12 @@ use orbweb_ports::PortRights;
 use orbweb_protocol::time::WallClock;
 use orbweb_protocol::value::{KeySpace, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
-use orbweb_runtime::tasks::lock;
+use registry::ScriptRegistry;
+use shared::Retention;
+use threads::LuaThreads;
 
-/// Maximum number of concurrent scripts. Each runs on a dedicated thread.
-const RUNNING_MAX: usize = 2;
-/// Maximum number of keys in `KEYS`.
-pub const SCRIPT_KEYS_MAX: usize = 1000;
+/// Maximum number of keys in `KEYS`. Lua can't `unpack` more.
+pub const SCRIPT_KEYS_MAX: usize = 8000;
 /// How many times a script may access keys that aren't declared in `KEYS`. Each time, the keys are loaded and the
 /// script restarts.
 const RESTARTS_MAX: usize = 32;
@@ -53,6 +58,7 @@ const RESTARTS_MAX: usize = 32;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A script that holds at most this many bytes always runs, without memory accounting, because it may release a lock.
 const UNTRACKED_BYTES_MAX: usize = 16 << 10;
+const NOSCRIPT: Resp = Resp::static_error("NOSCRIPT No matching script. Please use EVAL.");
 
 /// The client that sends a script.
 #[derive(Clone, Copy)]
@@ -71,24 +77,29 @@ pub struct ScriptOutcome {
     pub unknown_command: Option<String>,
 }
 
-/// The script cache and script runner of a node.
+/// Runs the scripts of a node's clients.
 #[derive(Debug)]
 pub struct Scripts {
     store: Store,
     bus: Bus,
     wall_clock: WallClock,
     memory: MemoryBudget,
-    cache: Mutex<ScriptCache>,
+    registry: ScriptRegistry,
     queues: KeyQueues,
-    thread_permits: Arc<Semaphore>,
+    threads: LuaThreads,
 }
 
 impl Scripts {
     /// Creates a runner for scripts that operate on `store` and publish to `bus`.
     pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: MemoryBudget) -> Self {
-        let (queues, thread_permits) =
-            (KeyQueues::new(store.clone()), Semaphore::new(RUNNING_MAX).into());
-        Self { store, bus, wall_clock, memory, cache: Mutex::default(), queues, thread_permits }
+        let (queues, threads) = (KeyQueues::new(store.clone()), LuaThreads::default());
+        let registry = ScriptRegistry::new(store.clone(), threads.clone());
+        Self { store, bus, wall_clock, memory, registry, queues, threads }
+    }
+
+    /// The number of compiled scripts on this node, and their size in bytes.
+    pub fn cache_usage(&self) -> (usize, usize) {
+        self.registry.cache_usage()
     }
 
     /// Executes `EVAL`, `EVALSHA`, their `_RO` variants, or `SCRIPT`. The caller has checked the arity. Keys that the
@@ -101,23 +112,25 @@ impl Scripts {
     ) -> ScriptOutcome {
         let name = args[0].to_ascii_lowercase();
         let outcome = match &name[..] {
-            b"script" => self.script_command(&args[1..]).await.map(ScriptOutcome::from),
+            b"script" => self.script_command(&args[1..], caller).await.map(ScriptOutcome::from),
             _ => self.evaluate(&name, &args[1..], caller, watched).await,
         };
         outcome.unwrap_or_else(ScriptOutcome::from)
     }
 
-    async fn script_command(&self, args: &[&[u8]]) -> Result<Resp, Resp> {
+    async fn script_command(&self, args: &[&[u8]], caller: ScriptCaller) -> Result<Resp, Resp> {
         match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
-            (b"load", [source]) => Ok(Resp::Bulk(self.load(source).await?.hash.clone().into())),
+            (b"load", [source]) => {
+                // A client that may not write must not evict the scripts that others have loaded.
+                let retention = if caller.rights.manage { Retention::High } else { Retention::Low };
+                Ok(Resp::bulk(self.registry.add(source, retention).await?.hash.to_string()))
+            }
             (b"exists", hashes) => {
-                let mut cache = lock(&self.cache);
-                let has = |hash: &&[u8]| Resp::Integer(cache.get(hash).is_some().into());
-                Ok(Resp::Array(hashes.iter().map(has).collect()))
+                let found = self.registry.contains(hashes).await;
+                Ok(Resp::Array(found.into_iter().map(Resp::count).collect()))
             }
             (b"flush", mode) if is_flush_mode(mode) => {
-                *lock(&self.cache) = ScriptCache::default();
-                Ok(Resp::OK)
+                self.registry.flush().await.map(|()| Resp::OK)
             }
             (b"flush", _) => Err(Resp::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
             // No script runs long enough to be killed.
@@ -135,29 +148,16 @@ impl Scripts {
     ) -> Result<ScriptOutcome, Resp> {
         let (keys, argv) = args[2..].split_at(key_count(args[1], args.len() - 2)?);
         let script = if name.starts_with(b"evalsha") {
-            let cached = lock(&self.cache).get(args[0]);
-            cached.ok_or_else(|| Resp::error("NOSCRIPT No matching script. Please use EVAL."))?
+            let hash = ScriptHash::parse(args[0]).ok_or(NOSCRIPT)?;
+            self.registry.find(hash).await?.ok_or(NOSCRIPT)?
         } else {
-            self.load(args[0]).await?
+            self.registry.add(args[0], Retention::Low).await?
         };
+        let may_write = may_write(&script, name)?;
         let key = |name: &&[u8]| ValueKey::new(KeySpace::Database(caller.database), name);
         let keys = keys.iter().map(key).collect::<Result<_, _>>().map_err(StoreError::from)?;
         let argv = argv.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-        let may_write = !name.ends_with(b"_ro");
         self.execute(ScriptCall { script, keys, argv, caller, may_write }.into(), watched).await
-    }
-
-    /// Caches a script if it compiles.
-    async fn load(&self, script: &[u8]) -> Result<Arc<Script>, Resp> {
-        let script = Script::new(script)?;
-        if let Some(cached) = lock(&self.cache).get(script.hash.as_bytes()) {
-            return Ok(cached);
-        }
-        let script = self
-            .run_blocking(move || sandbox::check_syntax(&script).map(|()| Arc::new(script)))
-            .await??;
-        lock(&self.cache).insert(script.clone());
-        Ok(script)
     }
 
     async fn execute(
@@ -225,7 +225,8 @@ impl Scripts {
             let mut attempt =
                 ScriptAttempt::new(call.clone(), values.clone(), self.bus.clone(), self.wall_clock);
             let (attempt, reply) = self
-                .run_blocking(move || {
+                .threads
+                .run(move || {
                     let reply = sandbox::run(&mut attempt);
                     (attempt, reply)
                 })
@@ -238,19 +239,6 @@ impl Scripts {
         Err(Resp::error(format!(
             "ERR the script uses more than {RESTARTS_MAX} keys that aren't declared; pass them in KEYS"
         )))
-    }
-
-    /// Runs Lua on a blocking thread, so that it delays neither clients nor the state machines.
-    async fn run_blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Resp> {
-        let permit = self.thread_permits.clone().acquire_owned().await;
-        let task = spawn_blocking(move || {
-            let _permit = permit;
-            work()
-        });
-        task.await.map_err(|_| Resp::error("ERR the node couldn't run the script; see its log"))
     }
 }
 
@@ -272,6 +260,16 @@ fn reserve_memory(memory: &MemoryBudget, bytes: usize) -> Result<Option<MemoryTr
     }
     memory_tracker.add(bytes - UNTRACKED_BYTES_MAX);
     Ok(Some(memory_tracker))
+}
+
+/// Whether a script may write if the command with this name runs it.
+fn may_write(script: &Script, command: &[u8]) -> Result<bool, Resp> {
+    match (script.access, command.ends_with(b"_ro")) {
+        (DeclaredAccess::ReadWrite, true) => {
+            Err(Resp::error("ERR Can not execute a script with write flag using *_ro command."))
+        }
+        (access, is_read_only) => Ok(access != DeclaredAccess::ReadOnly && !is_read_only),
+    }
 }
 
 fn is_flush_mode(args: &[&[u8]]) -> bool {

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::ScriptCaller;
-use super::cache::Script;
+use super::compile::Script;
 use crate::commands::{self, CommandKind, LookupError};
 use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
 use crate::resp::Resp;
-use crate::values::{ValueCall, ValueOverlay, ValuePlan};
+use crate::values::{ValueCall, ValueOverlay, ValuePlan, parse_database};
 use orbweb_client::bus::{Bus, BusError, BusSpace, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use orbweb_protocol::time::WallClock;
-use orbweb_protocol::value::ValueKey;
+use orbweb_protocol::value::{KeySpace, ValueKey};
 use orbweb_runtime::memory::MemoryTracker;
 
 /// Maximum size of the values and messages that one script buffers until it finishes. Every write counts.
@@ -51,6 +51,8 @@ pub(super) struct ScriptAttempt {
     pub(super) unknown_command: Option<String>,
     /// The CPU time after which the script is aborted.
     pub(super) cpu_time_max: Duration,
+    /// `SELECT` changes it for the script, but not for its client.
+    database: u8,
     bus: Bus,
     /// The clock is frozen while a script runs.
     now: Duration,
@@ -65,6 +67,7 @@ impl ScriptAttempt {
     ) -> Self {
         let (messages, missing_keys) = (Vec::new(), Vec::new());
         Self {
+            database: call.caller.database,
             call,
             values,
             messages,
@@ -97,7 +100,7 @@ impl ScriptAttempt {
                 return Resp::error("ERR Wrong number of args calling Redis command from script");
             }
         };
-        let ScriptCaller { database, rights } = self.call.caller;
+        let (database, rights) = (self.database, self.call.caller.rights);
         if let Err(error) = command.check_rights(rights, args) {
             return error;
         }
@@ -126,6 +129,10 @@ impl ScriptAttempt {
     fn run(&mut self, plan: &ValuePlan, writes: bool) -> Resp {
         self.missing_keys.extend(plan.keys().filter(|key| self.values.is_missing(key)).cloned());
         if !self.missing_keys.is_empty() {
+            // After `SELECT`, the declared names are other keys. One restart loads them all.
+            let space = KeySpace::Database(self.database);
+            let declared = self.call.keys.iter().flat_map(|key| ValueKey::new(space, key.name()));
+            self.missing_keys.extend(declared.filter(|key| self.values.is_missing(key)));
             return Resp::Nil;
         }
         let reply = plan.run_on(&mut self.values);
@@ -150,11 +157,18 @@ impl ScriptAttempt {
         Resp::count(subscribers)
     }
 
-    fn execute_keyless(&self, name: &str, arguments: &[&[u8]]) -> Resp {
+    fn execute_keyless(&mut self, name: &str, arguments: &[&[u8]]) -> Resp {
         let number = |number: u64| Resp::Bulk(number.to_string().into());
         match (name, arguments) {
             ("ping", []) => Resp::status("PONG"),
             ("ping" | "echo", [text]) => Resp::Bulk(Bytes::copy_from_slice(text)),
+            ("select", [index]) => match parse_database(index) {
+                Ok(database) => {
+                    self.database = database;
+                    Resp::OK
+                }
+                Err(error) => error,
+            },
             ("time", _) => Resp::Array(vec![
                 number(self.now.as_secs()),
                 number(self.now.subsec_micros().into()),

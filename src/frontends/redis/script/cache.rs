@@ -1,79 +1,58 @@
-//! The script cache of this node, with LRU eviction. A client that calls an evicted script gets `NOSCRIPT` and sends it
-//! again.
+//! The compiled scripts of this node, with LRU eviction.
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use sha1::{Digest as _, Sha1};
+use tokio::time::Instant;
 
-use crate::resp::Resp;
+use super::compile::{Script, ScriptHash};
+use super::shared::Retention;
 
-/// Maximum script size, ten times that of long real-world scripts. Lua's compiler can't be interrupted, and may take
-/// quadratic time.
-pub const SCRIPT_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of cached scripts. A typical application has a few dozen.
 const CACHED_SCRIPTS_MAX: usize = 1000;
-/// Maximum total size of the cached scripts.
-const CACHED_BYTES_MAX: usize = 4 << 20;
+/// Maximum total size of their sources and bytecode.
+const CACHED_BYTES_MAX: usize = 8 << 20;
 
-/// The source of a script, with its hash.
-#[derive(Debug)]
-pub(super) struct Script {
-    /// The SHA-1 digest by which clients refer to the script.
-    pub(super) hash: String,
-    pub(super) source: Box<[u8]>,
-}
-
-impl Script {
-    pub(super) fn new(source: &[u8]) -> Result<Self, Resp> {
-        match source.len() {
-            bytes if bytes > SCRIPT_BYTES_MAX => Err(Resp::error(format!(
-                "ERR the script has {bytes} bytes; at most {SCRIPT_BYTES_MAX} are allowed"
-            ))),
-            _ => Ok(Self { hash: sha1_hex(source), source: source.into() }),
-        }
-    }
-}
-
-pub(super) fn sha1_hex(bytes: &[u8]) -> String {
-    format!("{:x}", Sha1::digest(bytes))
+/// A script, with the state of its replica in the cluster.
+#[derive(Clone, Debug)]
+pub(super) struct CachedScript {
+    pub(super) script: Arc<Script>,
+    pub(super) retention: Retention,
+    /// The first use after this time makes sure that the cluster has the source.
+    pub(super) share_at: Instant,
 }
 
 /// An LRU cache of scripts, keyed by hash.
 #[derive(Debug, Default)]
 pub(super) struct ScriptCache {
-    by_hash: HashMap<String, CacheEntry>,
+    /// Each script with the time of its last use.
+    by_hash: HashMap<ScriptHash, (CachedScript, u64)>,
     /// A logical clock that advances with each use of a script.
     clock: u64,
 }
 
-#[derive(Debug)]
-struct CacheEntry {
-    script: Arc<Script>,
-    last_used: u64,
-}
-
 impl ScriptCache {
-    /// Looks up a script by its hash, case-insensitively.
-    pub(super) fn get(&mut self, hash: &[u8]) -> Option<Arc<Script>> {
-        let mut hash: [u8; 40] = hash.try_into().ok()?;
-        hash.make_ascii_lowercase();
-        let entry = self.by_hash.get_mut(str::from_utf8(&hash).ok()?)?;
+    pub(super) fn get(&mut self, hash: ScriptHash) -> Option<&CachedScript> {
+        let (cached, last_used) = self.by_hash.get_mut(&hash)?;
         self.clock += 1;
-        entry.last_used = self.clock;
-        Some(entry.script.clone())
+        *last_used = self.clock;
+        Some(cached)
     }
 
-    pub(super) fn insert(&mut self, script: Arc<Script>) {
+    pub(super) fn insert(&mut self, cached: CachedScript) {
         self.clock += 1;
-        self.by_hash.insert(script.hash.clone(), CacheEntry { script, last_used: self.clock });
-        while self.by_hash.len() > CACHED_SCRIPTS_MAX || self.bytes() > CACHED_BYTES_MAX {
-            let oldest = self.by_hash.values().map(|entry| entry.last_used).min();
-            self.by_hash.retain(|_, entry| Some(entry.last_used) != oldest);
+        self.by_hash.insert(cached.script.hash, (cached, self.clock));
+        while self.len() > CACHED_SCRIPTS_MAX || self.size_bytes() > CACHED_BYTES_MAX {
+            let oldest = self.by_hash.values().map(|(_, last_used)| *last_used).min();
+            self.by_hash.retain(|_, (_, last_used)| Some(*last_used) != oldest);
         }
     }
 
-    fn bytes(&self) -> usize {
-        self.by_hash.values().map(|entry| entry.script.source.len()).sum()
+    pub(super) fn len(&self) -> usize {
+        self.by_hash.len()
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.by_hash.values().map(|(cached, _)| cached.script.size_bytes()).sum()
     }
 }
 
@@ -81,16 +60,21 @@ impl ScriptCache {
 mod tests {
     use super::*;
 
+    fn script(number: usize, bytes: usize) -> CachedScript {
+        let script = Script::compile(format!("--{number:bytes$}").into()).expect("a comment");
+        CachedScript { script: script.into(), retention: Retention::Low, share_at: Instant::now() }
+    }
+
     #[test]
     fn the_least_recently_used_script_is_evicted() {
-        for (count, bytes) in [(CACHED_SCRIPTS_MAX, 10), (CACHED_BYTES_MAX / 60_000, 60_000)] {
-            let script = |n: usize| Script::new(format!("{n:bytes$}").as_bytes()).expect("short");
+        let large_count = CACHED_BYTES_MAX / script(0, 60_000).script.size_bytes();
+        for (count, bytes) in [(CACHED_SCRIPTS_MAX, 10), (large_count, 60_000)] {
+            let hash = |number| script(number, bytes).script.hash;
             let mut cache = ScriptCache::default();
-            (0..count).for_each(|n| cache.insert(script(n).into()));
-            assert!(cache.get(script(0).hash.to_uppercase().as_bytes()).is_some());
-            cache.insert(script(count).into());
-            let is_cached =
-                [0, 1, 2, count].map(|n| cache.get(script(n).hash.as_bytes()).is_some());
+            (0..count).for_each(|number| cache.insert(script(number, bytes)));
+            assert!(cache.get(hash(0)).is_some());
+            cache.insert(script(count, bytes));
+            let is_cached = [0, 1, 2, count].map(|number| cache.get(hash(number)).is_some());
             assert_eq!(is_cached, [true, false, true, true]);
         }
     }

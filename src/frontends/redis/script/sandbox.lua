@@ -1,7 +1,7 @@
 -- Prepares a fresh Lua state for one script. It removes the functions that do I/O or escape the limits, and wraps
 -- those that could run for long in C, where they can't be interrupted. `host` has the functions of sandbox.rs.
 local host = ...
-local error, pcall, select, tonumber, tostring, type = error, pcall, select, tonumber, tostring, type
+local error, pcall, rawset, select, tonumber, tostring, type = error, pcall, rawset, select, tonumber, tostring, type
 local search, sub, rep, concat = host.search, string.sub, string.rep, table.concat
 local unpack, sort, insert, remove = unpack, table.sort, table.insert, table.remove
 -- More entries than a table can have within the memory limit.
@@ -110,7 +110,9 @@ redis = {
 KEYS, ARGV = host.keys, host.arguments
 
 setmetatable(_G, {
-  __index = function(_, name)
+  __index = function(globals, name)
+    local library = host.open_library(name)
+    if library then return rawset(globals, name, library)[name] end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
   __newindex = function() error('Attempt to modify a readonly table', 2) end,

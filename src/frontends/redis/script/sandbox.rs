@@ -11,10 +11,10 @@ use mlua::{
 
 use super::attempt::ScriptAttempt;
 use super::budget::{self, SCRIPT_MEMORY_BYTES_MAX, ScriptBudget};
-use super::cache::{Script, sha1_hex};
+use super::compile::ScriptHash;
 use super::convert::{format_number, string_field, to_lua, to_reply, to_single_line};
-use super::json;
 use super::pattern::{LuaPattern, PatternMatch};
+use super::{json, library};
 use crate::resp::Resp;
 use orbweb_protocol::value::TRANSACTION_BYTES_MAX;
 
@@ -22,8 +22,6 @@ use orbweb_protocol::value::TRANSACTION_BYTES_MAX;
 const CHUNK_NAME: &str = "@user_script";
 /// The limits are checked after this many instructions, and before each function call.
 const HOOK_INTERVAL: u32 = 50;
-/// Maximum number of arguments of a command that a script calls. Lua's stack can't hold many more values in one call.
-const ARGS_MAX: usize = 4096;
 
 /// `sandbox.lua`, compiled once.
 static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -37,9 +35,10 @@ static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 #[error("{0}")]
 struct ScriptCommandError(String);
 
-/// Rejects a script that doesn't compile.
-pub(super) fn check_syntax(script: &Script) -> Result<(), Resp> {
-    new_state().and_then(|lua| compile(&lua, script).map(drop)).map_err(|error| {
+/// Compiles source code to bytecode. It rejects bytecode as input, because that can escape any sandbox.
+pub(super) fn compile(source: &[u8]) -> Result<Vec<u8>, Resp> {
+    let compiled = new_state().and_then(|lua| Ok(load(&lua, source, ChunkMode::Text)?.dump(false)));
+    compiled.map_err(|error| {
         Resp::error(format!("ERR Error compiling script (new function): {}", error_message(&error)))
     })
 }
@@ -64,20 +63,19 @@ fn new_state() -> mlua::Result<Lua> {
     Ok(lua)
 }
 
-/// Accepts only source code, because bytecode can escape any sandbox. The garbage collector is paused meanwhile,
-/// because the Lua 5.1 compiler doesn't protect all of its strings from it.
-fn compile(lua: &Lua, script: &Script) -> mlua::Result<Function> {
+/// The garbage collector is paused meanwhile, because Lua 5.1 doesn't protect all strings of an unfinished function
+/// from it.
+fn load(lua: &Lua, code: &[u8], mode: ChunkMode) -> mlua::Result<Function> {
     lua.gc_stop();
-    let script =
-        lua.load(&*script.source).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
+    let function = lua.load(code).set_name(CHUNK_NAME).set_mode(mode).into_function();
     lua.gc_restart();
-    script
+    function
 }
 
 fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> mlua::Result<Resp> {
     let call = attempt.call.clone();
-    let (script, attempt, line) =
-        (compile(lua, &call.script)?, RefCell::new(attempt), Cell::new(None));
+    let script = load(lua, call.script.bytecode(), ChunkMode::Binary)?;
+    let (attempt, line) = (RefCell::new(attempt), Cell::new(None));
     let xpcall: Function = lua.globals().raw_get("xpcall")?;
     let host = host_functions(lua, budget)?;
     host.raw_set("keys", string_table(lua, budget, call.keys.iter().map(|key| &key.name()[..]))?)?;
@@ -139,7 +137,7 @@ fn install_budget_hook(lua: &Lua, budget: Rc<ScriptBudget>) -> mlua::Result<()> 
 /// The host functions for `sandbox.lua` that don't access the store.
 fn host_functions(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let host = lua.create_table()?;
-    let [a, b, c, d] = std::array::from_fn(|_| budget.clone());
+    let [a, b, c, d, e] = std::array::from_fn(|_| budget.clone());
     host.raw_set("search", lua.create_function(move |lua, lua_args| search(lua, &a, lua_args))?)?;
     host.raw_set("encode", lua.create_function(move |lua, it| json::encode(lua, &b, &it))?)?;
     let decode = move |lua: &Lua, json: LuaString| json::decode(lua, &c, &json.as_bytes());
@@ -148,7 +146,10 @@ fn host_functions(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
         "caught",
         lua.create_function(move |lua, error| convert_caught_error(lua, &d, error))?,
     )?;
-    host.raw_set("sha1hex", lua.create_function(|_, it: LuaString| Ok(sha1_hex(&it.as_bytes())))?)?;
+    let open = move |lua: &Lua, name: Value| library::open(lua, &e, &name);
+    host.raw_set("open_library", lua.create_function(open)?)?;
+    let sha1hex = |_: &Lua, text: LuaString| Ok(ScriptHash::of(&text.as_bytes()).to_string());
+    host.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
     host.raw_set("null", Value::NULL)?;
     Ok(host)
 }
@@ -186,11 +187,9 @@ fn call_command(
     let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
     if args.is_empty() {
         return Ok(Resp::error("ERR Please specify at least one argument for this redis lib call"));
-    } else if args.len() > ARGS_MAX
-        || args.iter().map(|it| it.len()).sum::<usize>() > TRANSACTION_BYTES_MAX
-    {
+    } else if args.iter().map(|it| it.len()).sum::<usize>() > TRANSACTION_BYTES_MAX {
         return Ok(Resp::error(format!(
-            "ERR a command of a script may have at most {ARGS_MAX} arguments and {TRANSACTION_BYTES_MAX} bytes"
+            "ERR a command of a script may have at most {TRANSACTION_BYTES_MAX} bytes"
         )));
     }
     let mut attempt = attempt.borrow_mut();

@@ -16,7 +16,7 @@ fn attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
 /// An attempt with the default CPU time limit.
 fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     let call = ScriptCall {
-        script: Script::new(source.as_bytes()).expect("a short script").into(),
+        script: Script::compile(source.to_owned().into()).expect("a valid script").into(),
         keys: Vec::new(),
         argv: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
         caller: ScriptCaller { database: 0, rights: PortRights::ALL },
@@ -59,6 +59,8 @@ fn long_running_scripts_are_aborted() {
         "local s = ('a'):rep(1e6) return s:find(s:sub(1, 60000) .. 'b', 1, true)",
         "local t = {} for n = 1, 1e5 do t[n] = -n end table.sort(t)",
         "local t = {} for n = 1, 60 do t = {t, t} end return cjson.encode(t)",
+        "local t = {} for n = 1, 16 do t = {t, t, t, t} end return cmsgpack.pack(t)",
+        "return struct.size((' '):rep(1e7))",
         // Few instructions, but each is expensive.
         "local s = ('a'):rep(2e6) while true do s:upper() end",
     ] {
@@ -99,8 +101,15 @@ fn library_functions_reject_input_that_would_block_in_c() {
         ("local t = {} t.t = t return cjson.encode(t)", "excessive nesting"),
         (
             "local t = {} for n = 1, 7996 do t[n] = 'k' end return redis.call('mget', unpack(t))",
-            "ERR",
+            "too many arguments",
         ),
+        ("return cmsgpack.unpack(('\\145'):rep(1e5))", "nested tables"),
+        ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes"),
+        ("return cmsgpack.unpack(('\\1'):rep(1e5))", "too many results"),
+        ("return cmsgpack.unpack(('\\161a'):rep(1e5))", "too many"),
+        ("return struct.unpack(('c'):rep(1e5), ('a'):rep(1e5))", "too many"),
+        ("local s = ('a'):rep(6e6) return cmsgpack.pack(s, s)", "can't pack more"),
+        ("local s = ('a'):rep(6e6) return struct.pack('ss', s, s)", "can't pack more"),
         (
             "local s = ('a'):rep(1e6) while true do redis.call('publish', 'c', s) end",
             "may write and publish",
@@ -119,8 +128,10 @@ fn a_script_cannot_escape_the_sandbox() {
     let expected = [names, "nil", "nil"].map(Resp::bulk).to_vec();
     assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::Array(expected)));
     let compiled = mlua::Lua::new().load("return 1").into_function().expect("Lua").dump(true);
-    let checked = sandbox::check_syntax(&Script::new(&compiled).expect("short"));
-    assert_fails(checked.map(|()| Resp::OK), "Error compiling", "compiled code");
+    let checked = Script::compile(compiled.clone().into());
+    assert_fails(checked.map(|_| Resp::OK), "Error compiling", "compiled code");
+    let checked = Script::compile([b"#!lua\n", &compiled[..]].concat().into());
+    assert_fails(checked.map(|_| Resp::OK), "Error compiling", "compiled code after a shebang");
 }
 
 #[test]
@@ -129,6 +140,14 @@ fn scripts_share_no_state() {
     for _ in 0..2 {
         assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::bulk("A")));
     }
+}
+
+#[test]
+fn a_run_uses_the_bytecode_and_not_the_source() {
+    let mut attempt = attempt("return 1", &[]);
+    let call = Arc::get_mut(&mut attempt.call).expect("the only reference");
+    Arc::get_mut(&mut call.script).expect("the only reference").source = "return 2".into();
+    assert_eq!(sandbox::run(&mut attempt), Ok(Resp::Integer(1)));
 }
 
 #[test]
@@ -167,6 +186,21 @@ fn pattern() -> impl Strategy<Value = String> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
+
+    #[test]
+    fn the_libraries_reject_any_input_without_a_panic(
+        format in "[<>! xbBhHlLTiIfdcs0-9]{0,8}",
+        data in prop::collection::vec(any::<u8>(), 0..24),
+        offset in select(&["1", "0", "-1", "3", "99", "1e300", "0/0"][..]),
+    ) {
+        let data: String = data.iter().map(|byte| format!("\\{byte}")).collect();
+        let source = format!(
+            "local f, d, n = '{format}', '{data}', {offset} pcall(struct.size, f) pcall(struct.unpack, f, d, n) \
+            pcall(struct.pack, f, n, n, d, n) pcall(cmsgpack.unpack, d) pcall(cmsgpack.unpack_limit, d, n, n) \
+            bit.tohex(n, n) bit.lshift(n, n) return 1"
+        );
+        prop_assert_eq!(sandbox::run(&mut attempt(&source, &[])), Ok(Resp::Integer(1)));
+    }
 
     #[test]
     fn patterns_match_like_those_of_lua(text in "[aab1 .()-]{0,9}", pattern in pattern()) {
