@@ -24,6 +24,8 @@ mod man_and_completions;
 mod owner;
 mod publish;
 mod redis_check;
+mod redis_connection;
+mod redis_copy;
 mod secret;
 mod serve;
 mod status;
@@ -83,8 +85,10 @@ enum CliCommand {
     Publish(publish::PublishFlags),
     /// Print the publications of a channel until interrupted
     Tail(tail::TailFlags),
-    /// Check whether Orbweb supports all commands that your existing Redis receives; exit code 0 = it does
+    /// Check whether Orbweb supports the commands and settings of your existing Redis; exit code 0 = it does
     RedisCheck(redis_check::RedisCheckFlags),
+    /// Copy the strings of a running Redis to a cluster, with their TTLs; exit code 0 = no key was left out
+    RedisCopy(redis_copy::RedisCopyFlags),
     /// Run a small cluster on this machine, with a demo page
     Demo(demo::DemoFlags),
     /// Print a shell completion script
@@ -144,6 +148,7 @@ fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
         Some(CliCommand::Publish(flags)) => publish::publish(&flags, env, out),
         Some(CliCommand::Tail(flags)) => tail::tail(&flags, env, out),
         Some(CliCommand::RedisCheck(flags)) => redis_check::redis_check(&flags, env, out),
+        Some(CliCommand::RedisCopy(flags)) => redis_copy::redis_copy(&flags, env, out),
         Some(CliCommand::Demo(flags)) => demo::demo(&flags, out),
         Some(CliCommand::Completions(flags)) => man_and_completions::completions(&flags, out),
         Some(CliCommand::Man) => man_and_completions::man(out),

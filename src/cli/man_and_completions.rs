@@ -20,7 +20,7 @@ const EXIT_STATUS: [(&str, &str); 5] = [
     (
         "3",
         "`config import` wrote a file, but an important setting has no equivalent; \
-        or `redis-check` found commands that Orbweb doesn't support.",
+        `redis-check` found commands or settings that Orbweb doesn't support; or `redis-copy` left out keys.",
     ),
     ("130", "A second signal stopped a node before it had shut down cleanly."),
 ];

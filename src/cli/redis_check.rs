@@ -1,6 +1,6 @@
-//! `orbweb redis-check`: reads from a Redis server which commands its clients have used, and reports those that Orbweb
-//! doesn't support. It changes nothing on that server.
-mod connection;
+//! `orbweb redis-check`: reads from a Redis server which commands its clients have used and how it is configured, and
+//! reports what Orbweb doesn't support. It changes nothing on that server.
+mod configuration;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -10,15 +10,19 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 
 use crate::cli::CommandResult;
-use connection::RedisConnection;
+use crate::cli::redis_connection::{RedisConnection, ServerInfo};
+use configuration::{ServerSettings, Severity};
 use orbweb_config::ProcessEnv;
 use orbweb_redis::is_supported;
 use orbweb_runtime::sanitize::single_line;
 
-/// The exit code if unsupported commands are in use.
+/// The exit code if unsupported commands or settings are in use.
 const EXIT_UNSUPPORTED: u8 = 3;
-/// The number of databases that nodes provide.
-const DATABASES: u32 = 16;
+/// What no statistics of Redis show.
+const UNSEEN: &str = "\
+unseen   commands that haven't run since this Redis started or reset its statistics
+         whether transactions and scripts need atomicity for keys without a common {tag}
+         whether keys, values and scripts are within Orbweb's limits";
 
 /// The commands of operators, monitoring and replicas. Applications don't need them.
 const ADMIN_COMMANDS: &str = "acl bgrewriteaof bgsave client cluster command config debug failover info lastsave latency \
@@ -82,53 +86,53 @@ pub(super) fn redis_check(
     )?;
     let mut redis = RedisConnection::connect(url)?;
     let calls = redis.query(&["INFO", "commandstats"])?;
-    let info = redis.query(&["INFO"])?;
+    let info = redis.info()?;
     // Hosted servers may refuse this command, and the verdict doesn't depend on it.
     let clients = redis.query(&["CLIENT", "LIST"]).unwrap_or_default();
+    let findings = configuration::findings(&info, &ServerSettings::read(&mut redis));
     print_server_info(&info, &clients, out)?;
-    print_verdict(&parse_command_stats(&calls), out)
+    for (severity, text) in &findings {
+        let label = match severity {
+            Severity::Breaks => "BREAKS",
+            Severity::Inconclusive => "unseen",
+            Severity::Note => "note",
+        };
+        writeln!(out, "{label:8} {text}")?;
+    }
+    let unsupported = print_commands(&parse_command_stats(&calls), out)?;
+    writeln!(out, "{UNSEEN}\n")?;
+    let has = |wanted| findings.iter().any(|(severity, _)| *severity == wanted);
+    if unsupported > 0 {
+        writeln!(
+            out,
+            "Orbweb doesn't support {unsupported} of the commands in use. Keep Redis for the applications that use them; the others can migrate."
+        )?;
+    }
+    if has(Severity::Breaks) {
+        writeln!(
+            out,
+            "Applications that rely on a setting marked BREAKS need a change before they migrate."
+        )?;
+    }
+    if unsupported > 0 || has(Severity::Breaks) {
+        return Ok(ExitCode::from(EXIT_UNSUPPORTED));
+    }
+    ensure!(
+        !has(Severity::Inconclusive),
+        "the commands are supported, but this Redis doesn't show whether its pattern subscribers get keyspace notifications"
+    );
+    writeln!(out, "Orbweb supports all commands and settings that this check can see.")?;
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Prints an overview of the server, and notes that matter for a migration.
-fn print_server_info(info: &str, clients: &str, out: &mut dyn Write) -> std::io::Result<()> {
-    let info: BTreeMap<&str, &str> = info.lines().filter_map(|line| line.split_once(':')).collect();
-    let text = |name: &str| single_line(info.get(name).unwrap_or(&"?"));
-    let number = |name: &str| info.get(name).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
-    let (version, hours) = (text("redis_version"), number("uptime_in_seconds") / 3600);
-    writeln!(
-        out,
-        "Redis {version}, running for {hours} h, with {} in memory",
-        text("used_memory_human")
-    )?;
+/// Prints an overview of the server and its clients.
+fn print_server_info(info: &ServerInfo, clients: &str, out: &mut dyn Write) -> std::io::Result<()> {
+    let (version, memory) = (info.text("redis_version"), info.text("used_memory_human"));
+    let hours = info.number("uptime_in_seconds") / 3600;
+    writeln!(out, "Redis {version}, running for {hours} h, with {memory} in memory")?;
     let libraries = libraries(clients);
     if !libraries.is_empty() {
         writeln!(out, "clients  {}", Vec::from_iter(libraries).join(", "))?;
-    }
-    if let evicted @ 1.. = number("evicted_keys") {
-        writeln!(
-            out,
-            "note     it has evicted {evicted} keys to free memory; a full node refuses new values instead"
-        )?;
-    }
-    let databases = info.keys().filter_map(|name| name.strip_prefix("db")?.parse::<u32>().ok());
-    if let Some(last @ DATABASES..) = databases.max() {
-        writeln!(
-            out,
-            "note     database {last} has keys; nodes have the databases 0 to {}",
-            DATABASES - 1
-        )?;
-    }
-    if info.get("role") == Some(&"slave") {
-        writeln!(
-            out,
-            "note     this is a replica, which doesn't see all commands: check its primary, too"
-        )?;
-    }
-    if number("cluster_enabled") == 1 {
-        writeln!(
-            out,
-            "note     this is one node of a Redis Cluster: check each, and use clients for a single Redis"
-        )?;
     }
     Ok(())
 }
@@ -155,13 +159,15 @@ fn parse_command_stats(statistics: &str) -> BTreeMap<&str, u64> {
     calls.filter(|(_, calls)| *calls > 0).collect()
 }
 
-fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandResult {
+/// Prints the commands in use, and returns how many of them are unsupported.
+fn print_commands(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> anyhow::Result<usize> {
     let (mut supported, mut admin, mut unsupported) = (Vec::new(), Vec::new(), Vec::new());
     for name in calls.keys().copied() {
         let kind = match is_supported(name) {
             // A client that uses key tracking would never be notified that its cache is stale.
             false if is_listed(name, ADMIN_COMMANDS) && name != "client|tracking" => &mut admin,
             false => &mut unsupported,
+            true if name == "pubsub|channels" => continue,
             true if is_listed(name, ADMIN_COMMANDS) || is_listed(name, HANDSHAKE_COMMANDS) => {
                 continue;
             }
@@ -170,7 +176,8 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
         kind.push(name);
     }
     ensure!(
-        !supported.is_empty() || !unsupported.is_empty(),
+        // This check sends `PUBSUB` itself.
+        supported.iter().any(|name| !is_listed(name, "pubsub")) || !unsupported.is_empty(),
         "this Redis has recorded no application commands: let your applications run, then check again"
     );
     if !supported.is_empty() {
@@ -195,18 +202,7 @@ fn print_verdict(calls: &BTreeMap<&str, u64>, out: &mut dyn Write) -> CommandRes
             }
         }
     }
-    if count > 0 {
-        writeln!(
-            out,
-            "\nOrbweb doesn't support {count} of the commands in use. Keep Redis for the applications that use them; the others can migrate."
-        )?;
-        return Ok(ExitCode::from(EXIT_UNSUPPORTED));
-    }
-    writeln!(
-        out,
-        "\nOrbweb supports all commands that applications have used since this Redis started or reset its statistics."
-    )?;
-    Ok(ExitCode::SUCCESS)
+    Ok(count)
 }
 
 /// Whether a list of names contains the command or, for a subcommand, its parent command.
@@ -221,41 +217,33 @@ fn is_listed(command: &str, names: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn verdict(statistics: &str) -> (ExitCode, String) {
+    fn verdict(statistics: &str) -> (usize, String) {
         let mut out = Vec::new();
-        let code = print_verdict(&parse_command_stats(statistics), &mut out).expect("a verdict");
-        (code, String::from_utf8(out).expect("text"))
+        let count = print_commands(&parse_command_stats(statistics), &mut out).expect("a verdict");
+        (count, String::from_utf8(out).expect("text"))
     }
 
     #[test]
     fn rejected_calls_and_admin_commands_do_not_count_as_unsupported() {
-        let (code, output) = verdict(
+        let (unsupported, output) = verdict(
             "# Commandstats\r\ncmdstat_get:calls=2,usec=1\r\ncmdstat_lpush:calls=0,rejected_calls=1\r\n\
              cmdstat_slowlog|get:calls=9\r\ncmdstat_pubsub:calls=1\r\n",
         );
-        assert_eq!(code, ExitCode::SUCCESS, "{output}");
+        assert_eq!(unsupported, 0, "{output}");
         assert!(output.starts_with("served   get pubsub\nignored  slowlog|get (used"), "{output}");
     }
 
     #[test]
     fn client_tracking_is_not_an_admin_command() {
-        let (code, output) = verdict("cmdstat_client|tracking:calls=2");
-        assert_eq!(code, ExitCode::from(EXIT_UNSUPPORTED));
-        assert!(output.starts_with("MISSING  others: client|tracking (2)\n\n"), "{output}");
+        let (unsupported, output) = verdict("cmdstat_client|tracking:calls=2");
+        assert_eq!(unsupported, 1);
+        assert!(output.starts_with("MISSING  others: client|tracking (2)\n"), "{output}");
     }
 
     #[test]
-    fn the_server_info_produces_migration_notes() {
-        let info = "redis_version:8.0.1\r\nevicted_keys:7\r\ndb3:keys=1\r\ndb20:keys=1\r\nrole:slave\r\ncluster_enabled:1";
+    fn a_client_is_named_by_its_library_or_else_its_name() {
         let clients =
             "id=1 name=web lib-name=ioredis\nid=2 name=cron lib-name=\nid=3 name= lib-name=";
-        let mut out = Vec::new();
-        print_server_info(info, clients, &mut out).expect("written");
-        let output = String::from_utf8(out).expect("text");
-        for expected in
-            ["8.0.1", "clients  cron, ioredis\n", "7 keys", "database 20", "replica", "Cluster"]
-        {
-            assert!(output.contains(expected), "{output} doesn't contain {expected}");
-        }
+        assert_eq!(Vec::from_iter(libraries(clients)), ["cron", "ioredis"]);
     }
 }

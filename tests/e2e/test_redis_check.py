@@ -3,6 +3,7 @@
 import subprocess
 
 import redis
+from harness import DEADLINE_S
 from harness.node import free_port, orbweb
 from harness.redis import redis_server
 
@@ -18,6 +19,8 @@ async def test_the_check_reports_unsupported_commands() -> None:
         client.config_set("requirepass", "top/secret")
         url = f"redis://:top%2Fsecret@{address}/0"
         for wrong, args in [
+            (url, "has recorded no application commands"),
+            # The commands of the first check don't count.
             (url, "has recorded no application commands"),
             (f"redis://{address}", "requires a password"),
             (f"redis://default:wrong-secret@{address}", "WRONGPASS"),
@@ -45,3 +48,26 @@ async def test_the_check_reports_unsupported_commands() -> None:
             "doesn't support 3 of",
         ]:
             assert args in done.stdout, done.stdout
+
+
+async def test_the_check_reports_settings_and_says_what_it_cannot_see() -> None:
+    async with redis_server() as server:
+        client, url = redis.Redis("127.0.0.1", server.port), f"redis://127.0.0.1:{server.port}"
+        client.set("k", 1)
+        done = check(url)
+        assert done.returncode == 0 and "unseen   " in done.stdout, done
+        client.config_set("notify-keyspace-events", "Ex", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
+        done = check(url)
+        assert done.returncode == 3 and "Orbweb supports all" not in done.stdout, done
+        assert "BREAKS   keyspace notifications" in done.stdout and "`values.caches`" in done.stdout, done
+
+    # As on hosted servers.
+    async with redis_server("--rename-command", "CONFIG", "") as server:
+        client, url = redis.Redis("127.0.0.1", server.port), f"redis://127.0.0.1:{server.port}"
+        client.set("k", 1)
+        listener = client.pubsub()
+        for subscribe, code, text in [(listener.psubscribe, 1, "refuses CONFIG"), (listener.subscribe, 3, "BREAKS")]:
+            subscribe("__keyevent@0__:expired")
+            assert listener.get_message(timeout=DEADLINE_S)
+            done = check(url)
+            assert done.returncode == code and text in done.stdout, done

@@ -1,0 +1,124 @@
+"""Runs `orbweb redis-copy` from a real Redis to real nodes."""
+
+import asyncio
+import contextlib
+import subprocess
+from collections.abc import AsyncIterator
+
+import redis
+from harness import DEADLINE_S
+from harness.node import orbweb
+from harness.redis import redis_cluster, redis_server
+
+
+def url(port: int, database: object = "") -> str:
+    return f"redis://127.0.0.1:{port}/{database}"
+
+
+def client(port: int, database: int = 0) -> redis.Redis:
+    return redis.Redis("127.0.0.1", port, db=database, socket_timeout=DEADLINE_S)
+
+
+async def copy(source: str, target: str, *flags: str) -> subprocess.CompletedProcess:
+    arguments = ("redis-copy", "--from", source, "--to", target, *flags)
+    return await asyncio.to_thread(orbweb, *arguments, within=6 * DEADLINE_S, check=False)
+
+
+async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
+    async with redis_cluster(2) as c, redis_server("--databases", 20) as server:
+        old, new, urls = client(server.port), client(c[1].redis_port), (url(server.port), url(c[0].redis_port))
+        values = {b"k%d" % n: b"v%d" % n for n in range(1500)} | {b"\0\xff\n": b"", b"large": b"x" * (2 << 20)}
+        old.mset(values)
+        old.set("session", "alice", ex=1440)
+        old.rpush("jobs", 1)
+        old.setrange("huge", 10 << 20, "x")
+        old.set("n" * 20_000, 1)
+        old.script_load("return 1")
+        client(server.port, 3).set("three", 3)
+        client(server.port, 17).set("far", 17)
+
+        done = await copy(*urls)
+        assert done.returncode == 3 and "keys done; the source has 1508" in done.stderr, done
+        for line in ['db0 "jobs" (list)', '"huge" (value too large)', "(key too long)", 'db17 "far"', "its 1 scripts"]:
+            assert line in done.stdout, done.stdout
+        assert "Copied 1504 keys, left out 1" in done.stdout
+        assert new.mget(list(values)) == list(values.values()) and client(c[1].redis_port, 3).get("three") == b"3"
+        assert 1300 < new.ttl("session") <= 1440 and new.ttl("k0") == -1
+
+        old.mset({"k1": "old", "k10": "old"})
+        old.delete("k11")
+        new.set("k1", "new")
+        new.delete("k10")
+        done = await copy(*urls, "--match", "k1*", "--keep-existing")
+        assert done.returncode == 0 and "Copied 1 keys, kept 609 " in done.stdout, done
+        assert new.mget("k1", "k10", "k11") == [b"new", b"old", b"v11"]
+        new.set("other", 1)
+        done = await copy(*urls, "--match", "k1*", "--delete")
+        assert "Copied 610 keys, deleted 1." in done.stdout, done
+        assert new.mget("k1", "k11", "other") == [b"old", None, b"1"]
+
+        done = await copy(url(server.port, 17), url(c[0].redis_port, 4))
+        assert done.returncode == 0 and client(c[1].redis_port, 4).get("far") == b"17", done
+        for source, target, error in [
+            (urls[1], urls[0], "the target isn't an Orbweb node"),
+            (urls[1], urls[1], "the source is an Orbweb node"),
+            (urls[0], url(c[0].redis_port, 4), "--from must name one"),
+            (urls[0], url(c[0].redis_port, 16), "no database 16"),
+            (url(server.port, "x"), urls[1], "must be a number"),
+        ]:
+            done = await copy(source, target)
+            assert done.returncode == 1 and error in done.stderr, done
+
+
+@contextlib.asynccontextmanager
+async def faulty_relay(port: int, trigger: bytes, faults: list[bytes | None]) -> AsyncIterator[int]:
+    """Relays to a port. Each of the first reads from the server that contain `trigger` gets a fault: its first trigger
+    is replaced by these bytes, or the connection is closed for `None`."""
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_reply: bool) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while data := await reader.read(1 << 16):
+                if is_reply and faults and trigger in data:
+                    if (fault := faults.pop(0)) is None:
+                        return
+                    data = data.replace(trigger, fault, 1)
+                writer.write(data)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        server_reader, server_writer = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(forward(reader, server_writer, False), forward(server_reader, writer, True))
+
+    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as relay:
+        yield relay.sockets[0].getsockname()[1]
+
+
+async def test_a_copy_retries_lost_connections_and_temporary_errors() -> None:
+    source_faults = [None, b"-LOADING\r\n", None]
+    target_faults = [None, b"-TRYAGAIN later\r\n", b"-ERR the outcome is unknown\r\n", None, b"-OOM\r\n"]
+    async with (
+        redis_cluster(1) as c,
+        redis_server() as server,
+        faulty_relay(server.port, b"+string\r\n", source_faults) as source,
+        faulty_relay(c[0].redis_port, b"+OK\r\n", target_faults) as target,
+    ):
+        values = {f"k{n}": b"v%d" % n for n in range(300)}
+        client(server.port, 2).mset(values)
+        done = await copy(url(source, 2), url(target, 0))
+        assert done.returncode == 0 and done.stdout == "Copied 300 keys.\n" and "retrying" in done.stderr, done
+        assert source_faults == target_faults == []
+        assert client(c[0].redis_port).mget(list(values)) == list(values.values())
+
+        for faults, error in [([b"-NOPERM no\r\n"], "the target replied: NOPERM"), ([None] * 99, "has failed for 1s")]:
+            target_faults[:] = faults
+            done = await copy(url(source, 2), url(target, 0), "--retry-for", "1s")
+            assert done.returncode == 1 and error in done.stderr, done
+
+
+async def test_a_copy_to_a_full_target_fails_and_says_so() -> None:
+    async with redis_cluster(1, args=("--set", "memory_max=128MiB")) as c, redis_server() as server:
+        keys, old = [f"k{n}" for n in range(1500)], client(server.port)
+        for key in keys:
+            old.setrange(key, 100_000, "x")
+        done = await copy(url(server.port), url(c[0].redis_port), "--retry-for", "1s")
+        assert done.returncode == 1 and "incomplete" in done.stderr and "the target is full" in done.stderr, done
+        assert 0 < int(done.stdout.split()[1]) <= sum(map(client(c[0].redis_port).exists, keys)) < len(keys)
