@@ -39,6 +39,11 @@ RUNS = {
     ],
     "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
     "values --rounds 1 --idle 0 --clients 2 --keys 50": [("ms of failover", r"[\d.]+")],
+    "keys --sizes 100,300 --idle 0": [
+        ("300 keys: bytes for a key", r"-?\d+ for each replica, Redis -?\d+"),
+        *((f"300 keys: longest write {when}", r"\d+ ms") for when in ("in a join", "in a drain", "in a kill")),
+        ("300 keys: start from data_dir", r"[\d.]+ s"),
+    ],
     "memory --users 50 --streams 50 --publications 1 --seconds 1": [
         (f"50 {kept}, {kind}", r"[\d.]+ \+ [\d.]+ \+ [\d.]+ MB .* -?\d+ bytes each")
         for kept in ("users", "streams")
