@@ -7,6 +7,7 @@ use super::context::RedisContext;
 use super::glob;
 use super::refusals::UnknownCommands;
 use super::script::Scripts;
+use super::session::info::InfoState;
 use orbweb_client::bus::BusSpace;
 
 /// Serves the Redis protocol on a port.
@@ -17,6 +18,7 @@ pub struct RedisService {
     pub(super) command_counts: CommandCounts,
     pub(super) unknown_commands: UnknownCommands,
     pub(super) scripts: Scripts,
+    pub(super) info: InfoState,
 }
 
 impl RedisService {
@@ -36,6 +38,7 @@ impl RedisService {
             command_counts: counts,
             unknown_commands: unknown,
             scripts,
+            info: InfoState::default(),
         }
     }
 }

@@ -1,29 +1,17 @@
 //! Server commands: `INFO`, `CONFIG GET`, `TIME`, `ROLE`, `WAIT` and `CLUSTER`. A node presents itself as a master
 //! without replicas, because clients may write to any node.
-use std::fmt::Display;
+mod sections;
 
 use super::RedisSession;
 use crate::errors::integer_arg;
+use crate::glob;
 use crate::resp::Resp;
-use crate::service::RedisService;
 use crate::values::DATABASES;
-use crate::{commands, glob};
-use orbweb_ports::PortProtocol;
-use orbweb_runtime::memory::MemoryCategory;
+pub(crate) use sections::InfoState;
+use sections::SECTIONS;
 
 /// The Redis version that the node reports. Client libraries infer from it which commands they may send.
 pub(super) const REPORTED_VERSION: &str = "7.2.0";
-/// The sections of `INFO`. The last one is returned only on request.
-const SECTIONS: [&str; 8] = [
-    "Server",
-    "Clients",
-    "Memory",
-    "Persistence",
-    "Stats",
-    "Replication",
-    "Cluster",
-    "Commandstats",
-];
 
 pub(crate) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let is_requested =
@@ -34,44 +22,10 @@ pub(crate) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
     );
     let requested = SECTIONS
         .iter()
-        .filter(|name| all || is_requested(name) || (default && **name != "Commandstats"));
+        .filter(|(name, _)| all || is_requested(name) || (default && *name != "Commandstats"));
     let sections: Vec<_> =
-        requested.map(|name| format!("# {name}\r\n{}", section(&session.service, name))).collect();
+        requested.map(|(name, lines)| format!("# {name}\r\n{}", lines(&session.service))).collect();
     Ok(Resp::Verbatim(sections.join("\r\n")))
-}
-
-fn section(service: &RedisService, name: &str) -> String {
-    let (ports, memory) = (&service.context.ports, &service.context.memory);
-    let line = |name: &str, value: &dyn Display| format!("{name}:{value}\r\n");
-    match name {
-        "Server" => [
-            line("redis_version", &REPORTED_VERSION),
-            line("redis_mode", &"standalone"),
-            line("orbweb_version", &env!("CARGO_PKG_VERSION")),
-            line("process_id", &std::process::id()),
-            line("uptime_in_seconds", &service.started_at.elapsed().as_secs()),
-        ]
-        .concat(),
-        "Clients" => line("connected_clients", &ports.connection_count(PortProtocol::Redis)),
-        "Memory" => [
-            line(
-                "used_memory",
-                &MemoryCategory::ALL.iter().map(|it| memory.used_by(*it)).sum::<u64>(),
-            ),
-            line("maxmemory", &memory.max()),
-            line("maxmemory_policy", &"noeviction"),
-        ]
-        .concat(),
-        // The port opens only after the node has loaded its data.
-        "Persistence" => line("loading", &0),
-        "Stats" => line("total_commands_processed", &ports.command_count(PortProtocol::Redis)),
-        "Replication" => line("role", &"master") + &line("connected_slaves", &0),
-        "Cluster" => line("cluster_enabled", &0),
-        _ => (commands::all().iter().zip(service.command_counts.calls()))
-            .filter(|(_, calls)| *calls > 0)
-            .map(|(command, calls)| format!("cmdstat_{}:calls={calls}\r\n", command.name))
-            .collect(),
-    }
 }
 
 /// Returns the Redis settings that client libraries query, with values that describe this node.
