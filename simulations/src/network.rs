@@ -40,6 +40,11 @@ impl fmt::Debug for InFlightFrame {
     }
 }
 
+/// Whether a frame stands for a large one. Probes use the bulk lane, too, but are small.
+pub(crate) fn is_large(lane: Lane, frame: &PeerFrame) -> bool {
+    lane == Lane::Bulk && matches!(frame, PeerFrame::Pulled { .. } | PeerFrame::Response { .. })
+}
+
 /// The links between all nodes, and their current faults.
 pub(crate) struct Network {
     config: RunConfig,
@@ -180,8 +185,8 @@ impl Network {
         self.stats.duplicated += u64::from(duplicated);
         self.stats.reordered += u64::from(reordered);
         let last_arrival = self.last_arrival.entry((from, to, lane)).or_insert(0);
-        let bulk_delay_ms =
-            if lane == Lane::Bulk && !self.healed { self.config.bulk_delay_ms } else { 0 };
+        let is_slow = is_large(lane, frame) && !self.healed;
+        let bulk_delay_ms = if is_slow { self.config.bulk_delay_ms } else { 0 };
         let mut at = now + delay;
         if !reordered {
             at = at.max(*last_arrival + bulk_delay_ms);

@@ -25,6 +25,7 @@ use super::{SimEvent, World};
 use crate::checkers::replication::{self, AckedWrite};
 use crate::clients::Disconnected;
 use crate::membership::{MemberInfo, State, cluster_state, node_id, serving};
+use crate::network::is_large;
 
 /// All nodes learn of a death within this time, even briefly paused ones. So no node relies on a dead one for longer.
 const DEATH_DETECTION_MS_MAX: u64 = 3_500;
@@ -394,7 +395,7 @@ impl World {
         {
             self.traffic.frames += 1;
             self.traffic.bytes += in_flight.bytes().len() as u64;
-            if in_flight.lane == Lane::Bulk {
+            if is_large(lane, frame) {
                 self.on_snapshot_chunk_sent(from, to, at);
             }
             self.schedule_at(SimEvent::DeliverFrame(in_flight), at);

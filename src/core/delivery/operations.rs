@@ -1,5 +1,5 @@
 //! The retransmission queues for operations of local clients. Each operation gets a sequence number and stays queued
-//! until the owner responds. The router resends operations in order when the owner changes or doesn't respond.
+//! until the owner responds. The router resends operations in order when the owner changes or doesn't have them.
 use std::collections::{BTreeSet, VecDeque};
 
 use super::event::RequestId;
@@ -43,7 +43,8 @@ pub struct PendingOperation {
     to: Destination,
     body: OperationBody,
     started_at: Millis,
-    was_sent: bool,
+    /// When it was last sent.
+    sent_at: Option<Millis>,
     /// Whether it was sent to more than one node.
     pub was_rerouted: bool,
 }
@@ -96,6 +97,16 @@ pub enum OperationsToSend {
     FirstAndLast,
 }
 
+impl OperationsToSend {
+    /// Whether it includes an operation of a queue with these first and last numbers.
+    fn includes(self, number: u64, ends: [u64; 2]) -> bool {
+        match self {
+            Self::From(first) => number >= first,
+            Self::FirstAndLast => ends.contains(&number),
+        }
+    }
+}
+
 /// The pending operations of local clients, by slot.
 #[derive(Debug)]
 pub struct Operations {
@@ -145,7 +156,7 @@ impl Operations {
             to,
             body,
             started_at: now,
-            was_sent: false,
+            sent_at: None,
             was_rerouted: false,
         });
         Some(number)
@@ -188,7 +199,7 @@ impl Operations {
             }
         }
         if owner_changed {
-            for pending in queue.pending.iter_mut().filter(|pending| pending.was_sent) {
+            for pending in queue.pending.iter_mut().filter(|pending| pending.sent_at.is_some()) {
                 pending.was_rerouted = true;
             }
         }
@@ -200,12 +211,9 @@ impl Operations {
         // After a stall of this process, owners may have forgotten that they applied an operation.
         let unexpired =
             queue.pending.iter_mut().filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
-        let due = unexpired.filter(|pending| match range {
-            OperationsToSend::From(number) => pending.number >= number,
-            OperationsToSend::FirstAndLast => pending.number == lowest || pending.number == highest,
-        });
+        let due = unexpired.filter(|pending| range.includes(pending.number, [lowest, highest]));
         due.map(|pending| {
-            pending.was_sent = true;
+            pending.sent_at = Some(now);
             Operation {
                 slot,
                 epoch,
@@ -217,6 +225,23 @@ impl Operations {
             }
         })
         .collect()
+    }
+
+    /// The numbers of the selected operations of a slot.
+    pub fn numbers(&self, slot: Slot, range: OperationsToSend) -> Vec<u64> {
+        let Some(Queue { pending, .. }) = self.queues.get(slot) else { return vec![] };
+        let ends = [pending.front(), pending.back()].map(|end| end.map_or(0, |it| it.number));
+        let numbers = pending.iter().map(|pending| pending.number);
+        numbers.filter(|number| range.includes(*number, ends)).collect()
+    }
+
+    /// The first of these operations that is still pending, and wasn't sent again after `inquired_at`.
+    pub fn first_lost(&self, slot: Slot, numbers: &[u64], inquired_at: Millis) -> Option<u64> {
+        let pending = &self.queues.get(slot)?.pending;
+        numbers.iter().copied().find(|number| {
+            let index = pending.binary_search_by_key(number, |pending| pending.number);
+            index.is_ok_and(|index| pending[index].sent_at <= Some(inquired_at))
+        })
     }
 
     /// Whether to resend from `number`, which `owner` reports as missing. Returns true only once, until `REWIND_INTERVAL_MS` has

@@ -128,6 +128,10 @@ impl Router {
             PeerFrame::Response { number, response } => {
                 self.handle_response(from, number, response, context);
             }
+            PeerFrame::InquiryReply(reply) => {
+                self.operations.handle_inquiry_reply(from, &reply, context);
+                queries.handle_inquiry_reply(from, &reply, context);
+            }
             PeerFrame::NotOwner { number, owner } => {
                 queries.handle_not_owner(from, number, owner, context);
             }
@@ -227,7 +231,7 @@ impl Router {
     ) {
         let in_range = |slot: Slot| ranges_contain(ranges, slot);
         for slot in self.operations.slots().into_iter().filter(|slot| in_range(*slot)) {
-            self.operations.send_to(from, slot, OperationsToSend::From(0), context);
+            self.operations.retry(from, slot, OperationsToSend::From(0), context);
         }
         let Subscriptions { interests, anti_entropy } = &self.subscriptions;
         anti_entropy.sync_new_owner(from, in_range, interests, context);

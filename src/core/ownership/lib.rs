@@ -48,6 +48,10 @@
 //! A publication to a channel *without* history is acknowledged by the publisher's gateway, before the owner has it
 //! (`delivery/router/submit.rs`). The owner only fans it out (`slot/requests.rs`).
 //!
+//! **Retries.** Frames can be lost, but a node sends nothing again that is still in transit. A gateway first asks the
+//! owner which of its requests are missing (`procedures/inquiries.rs`). For changes, snapshots and claims, a node probes
+//! the lane that carries them (`slot/transit.rs`).
+//!
 //! **Resume.** A client that reconnects sends its position. Its gateway requests the later publications from the owner
 //! (`delivery/router/subscriptions.rs`), and the owner reads them from the stream (`slot/requests/queries.rs`,
 //! `data/stream/read.rs`).

@@ -98,6 +98,7 @@ impl Ownership {
         if before.view != cluster.view {
             self.claims.handle_view_change(cluster.view.len(), now);
         }
+        self.node.transit.set_peers(me, &cluster);
         self.node.cluster = cluster;
         let NodeState { cluster, abandoned, .. } = &mut self.node;
         abandoned.retain(|_, missing| are_still_missing(missing, cluster));
@@ -137,7 +138,7 @@ impl Ownership {
         self.detect_stall(now);
         self.node.parked.expire(now);
         self.node.refusals.expire(now);
-        self.pulls.expire(&self.slots, now, out);
+        self.pulls.expire(&self.slots, &mut self.node.transit, now, out);
         self.check_claim_timeouts(now, out);
         self.claim_due_slots(now, out);
         let cx = &mut self.node.context(now, out);
@@ -172,6 +173,7 @@ impl Ownership {
         }
         self.send_lease_requests(now, out);
         self.node.replies.flush(out);
+        self.node.transit.flush(out);
     }
 
     /// Whether the last flush has created more work, so that another one is needed.
@@ -194,6 +196,13 @@ impl Ownership {
             | PeerFrame::Query { .. }
             | PeerFrame::Unsubscribe { .. }
             | PeerFrame::Interest { .. } => self.handle_request(from, frame, now, out),
+            PeerFrame::Inquiry(inquiry) => self.handle_inquiry(from, inquiry, out),
+            PeerFrame::Probe { lane, sent_at } => {
+                self.node.transit.handle_probe(from, lane, sent_at)
+            }
+            PeerFrame::ProbeReply { lane, sent_at } => {
+                self.node.transit.handle_reply((from, lane), sent_at, now);
+            }
             PeerFrame::Digest { slots } => {
                 self.slots.compare_interest(from, &slots, &mut self.node.context(now, out));
             }

@@ -2,7 +2,7 @@
 //! knows about other slots. `slot/node_state.rs` has the state that all slots share.
 //!
 //! Most files here are one type, so they import each other: they have the methods of `SlotState` and of `OwnedSlot`,
-//! its view for the owner, by topic. `counters`, `log`, `output`, `parked` and `subscribers` use neither type.
+//! its view for the owner, by topic. `counters`, `log`, `output`, `parked`, `subscribers` and `transit` use neither type.
 mod channel_members;
 mod connections;
 pub mod counters;
@@ -30,6 +30,7 @@ pub(crate) mod state;
 mod step_down;
 pub mod subscribers;
 mod takeover;
+pub(crate) mod transit;
 pub(crate) mod unsynced;
 mod users;
 pub(crate) mod values;

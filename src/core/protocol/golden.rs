@@ -6,6 +6,7 @@
 mod frames;
 mod parts;
 mod replicas;
+mod transfer;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,7 +109,9 @@ fn to_msgpack(value: &impl Serialize) -> Vec<u8> {
 
 #[test]
 fn peer_frames_match_released_versions() {
-    let frames = [requests(), control_commands(), ownership(), replicas::frames()].concat();
+    let frames =
+        [requests(), control_commands(), ownership(), replicas::frames(), transfer::frames()]
+            .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
     let encoded: Vec<Vec<u8>> = frames.iter().map(to_msgpack).collect();
     assert_all_covered::<PeerFrame>(&encoded);

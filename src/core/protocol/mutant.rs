@@ -33,6 +33,10 @@ rules! {
     InterestInClaims = "interest-in-claims",
     /// A leaving node stays until its data is replicated to other nodes.
     StayUntilReplicated = "stay-until-replicated",
+    /// A node sends changes or snapshots again only when a probe shows that they aren't in transit.
+    ProbeBeforeResending = "probe-before-resending",
+    /// A gateway sends a request to the same node again only when that node doesn't have it.
+    InquireBeforeResending = "inquire-before-resending",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",
     /// A retried operation is acknowledged only when enough replicas have stored it.

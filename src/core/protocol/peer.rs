@@ -5,6 +5,7 @@ mod claim;
 mod control;
 mod downgrade;
 mod event;
+mod inquiry;
 mod interest;
 mod operation;
 mod query;
@@ -23,6 +24,7 @@ use super::channel::{Channel, ChannelOptions};
 use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
 use super::msgpack;
+use super::time::Millis;
 pub use change::{Change, FollowRequest, SlotTail, TailAck};
 pub use claim::{ClaimOmissions, ClaimResponse, FailedMember};
 pub use control::{
@@ -30,6 +32,7 @@ pub use control::{
     Subscription,
 };
 pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
+pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
 pub use query::{Attribute, Query, Response, Subscribed};
@@ -57,7 +60,7 @@ pub const FRAME_BYTES_MAX: usize = 24 << 20;
 pub const UNSOLICITED: u64 = 0;
 
 /// The QUIC stream of a link that carries a frame. Frames are ordered within a lane.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Lane {
     /// Claims and acknowledgements. They are small, and never wait behind a backlog.
     Control,
@@ -413,6 +416,24 @@ pub enum PeerFrame {
     },
 
     // Version 5.
+    /// Requests a `ProbeReply` on the same lane, to learn whether earlier frames are still in transit.
+    Probe {
+        /// The lane of this frame.
+        lane: Lane,
+        /// When the sender sent it, by its own clock.
+        sent_at: Millis,
+    },
+    /// The response to `Probe`.
+    ProbeReply {
+        /// The lane of the probe, and of this frame.
+        lane: Lane,
+        /// The time in the probe.
+        sent_at: Millis,
+    },
+    /// Asks an owner which of these requests it doesn't have (data lane).
+    Inquiry(Inquiry),
+    /// The response to `Inquiry`, with the requests that the gateway must send again. It is omitted if there are none.
+    InquiryReply(Inquiry),
     /// Asks the receiver to store replica sets, and to promise their slots to the sender (data lane). It contains all
     /// sets that have changed since the last frame that the receiver acknowledged.
     Register {

@@ -5,6 +5,7 @@ use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 
@@ -58,6 +59,14 @@ impl Context<'_> {
         hint: Option<Incarnation>,
     ) -> Option<Incarnation> {
         hint.filter(|hint| *hint != from && self.preferred_owner(slot) == Some(from))
+    }
+
+    /// Whether to ask a node about unanswered requests before they are sent to it again.
+    pub(super) fn supports_inquiries(&self, node: Incarnation) -> bool {
+        let cluster = self.ownership.cluster_state();
+        cluster.is_live(node)
+            && !cluster.has_older_nodes
+            && !is_disabled(Rule::InquireBeforeResending)
     }
 
     pub(super) fn reply(&mut self, to: RequestId, reply: Reply) {

@@ -1,5 +1,5 @@
-//! Pending queries to the owners of channels. A query is retried if its owner changes or doesn't respond. The submodule
-//! that sent it handles the response.
+//! Pending queries to the owners of channels. A query is retried if its owner changes or doesn't have it. The
+//! submodule that sent it handles the response.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::message::Recover;
-use orbweb_protocol::peer::{ControlCommand, Lane, PeerFrame, Query, Response};
+use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
 use orbweb_protocol::time::Millis;
 
 /// The maximum number of pending queries of local clients.
@@ -72,6 +72,9 @@ pub(super) struct PendingQuery {
     /// this epoch.
     epoch: Epoch,
     started_at: Millis,
+    /// When it was last sent, unless a response to that has arrived.
+    unanswered_since: Option<Millis>,
+    /// When the retry timer started, and its duration.
     sent_at: Millis,
     retry_ms: u64,
 }
@@ -82,6 +85,7 @@ impl PendingQuery {
             return;
         }
         (self.sent_to, self.sent_at, self.retry_ms) = (Some(owner), context.now, RETRY_INTERVAL_MS);
+        self.unanswered_since = Some(context.now);
         self.epoch = context.ownership.promised(self.to.slot);
         let Destination { slot, channel, options } = self.to.clone();
         let (epoch, query) = (self.epoch, self.query.clone());
@@ -89,9 +93,24 @@ impl PendingQuery {
         context.out.send(owner, Lane::Data, frame);
     }
 
-    /// Schedules a retry after a short delay.
+    /// Whether the query or its response may still be in transit, or wait at the owner.
+    fn is_unanswered_by(&self, owner: Incarnation) -> bool {
+        self.sent_to == Some(owner)
+            && self.unanswered_since.is_some()
+            && !self.query.is_at_most_once()
+    }
+
+    /// The slowest lane that the response may use.
+    fn response_lane(&self) -> Lane {
+        match self.query {
+            Query::History(_) | Query::Presence => Lane::Bulk,
+            _ => Lane::Data,
+        }
+    }
+
+    /// Schedules a retry after a short delay, because a response was inconclusive.
     pub(super) fn retry_soon(&mut self, now: Millis) {
-        (self.sent_at, self.retry_ms) = (now, NOT_OWNER_BACKOFF_MS);
+        (self.unanswered_since, self.sent_at, self.retry_ms) = (None, now, NOT_OWNER_BACKOFF_MS);
     }
 
     /// Starts a subscription that recovers nothing at the position of the first response, so that the next response
@@ -209,6 +228,7 @@ impl Queries {
             sent_to: None,
             epoch: Epoch::NONE,
             started_at: now,
+            unanswered_since: None,
             sent_at: now,
             retry_ms: RETRY_INTERVAL_MS,
         };
@@ -289,29 +309,59 @@ impl Queries {
     pub(super) fn reroute(&mut self, reconnected: Option<Incarnation>, context: &mut Context<'_>) {
         let cluster_state = context.ownership.cluster_state();
         self.links_down.retain(|node| reconnected != Some(*node) && cluster_state.is_live(*node));
-        self.send_if(context, |pending, owner| {
-            pending.sent_to != Some(owner) || reconnected == Some(owner)
+        self.retry(context, |pending, context| {
+            let owner = context.preferred_owner(pending.to.slot);
+            owner.filter(|_| pending.sent_to != owner || reconnected == owner)
         });
     }
 
     /// Resends the queries whose retry is due.
     pub(super) fn send_due(&mut self, context: &mut Context<'_>) {
         let (links_down, now) = (std::mem::take(&mut self.links_down), context.now);
-        self.send_if(context, |pending, _| pending.is_due(&links_down, now));
+        self.retry(context, |pending, context| {
+            pending.is_due(&links_down, now).then(|| context.preferred_owner(pending.to.slot))?
+        });
         self.links_down = links_down;
     }
 
-    /// Sends each released query for which `should_send` returns true to the preferred owner of its slot.
-    fn send_if(
+    /// Retries each released query for which `target` returns a node. A node that has got a query and hasn't responded
+    /// is first asked whether it is missing.
+    fn retry(
         &mut self,
         context: &mut Context<'_>,
-        should_send: impl Fn(&PendingQuery, Incarnation) -> bool,
+        target: impl Fn(&PendingQuery, &Context<'_>) -> Option<Incarnation>,
     ) {
+        let mut inquiries: BTreeMap<(Incarnation, Slot, Lane), Vec<u64>> = BTreeMap::new();
         for (number, pending) in self.pending.iter_mut().filter(|(_, pending)| !pending.deferred) {
-            if let Some(owner) = context.preferred_owner(pending.to.slot)
-                && should_send(pending, owner)
-            {
+            let Some(owner) = target(pending, context) else { continue };
+            if pending.is_unanswered_by(owner) && context.supports_inquiries(owner) {
+                pending.sent_at = context.now;
+                let key = (owner, pending.to.slot, pending.response_lane());
+                inquiries.entry(key).or_default().push(*number);
+            } else {
                 pending.send(*number, owner, context);
+            }
+        }
+        for ((owner, slot, reply_lane), queries) in inquiries {
+            let inquiry =
+                Inquiry { slot, sent_at: context.now, reply_lane, operations: vec![], queries };
+            context.out.send(owner, Lane::Data, PeerFrame::Inquiry(inquiry));
+        }
+    }
+
+    /// Resends the queries that their owner is missing, unless they were sent again after the inquiry.
+    pub(super) fn handle_inquiry_reply(
+        &mut self,
+        from: Incarnation,
+        reply: &Inquiry,
+        context: &mut Context<'_>,
+    ) {
+        for number in &reply.queries {
+            if let Some(pending) = self.pending.get_mut(number)
+                && pending.is_unanswered_by(from)
+                && pending.unanswered_since <= Some(reply.sent_at)
+            {
+                pending.send(*number, from, context);
             }
         }
     }
@@ -328,11 +378,7 @@ impl Queries {
         in_range: impl Fn(Slot) -> bool,
         context: &mut Context<'_>,
     ) {
-        for (number, pending) in &mut self.pending {
-            if !pending.deferred && in_range(pending.to.slot) {
-                pending.send(*number, owner, context);
-            }
-        }
+        self.retry(context, |pending, _| in_range(pending.to.slot).then_some(owner));
     }
 
     /// The queries that have timed out. Queries are ordered by age, so these come first.

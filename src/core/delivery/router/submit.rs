@@ -8,7 +8,7 @@ use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Lane, OperationBody, Outcome, PeerFrame};
+use orbweb_protocol::peer::{Inquiry, Lane, OperationBody, Outcome, PeerFrame};
 
 impl Operations {
     /// Sends an operation to its owner, and keeps it queued until the owner responds.
@@ -63,6 +63,41 @@ impl Operations {
         }
     }
 
+    /// Retries the selected operations of a slot. A node that hasn't got them yet gets all. The node that has is first
+    /// asked which are missing, because they or their results may still be in transit.
+    pub(super) fn retry(
+        &mut self,
+        owner: Incarnation,
+        slot: Slot,
+        range: OperationsToSend,
+        context: &mut Context<'_>,
+    ) {
+        if self.owner(slot) != Some(owner) {
+            self.send_to(owner, slot, OperationsToSend::From(0), context);
+        } else if context.supports_inquiries(owner) {
+            let (operations, queries) = (self.numbers(slot, range), vec![]);
+            let inquiry =
+                Inquiry { slot, sent_at: context.now, reply_lane: Lane::Data, operations, queries };
+            context.out.send(owner, Lane::Data, PeerFrame::Inquiry(inquiry));
+        } else {
+            self.send_to(owner, slot, range, context);
+        }
+    }
+
+    /// Resends the first operation that its owner is missing, and the later ones: the owner accepts them only in order.
+    pub(super) fn handle_inquiry_reply(
+        &mut self,
+        from: Incarnation,
+        reply: &Inquiry,
+        context: &mut Context<'_>,
+    ) {
+        if self.owner(reply.slot) == Some(from)
+            && let Some(first) = self.first_lost(reply.slot, &reply.operations, reply.sent_at)
+        {
+            self.send_to(from, reply.slot, OperationsToSend::From(first), context);
+        }
+    }
+
     pub(super) fn handle_result(
         &mut self,
         from: Incarnation,
@@ -80,8 +115,8 @@ impl Operations {
             Outcome::Failed(code) => Reply::Failed(code),
             Outcome::Expected(expected) => {
                 if self.rewind(slot, expected, from, context.now) {
-                    // Resend all pending operations. Those that were answered have already left the queue.
-                    self.send_to(from, slot, OperationsToSend::From(0), context);
+                    // Retry all pending operations. Those that were answered have already left the queue.
+                    self.retry(from, slot, OperationsToSend::From(0), context);
                 }
                 return;
             }
@@ -114,7 +149,7 @@ impl Operations {
             if let Some(owner) = context.preferred_owner(slot)
                 && (self.owner(slot) != Some(owner) || reconnected == Some(owner))
             {
-                self.send_to(owner, slot, OperationsToSend::From(0), context);
+                self.retry(owner, slot, OperationsToSend::From(0), context);
             }
         }
     }
@@ -126,9 +161,7 @@ impl Operations {
         }
         for (slot, range) in self.due_retries(context.now) {
             if let Some(owner) = context.preferred_owner(slot) {
-                let range =
-                    if self.owner(slot) == Some(owner) { range } else { OperationsToSend::From(0) };
-                self.send_to(owner, slot, range, context);
+                self.retry(owner, slot, range, context);
             }
         }
     }

@@ -17,9 +17,11 @@ mod regressions;
 mod removal;
 mod replicas;
 mod replication_factor;
+mod slow_links;
 mod status;
 mod subscriptions;
 mod value_costs;
+mod transit;
 mod values;
 mod webhooks;
 

@@ -346,7 +346,7 @@ impl Ownership {
         }
         let Some(claim) = self.claims.open.get_mut(&number) else { return };
         let Some(acceptor) = claim.acceptors.get_mut(&from) else { return };
-        (acceptor.last_heard_at, acceptor.timeouts) = (now, 0);
+        acceptor.reset_timers(now);
         acceptor.record_part(response.attempt, response.part, response.last);
         acceptor.pulls.extend(pulls);
         acceptor.skips_announcement = omissions.is_unaffected;

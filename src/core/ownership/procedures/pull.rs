@@ -9,6 +9,7 @@ use super::slots::Slots;
 use crate::data::slot_data::SnapshotAssembler;
 use crate::owner::Ownership;
 use crate::slot::output::Output;
+use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
@@ -26,28 +27,30 @@ const IDLE_TIMEOUT_MS: u64 = 5_000;
 const FIRST_PART_TIMEOUT_MS: u64 = 1_000;
 /// The same timeout once a part has arrived. It is longer, because the next part may be on a slow link.
 const NEXT_PART_TIMEOUT_MS: u64 = 2_000;
-/// While the sender sends parts of other pulls, a pull times out only after this time. It may be queued behind them, or
-/// the sender may never have received the request.
-const QUEUED_TIMEOUT_MS: u64 = 15_000;
+/// Both sides probe the bulk lane once a pull has made no progress for this long.
+const PROBE_AFTER_MS: u64 = 500;
 
 /// A pull that this node has started.
 #[derive(Debug)]
 struct Pull {
     from: Incarnation,
+    /// Whether no claim waits for it.
+    is_background: bool,
     slots: Vec<Slot>,
     /// The number of the last part that has arrived.
     received: u64,
     assembler: SnapshotAssembler,
     /// The orphaned replicas that it transfers, with their fingerprints.
     orphans: Vec<SlotDigest>,
-    last_progress_at: Millis,
+    /// The timer for the next part.
+    timer: ResponseTimer,
 }
 
 impl Pull {
     fn is_lost(&self, now: Millis) -> bool {
         let timeout_ms =
             if self.received == 0 { FIRST_PART_TIMEOUT_MS } else { NEXT_PART_TIMEOUT_MS };
-        now.since(self.last_progress_at) >= timeout_ms
+        self.timer.elapsed_ms(now) >= timeout_ms
     }
 }
 
@@ -93,11 +96,12 @@ impl Pulls {
         let slot_ids = slots.iter().map(|positions| positions.slot).collect();
         let new = Pull {
             from,
+            is_background: claim == NO_CLAIM,
             slots: slot_ids,
             received: 0,
             assembler: SnapshotAssembler::default(),
             orphans: vec![],
-            last_progress_at: now,
+            timer: ResponseTimer::start(now),
         };
         self.open.insert(pull, new);
         out.send(from, Lane::Control, PeerFrame::Pull { claim, pull, slots });
@@ -146,20 +150,16 @@ impl Pulls {
         }
     }
 
-    /// Drops incoming and outgoing pulls that make no progress.
-    pub(crate) fn expire(&mut self, slots: &Slots, now: Millis, out: &mut Output) {
-        self.served.expire(slots, now, out);
-        let mut last_progress: BTreeMap<Incarnation, Millis> = BTreeMap::new();
-        for pull in self.open.values() {
-            let last = last_progress.entry(pull.from).or_default();
-            *last = pull.last_progress_at.max(*last);
-        }
-        self.open.retain(|_, pull| {
-            let idle_ms = now.since(pull.last_progress_at);
-            let is_queued =
-                last_progress.get(&pull.from).is_some_and(|at| now.since(*at) < IDLE_TIMEOUT_MS);
-            idle_ms < if is_queued { QUEUED_TIMEOUT_MS } else { IDLE_TIMEOUT_MS }
-        });
+    /// Drops incoming and outgoing pulls that make no progress, although none of their parts is in transit.
+    pub(crate) fn expire(
+        &mut self,
+        slots: &Slots,
+        transit: &mut Transit,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        self.served.expire(slots, transit, now, out);
+        self.open.retain(|_, pull| !has_expired(&mut pull.timer, pull.from, transit, now));
     }
 
     fn receive_part(
@@ -176,9 +176,17 @@ impl Pulls {
             return PartResult::Duplicate;
         }
         let lost = number > open.received + 1;
-        (open.received, open.last_progress_at) = (number, now);
+        open.received = number;
         let assembled = snapshots.into_iter().map(|snapshot| open.assembler.push(snapshot));
-        match if lost { None } else { assembled.collect() } {
+        let assembled = if lost { None } else { assembled.collect() };
+        // The sender serves pulls in this order, so the later ones are queued behind this one.
+        let rank = (open.is_background, pull);
+        for (number, other) in &mut self.open {
+            if other.from == from && (other.is_background, *number) >= rank {
+                other.timer = ResponseTimer::start(now);
+            }
+        }
+        match assembled {
             Some(snapshots) => PartResult::Accepted(snapshots),
             None => {
                 // A part is missing. The next pull resumes from the local data.
@@ -267,6 +275,19 @@ impl Ownership {
             self.check_claim(claim, now, out);
         }
     }
+}
+
+/// Runs the timer of a pull from or to a node, and returns whether the pull must be dropped.
+fn has_expired(
+    timer: &mut ResponseTimer,
+    node: Incarnation,
+    transit: &mut Transit,
+    now: Millis,
+) -> bool {
+    if now.since(timer.started_at()) >= PROBE_AFTER_MS {
+        transit.pause_timer(timer, (node, Lane::Bulk), now);
+    }
+    timer.elapsed_ms(now) >= IDLE_TIMEOUT_MS
 }
 
 /// Notifies the sender that a pull is cancelled.

@@ -137,24 +137,25 @@ impl Ownership {
 
     /// Sends each live node the batches that it is missing, unless a frame to it is in flight.
     pub(crate) fn send_batches(&mut self, now: Millis, out: &mut Output) {
-        let NodeState { me, cluster, registry, .. } = &self.node;
+        let NodeState { me, cluster, registry, transit, .. } = &mut self.node;
         if registry.batches.is_empty() {
             return;
         }
         let mut behind: BTreeMap<u64, Vec<Incarnation>> = BTreeMap::new();
         for node in cluster.live.iter().filter(|node| *node != me) {
             let progress = self.registrations.nodes.entry(*node).or_default();
-            let is_due = progress.sent_at.is_none_or(|at| now.since(at) >= REGISTER_RETRY_MS);
-            if progress.registered < registry.last_closed && is_due {
+            let is_lost = |at| {
+                now.since(at) >= REGISTER_RETRY_MS
+                    && !transit.is_in_transit((*node, Lane::Data), at, now)
+            };
+            if progress.registered < registry.last_closed && progress.sent_at.is_none_or(is_lost) {
                 progress.sent_at = Some(now);
                 behind.entry(progress.registered).or_default().push(*node);
             }
         }
+        let number = registry.last_closed;
         for (registered, nodes) in behind {
-            let frame = PeerFrame::Register {
-                number: registry.last_closed,
-                sets: self.sets_after(registered),
-            };
+            let frame = PeerFrame::Register { number, sets: self.sets_after(registered) };
             out.send_all(&nodes, Lane::Data, frame);
         }
     }

@@ -169,12 +169,18 @@ impl Slots {
         cx: &mut SlotContext<'_>,
     ) -> BTreeSet<Slot> {
         let mut requests: BTreeMap<Incarnation, Vec<FollowRequest>> = BTreeMap::new();
+        let backlog = slots.len();
         slots.retain(|slot| {
             let is_sending = |node| served.is_sending(node, *slot, cx.now);
             let Some(mut owned) = self.owned(*slot) else { return false };
             let (term, takeover_index) = (owned.term(), owned.state.values.takeover_index);
             let Some((log, data)) = owned.log_and_data() else { return false };
-            !log.request_snapshots((term, data, takeover_index), is_sending, cx.now, &mut requests)
+            !log.request_snapshots(
+                (term, data, takeover_index),
+                (is_sending, backlog),
+                cx.now,
+                &mut requests,
+            )
         });
         for (node, node_requests) in requests {
             for slots in node_requests.chunks(SLOTS_PER_FRAME) {

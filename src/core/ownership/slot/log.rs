@@ -190,7 +190,8 @@ impl Log {
     }
 
     /// Drops the committed changes that all followers have, and the oldest ones if there are too many. A follower that
-    /// needs a dropped change pulls a new snapshot.
+    /// needs a dropped change pulls a new snapshot, unless the change is in transit to it. Also call this before a
+    /// retransmission.
     pub(crate) fn compact(&mut self) {
         let acked = self.followers.values().map(|f| f.acked).min().unwrap_or(self.committed);
         let needed = acked.min(self.committed);
@@ -202,7 +203,8 @@ impl Log {
             let Some(change) = self.changes.pop_front() else { break };
             (self.first, self.bytes) = (self.first + 1, self.bytes - change_bytes(&change));
         }
-        for follower in self.followers.values_mut().filter(|f| f.acked + 1 < self.first) {
+        for follower in self.followers.values_mut().filter(|f| f.sent.max(f.acked) + 1 < self.first)
+        {
             let from = self.committed;
             (follower.from, follower.acked, follower.sent) = (from, from, from);
             follower.delivered_after = from;

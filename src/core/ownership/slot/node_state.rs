@@ -15,6 +15,7 @@ use crate::slot::pending_replies::PendingReplies;
 use crate::slot::presence::SessionTimeouts;
 use crate::slot::refusals::RefusedOperations;
 use crate::slot::registry::ReplicaSetRegistry;
+use crate::slot::transit::Transit;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
@@ -49,6 +50,7 @@ pub(crate) struct NodeState {
     pub(crate) parked: Parked,
     pub(crate) counters: SlotCounters,
     pub(crate) replies: PendingReplies,
+    pub(crate) transit: Transit,
     /// Refused operations on values, so that their duplicates are refused, too.
     pub(crate) refusals: RefusedOperations,
     pub(crate) registry: ReplicaSetRegistry,
@@ -75,6 +77,7 @@ impl NodeState {
             parked: Parked::default(),
             counters: SlotCounters::default(),
             replies: PendingReplies::new(me),
+            transit: Transit::default(),
             refusals: RefusedOperations::default(),
             registry: ReplicaSetRegistry::default(),
             abandoned: BTreeMap::new(),

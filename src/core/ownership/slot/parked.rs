@@ -115,6 +115,11 @@ impl Parked {
         }
     }
 
+    /// The parked requests of a slot, in order.
+    pub(crate) fn iter(&self, slot: Slot) -> impl Iterator<Item = &OwnerRequest> {
+        self.slots.get(&slot).into_iter().flatten()
+    }
+
     /// Whether a slot has parked requests.
     pub fn has_requests(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)

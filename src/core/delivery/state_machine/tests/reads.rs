@@ -33,6 +33,11 @@ impl Gateway {
                 }) => {
                     self.queries.push((number, query));
                 }
+                // The owner has none of the queries.
+                Action::Send(OutgoingFrame { frame: PeerFrame::Inquiry(inquiry), .. }) => {
+                    let frames = vec![PeerFrame::InquiryReply(inquiry)];
+                    self.handle(Event::Frames { from: self.owner, frames });
+                }
                 Action::Reply { to, reply } => self.replies.push((to.number, reply)),
                 _ => {}
             }

@@ -2,6 +2,7 @@
 //! pulls that are still open. This is only bookkeeping, and sends nothing.
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::time::Millis;
 
 /// The maximum number of incomplete responses per node. Above it, the oldest is dropped.
@@ -18,9 +19,10 @@ struct PartialResponse {
 #[derive(Clone, Debug)]
 pub(super) struct AcceptorProgress {
     pub(super) first_asked_at: Millis,
-    pub(super) last_heard_at: Millis,
-    /// How many timeouts it has had since its last frame.
-    pub(super) timeouts: u64,
+    /// The timer for its next frame.
+    pub(super) timer: ResponseTimer,
+    /// When it was last asked, or last sent a frame.
+    pub(super) last_exchange_at: Millis,
     /// The number of the last attempt.
     pub(super) attempt: u32,
     /// Incomplete responses, by attempt. Over a slow link, a response may arrive after the next attempt was sent.
@@ -39,8 +41,8 @@ impl AcceptorProgress {
     pub(super) fn new(now: Millis) -> Self {
         Self {
             first_asked_at: now,
-            last_heard_at: now,
-            timeouts: 0,
+            timer: ResponseTimer::start(now),
+            last_exchange_at: now,
             attempt: 0,
             responses: BTreeMap::new(),
             promised: false,
@@ -48,6 +50,11 @@ impl AcceptorProgress {
             missing: false,
             skips_announcement: false,
         }
+    }
+
+    /// Restarts its timers.
+    pub(super) fn reset_timers(&mut self, now: Millis) {
+        (self.timer, self.last_exchange_at) = (ResponseTimer::start(now), now);
     }
 
     /// Whether it has promised, and its data has been pulled.

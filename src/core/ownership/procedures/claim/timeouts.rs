@@ -1,11 +1,16 @@
 //! Timeouts and retries of claims. An unresponsive acceptor gets retries, and finally counts as missing. A claim
-//! doesn't wait for a node that has left or failed. A node that is sending snapshots counts as responsive.
+//! doesn't wait for a node that has left or failed. A node counts as responsive while its response or its
+//! snapshots are in transit.
 use super::Claims;
+use super::progress::AcceptorProgress;
 use crate::owner::Ownership;
+use crate::procedures::pull::Pulls;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
+use crate::slot::transit::Transit;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::peer::Lane;
 use orbweb_protocol::time::Millis;
 
 /// A node counts as missing if neither its response nor a part of its snapshots has arrived for this long. The claim
@@ -19,6 +24,46 @@ const RETRY_MISSING_MS: u64 = 2 * ACCEPTOR_TIMEOUT_MS;
 /// If a node's snapshots keep getting lost, the claim continues without the node after this many attempts.
 const ATTEMPTS_MAX: u32 = 16;
 
+impl AcceptorProgress {
+    /// Runs the timers of the acceptor `node`. Returns the number of the next attempt, if it must be asked again.
+    fn check_timeouts(
+        &mut self,
+        node: Incarnation,
+        pulls: &Pulls,
+        transit: &mut Transit,
+        now: Millis,
+    ) -> Option<u32> {
+        if self.promised && self.pulls.iter().any(|pull| !pulls.is_open(*pull)) {
+            // A pull has failed: one of its parts was lost, or couldn't be applied. The retries are limited, because
+            // this node can also pull the data later, as an orphaned replica.
+            self.missing |= self.attempt >= ATTEMPTS_MAX;
+            return (!self.missing).then(|| self.restart());
+        }
+        if self.is_done() || now.since(self.timer.started_at()) < RETRY_MS {
+            return None;
+        }
+        let lane = (node, if self.promised { Lane::Bulk } else { Lane::Data });
+        if self.promised || !self.missing {
+            transit.pause_timer(&mut self.timer, lane, now);
+        }
+        let timeout_ms = if self.missing { RETRY_MISSING_MS } else { ACCEPTOR_TIMEOUT_MS };
+        if self.timer.elapsed_ms(now) >= timeout_ms {
+            self.missing = true;
+            self.reset_timers(now);
+            return Some(self.restart());
+        }
+        // Snapshots may take long, so only a missing response is retried.
+        let is_lost = !self.promised
+            && !self.missing
+            && now.since(self.last_exchange_at) >= RETRY_MS
+            && !transit.is_in_transit(lane, self.last_exchange_at, now);
+        is_lost.then(|| {
+            self.last_exchange_at = now;
+            self.next_attempt()
+        })
+    }
+}
+
 impl Claims {
     /// Records that a part of a snapshot has arrived from a node. The node then counts as responsive: it may have to
     /// send other snapshots before those that claims wait for.
@@ -28,7 +73,7 @@ impl Claims {
         }
         let acceptor = self.open.values_mut().filter_map(|claim| claim.acceptors.get_mut(&from));
         for acceptor in acceptor.filter(|acceptor| acceptor.promised) {
-            (acceptor.last_heard_at, acceptor.timeouts) = (now, 0);
+            acceptor.reset_timers(now);
         }
     }
 }
@@ -42,31 +87,9 @@ impl Ownership {
             let Some(claim) = self.claims.open.get_mut(&number) else { continue };
             let mut retries = Vec::new();
             for (node, acceptor) in &mut claim.acceptors {
-                let unresponsive_ms = now.since(acceptor.last_heard_at);
-                if acceptor.promised && acceptor.pulls.iter().any(|pull| !self.pulls.is_open(*pull))
-                {
-                    // A pull has failed: one of its parts was lost, or couldn't be applied. The retries are limited,
-                    // because this node can also pull the data later, as an orphaned replica.
-                    acceptor.missing |= acceptor.attempt >= ATTEMPTS_MAX;
-                    retries.extend((!acceptor.missing).then(|| (*node, acceptor.restart())));
-                    continue;
-                }
-                let delay_ms = match acceptor.missing {
-                    true => RETRY_MISSING_MS,
-                    false => (acceptor.timeouts + 1) * RETRY_MS,
-                };
-                if acceptor.is_done() || unresponsive_ms < delay_ms {
-                    continue;
-                }
-                acceptor.timeouts += 1;
-                if unresponsive_ms < ACCEPTOR_TIMEOUT_MS {
-                    // Snapshots may take long, so only a missing response is retried.
-                    retries.extend((!acceptor.promised).then(|| (*node, acceptor.next_attempt())));
-                    continue;
-                }
-                acceptor.missing = true;
-                (acceptor.last_heard_at, acceptor.timeouts) = (now, 0);
-                retries.push((*node, acceptor.restart()));
+                let attempt =
+                    acceptor.check_timeouts(*node, &self.pulls, &mut self.node.transit, now);
+                retries.extend(attempt.map(|attempt| (*node, attempt)));
             }
             for (node, attempt) in retries {
                 claim.request.send(node, attempt, out);

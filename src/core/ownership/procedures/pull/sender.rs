@@ -2,9 +2,10 @@
 //! them.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, IDLE_TIMEOUT_MS, NO_CLAIM};
+use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, has_expired};
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
+use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
@@ -29,7 +30,8 @@ struct ServedPull {
     acknowledged: u64,
     /// Whether the last part was sent.
     all_sent: bool,
-    last_progress_at: Millis,
+    /// The timer for the next acknowledgement.
+    timer: ResponseTimer,
 }
 
 impl ServedPull {
@@ -38,7 +40,7 @@ impl ServedPull {
     }
 
     fn is_progressing(&self, now: Millis) -> bool {
-        now.since(self.last_progress_at) < FIRST_PART_TIMEOUT_MS
+        self.timer.elapsed_ms(now) < FIRST_PART_TIMEOUT_MS
     }
 }
 
@@ -70,7 +72,7 @@ impl ServedPulls {
             sent,
             acknowledged,
             all_sent,
-            last_progress_at: now,
+            timer: ResponseTimer::start(now),
         };
         self.0.insert((to, pull), new);
         self.send_parts(to, (slot_table, now), out);
@@ -88,7 +90,7 @@ impl ServedPulls {
         if number == CANCEL_PULL {
             self.0.remove(&(to, pull));
         } else if number > served.acknowledged && number <= served.sent {
-            (served.acknowledged, served.last_progress_at) = (number, now);
+            (served.acknowledged, served.timer) = (number, ResponseTimer::start(now));
             if served.all_sent && served.in_flight() == 0 {
                 self.0.remove(&(to, pull));
             }
@@ -97,7 +99,7 @@ impl ServedPulls {
         }
         // The node's other pulls were queued behind this one, so their timeouts restart.
         let waiting = self.pulls_of(to).filter(|(_, served)| served.in_flight() == 0);
-        waiting.for_each(|(_, served)| served.last_progress_at = now);
+        waiting.for_each(|(_, served)| served.timer = ResponseTimer::start(now));
         self.send_parts(to, (slot_table, now), out);
     }
 
@@ -153,7 +155,7 @@ impl ServedPulls {
             out.send(to, Lane::Bulk, PeerFrame::Pulled { claim, pull, number, snapshots, last });
         }
         if served.sent > before {
-            served.last_progress_at = now;
+            served.timer = ResponseTimer::start(now);
         }
         served.sent - before
     }
@@ -184,10 +186,16 @@ impl ServedPulls {
     }
 
     /// Drops pulls whose parts aren't acknowledged in time, and sends parts of other pulls instead.
-    pub(super) fn expire(&mut self, slot_table: &Slots, now: Millis, out: &mut Output) {
+    pub(super) fn expire(
+        &mut self,
+        slot_table: &Slots,
+        transit: &mut Transit,
+        now: Millis,
+        out: &mut Output,
+    ) {
         let mut unblocked = BTreeSet::new();
         self.0.retain(|(node, _), pull| {
-            let timed_out = now.since(pull.last_progress_at) >= IDLE_TIMEOUT_MS;
+            let timed_out = has_expired(&mut pull.timer, *node, transit, now);
             unblocked.extend(timed_out.then_some(*node));
             !timed_out
         });

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Log;
+use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::time::Millis;
@@ -32,11 +33,11 @@ pub(crate) struct FollowerProgress {
     pub(crate) snapshot_requested_at: Option<Millis>,
     /// The ID of the snapshot that blocks requests.
     pub(crate) urgent_snapshot_id: u64,
-    /// Since when the owner has been waiting for an acknowledgement.
-    pub(crate) waiting_since: Millis,
-    /// When the unacknowledged changes were last retransmitted, and the backoff until the next time; 0 = the follower
-    /// is responsive.
-    pub(crate) retried_at: Millis,
+    /// The timer for the next acknowledgement.
+    pub(crate) ack_timer: ResponseTimer,
+    /// When the unacknowledged changes were last retransmitted, if they were.
+    pub(crate) retried_at: Option<Millis>,
+    /// The backoff until the next retransmission; 0 = the follower is responsive.
     pub(crate) retry_ms: u64,
     /// Whether it substitutes for an unresponsive follower.
     pub(crate) is_substitute: bool,
@@ -51,9 +52,9 @@ impl FollowerProgress {
         !self.is_substitute && self.acked_snapshot_id == self.snapshot_id
     }
 
-    /// How long the follower has not acknowledged what was sent; 0 if it has acknowledged everything.
+    /// How long the follower has not acknowledged what it should have received; 0 if it has acknowledged everything.
     pub(crate) fn unresponsive_ms(&self, now: Millis) -> u64 {
-        if self.acked < self.sent { now.since(self.waiting_since) } else { 0 }
+        if self.acked < self.sent { self.ack_timer.elapsed_ms(now) } else { 0 }
     }
 
     fn has_change(&self, index: u64) -> bool {
@@ -75,8 +76,8 @@ impl Log {
             acked_snapshot_id: 0,
             snapshot_requested_at: None,
             urgent_snapshot_id: 0,
-            waiting_since: now,
-            retried_at: now,
+            ack_timer: ResponseTimer::start(now),
+            retried_at: None,
             retry_ms: 0,
             is_substitute,
             delivered_after: from,
@@ -144,7 +145,7 @@ impl Log {
             return (after, vec![]);
         }
         if follower.sent == follower.acked && follower.retry_ms == 0 {
-            follower.waiting_since = now;
+            follower.ack_timer = ResponseTimer::start(now);
         }
         follower.sent = upto;
         let range = (after + 1 - first) as usize..(upto + 1 - first) as usize;

@@ -6,8 +6,9 @@ use crate::data::slot_data::SlotData;
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
+use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{FollowAck, FollowRequest, SlotTail, SlotTerm, TailAck};
+use orbweb_protocol::peer::{FollowAck, FollowRequest, Lane, SlotTail, SlotTerm, TailAck};
 use orbweb_protocol::time::Millis;
 
 /// If a follower is unresponsive for this long, its substitute is promoted and gets a snapshot.
@@ -16,8 +17,40 @@ const PROMOTE_SUBSTITUTE_MS: u64 = 3_000;
 const RETRY_MS_MAX: u64 = 2_000;
 /// How often followers that still need a snapshot are asked again to pull it.
 const SNAPSHOT_RETRY_MS: u64 = 1_000;
+/// That interval grows by this time for each slot that waits for a snapshot, unless the snapshot is urgent. Otherwise
+/// the requests for thousands of slots would fill a narrow link.
+const SNAPSHOT_RETRY_MS_PER_SLOT: u64 = 4;
 /// The minimum interval between retransmissions to a follower that reports missing changes.
 const RETRANSMIT_INTERVAL_MS: u64 = 100;
+/// The owner probes a follower that has acknowledged nothing for this long. The replies then arrive before
+/// [`FOLLOWER_TIMEOUT_MS`].
+const PROBE_AFTER_MS: u64 = 50;
+/// How long a commit waits for changes in transit. After that, another node may have a faster link, and substitutes for
+/// the follower.
+const TRANSIT_MS_MAX: u64 = 2_000;
+
+impl FollowerProgress {
+    /// Runs the timer for the follower's acknowledgement. If it has expired and the changes aren't in transit any more,
+    /// schedules them for a retransmission, and returns true.
+    fn rewind_if_lost(&mut self, node: Incarnation, transit: &mut Transit, now: Millis) -> bool {
+        if self.acked >= self.sent {
+            return false;
+        }
+        let (lane, started_at) = ((node, Lane::Data), self.ack_timer.started_at());
+        if (PROBE_AFTER_MS..TRANSIT_MS_MAX).contains(&now.since(started_at)) {
+            transit.pause_timer(&mut self.ack_timer, lane, now);
+        }
+        let sent_at = self.retried_at.unwrap_or(started_at);
+        let is_lost = self.unresponsive_ms(now) >= FOLLOWER_TIMEOUT_MS
+            && now.since(sent_at) >= self.retry_ms
+            && !transit.is_in_transit(lane, sent_at, now);
+        if is_lost {
+            (self.sent, self.retried_at) = (self.acked, Some(now));
+            self.retry_ms = (2 * self.retry_ms).clamp(FOLLOWER_TIMEOUT_MS, RETRY_MS_MAX);
+        }
+        is_lost
+    }
+}
 
 impl OwnedSlot<'_> {
     /// Assigns the followers. Also call this when the cluster state has changed.
@@ -38,13 +71,19 @@ impl OwnedSlot<'_> {
         if ack.index > follower.acked {
             // The follower may have more than what was retransmitted.
             follower.sent = follower.sent.max(ack.index);
-            (follower.acked, follower.waiting_since, follower.retry_ms) = (ack.index, cx.now, 0);
+            (follower.acked, follower.ack_timer) = (ack.index, ResponseTimer::start(cx.now));
+            (follower.retried_at, follower.retry_ms) = (None, 0);
             follower.delivered_after = ack.delivered_after;
             cx.node.pending.unsent.insert(self.id);
         }
-        if ack.has_gap && cx.now.since(follower.waiting_since) >= RETRANSMIT_INTERVAL_MS {
-            // Changes were lost in transit. They are retransmitted, but not for every acknowledgement.
-            (follower.sent, follower.waiting_since) = (follower.acked, cx.now);
+        // Changes were lost. All frames that precede their retransmission report the same gap.
+        let mut is_in_transit = |at| cx.node.transit.is_in_transit((from, Lane::Data), at, cx.now);
+        if ack.has_gap
+            && cx.now.since(follower.ack_timer.started_at()) >= RETRANSMIT_INTERVAL_MS
+            && !follower.retried_at.is_some_and(&mut is_in_transit)
+        {
+            (follower.sent, follower.retried_at) = (follower.acked, Some(cx.now));
+            follower.ack_timer = ResponseTimer::start(cx.now);
             cx.node.pending.unsent.insert(self.id);
         }
         log.compact();
@@ -117,24 +156,22 @@ impl Log {
         now: Millis,
         node: &mut NodeState,
     ) {
-        let NodeState { me, cluster, pending, counters, registry, .. } = node;
+        let NodeState { me, cluster, pending, counters, registry, transit, .. } = node;
         let mut longest_unresponsive_ms = 0;
         let mut substitute = None;
+        let mut has_rewound = false;
         for (node, follower) in &mut self.followers {
-            let unresponsive_ms = follower.unresponsive_ms(now);
+            has_rewound |= follower.rewind_if_lost(*node, transit, now);
             if follower.is_substitute {
                 substitute = Some(*node);
             } else {
-                longest_unresponsive_ms = longest_unresponsive_ms.max(unresponsive_ms);
+                longest_unresponsive_ms =
+                    longest_unresponsive_ms.max(follower.unresponsive_ms(now));
             }
-            if unresponsive_ms >= FOLLOWER_TIMEOUT_MS
-                && now.since(follower.retried_at) >= follower.retry_ms
-            {
-                (follower.sent, follower.retried_at) = (follower.acked, now);
-                let doubled = follower.retry_ms.max(FOLLOWER_TIMEOUT_MS / 2) * 2;
-                follower.retry_ms = doubled.min(RETRY_MS_MAX);
-                pending.unsent.insert(slot);
-            }
+        }
+        if has_rewound {
+            self.compact();
+            pending.unsent.insert(slot);
         }
         if longest_unresponsive_ms < FOLLOWER_TIMEOUT_MS || self.uncommitted_len() == 0 {
             return;
@@ -165,11 +202,11 @@ impl Log {
     /// followers are full replicas.
     ///
     /// `is_sending` returns whether a snapshot is in flight to a node. The owner took over the values in its data at
-    /// `takeover_index`.
+    /// `takeover_index`. `backlog` is the number of its slots that wait for a snapshot.
     pub(crate) fn request_snapshots(
         &mut self,
         (SlotTerm { slot, term }, data, takeover_index): (SlotTerm, &SlotData, u64),
-        is_sending: impl Fn(Incarnation) -> bool,
+        (is_sending, backlog): (impl Fn(Incarnation) -> bool, usize),
         now: Millis,
         requests: &mut BTreeMap<Incarnation, Vec<FollowRequest>>,
     ) -> bool {
@@ -180,15 +217,17 @@ impl Log {
                 continue;
             }
             all_complete = false;
-            let recent =
-                follower.snapshot_requested_at.is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS);
+            let urgent = follower.urgent_snapshot_id == follower.snapshot_id;
+            let backlog_ms = if urgent { 0 } else { backlog as u64 * SNAPSHOT_RETRY_MS_PER_SLOT };
+            let recent = follower
+                .snapshot_requested_at
+                .is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS + backlog_ms);
             // A follower that has not received `Change::TakeOverValues` yet might pull a snapshot that it doesn't need.
             let is_early = follower.acked < takeover_index
                 && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
             if !recent && !is_early && !is_sending(*node) {
                 follower.snapshot_requested_at = Some(now);
                 let (snapshot_id, digest) = (follower.snapshot_id, data.digest());
-                let urgent = follower.urgent_snapshot_id == snapshot_id;
                 let followed =
                     FollowRequest { slot, term, number: snapshot_id, digest, committed, urgent };
                 requests.entry(*node).or_default().push(followed);

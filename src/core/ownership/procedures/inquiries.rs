@@ -1,0 +1,58 @@
+//! Replies to a gateway that asks about its unanswered requests. The reply lists those that this node doesn't have:
+//! they were lost, or their responses were. The gateway sends only these again.
+use std::collections::BTreeSet;
+
+use crate::owner::Ownership;
+use crate::slot::log::ChangeTarget;
+use crate::slot::output::Output;
+use crate::slot::parked::OwnerRequest;
+use crate::slot::state::SlotState;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::peer::{Inquiry, PeerFrame};
+
+/// The numbers of a gateway's requests that wait on this node, and will get a response.
+#[derive(Default)]
+struct WaitingRequests {
+    operations: BTreeSet<u64>,
+    queries: BTreeSet<u64>,
+}
+
+impl WaitingRequests {
+    fn add<'a>(&mut self, gateway: Incarnation, requests: impl Iterator<Item = &'a OwnerRequest>) {
+        for request in requests.filter(|request| request.from == gateway) {
+            match &request.frame {
+                PeerFrame::Operation(operation) => self.operations.extend([operation.number]),
+                PeerFrame::Query { number, .. } => self.queries.extend([*number]),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Ownership {
+    /// Replies to an inquiry, unless all of its requests are parked or wait for a commit.
+    pub(crate) fn handle_inquiry(
+        &self,
+        gateway: Incarnation,
+        mut inquiry: Inquiry,
+        out: &mut Output,
+    ) {
+        let mut waiting = WaitingRequests::default();
+        waiting.add(gateway, self.node.parked.iter(inquiry.slot));
+        let log = self.slots.get(inquiry.slot).and_then(SlotState::log);
+        for change in log.into_iter().flat_map(|log| &log.uncommitted) {
+            let waiters = change.waiters.iter().filter(|(from, _)| *from == gateway);
+            waiting.operations.extend(waiters.map(|(_, number)| number));
+            waiting.add(gateway, change.queries.iter());
+            if let Some(ChangeTarget::Values(values)) = &change.target {
+                let responses = values.responses.iter().filter(|response| response.to == gateway);
+                waiting.queries.extend(responses.map(|response| response.number));
+            }
+        }
+        inquiry.operations.retain(|number| !waiting.operations.contains(number));
+        inquiry.queries.retain(|number| !waiting.queries.contains(number));
+        if !inquiry.operations.is_empty() || !inquiry.queries.is_empty() {
+            out.send(gateway, inquiry.reply_lane, PeerFrame::InquiryReply(inquiry));
+        }
+    }
+}

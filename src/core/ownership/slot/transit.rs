@@ -1,0 +1,255 @@
+//! Tells frames that are still in transit from frames that are lost. A timeout alone can't: a large frame may take
+//! seconds on a narrow link, and a retry would only queue behind it.
+//!
+//! A node that waits for a peer sends it *probes*, and the peer replies on the same lane. Lanes are ordered, so the
+//! reply proves that all earlier frames of that lane, and the immediate responses to them, have arrived or are lost.
+//! Probes on the control lane overtake the other lanes, so their replies show that the peer is responsive meanwhile.
+//! A node sends no probes while its peers respond promptly.
+use std::collections::BTreeMap;
+
+use crate::cluster::state::ClusterState;
+use crate::slot::output::Output;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::time::Millis;
+
+/// The interval between two probes on one lane. It doubles while there is no reply.
+const PROBE_INTERVAL_MS: u64 = 100;
+/// The upper limit of that interval.
+const PROBE_INTERVAL_MS_MAX: u64 = 1_000;
+/// How long the shortest measured round trip counts. After that, the route may have changed.
+const ROUND_TRIP_TTL_MS: u64 = 10_000;
+/// A longer round trip counts as this long, so that a stalled peer isn't mistaken for a distant one.
+const ROUND_TRIP_MS_MAX: u64 = 1_000;
+/// A round trip that is longer than this is measured again at once, because the peer may only have been busy.
+const SHORT_ROUND_TRIP_MS: u64 = 50;
+
+/// A timer for a peer's response. It doesn't count the time that frames spend in transit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ResponseTimer {
+    started_at: Millis,
+    /// Until this time, frames in transit explain why there was no response.
+    paused_until: Millis,
+}
+
+impl ResponseTimer {
+    /// Starts a timer for the response to frames that were sent at or before `now`.
+    pub(crate) fn start(now: Millis) -> Self {
+        Self { started_at: now, paused_until: now }
+    }
+
+    pub(crate) fn started_at(self) -> Millis {
+        self.started_at
+    }
+
+    /// How long the response has been overdue.
+    pub(crate) fn elapsed_ms(self, now: Millis) -> u64 {
+        now.since(self.paused_until)
+    }
+}
+
+/// The probes on one lane to one peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct LaneProbes {
+    /// When the last probe was sent.
+    sent_at: Option<Millis>,
+    /// When the first probe since the last reply was sent.
+    unanswered_since: Option<Millis>,
+    /// When the last probe that has a reply was sent.
+    confirmed_at: Millis,
+}
+
+impl LaneProbes {
+    /// Records that a probe is sent, if one is due. Returns whether it is.
+    fn try_send(&mut self, now: Millis) -> bool {
+        let backoff_ms =
+            self.unanswered_since.zip(self.sent_at).map_or(0, |(first, last)| last.since(first));
+        let interval_ms = backoff_ms.clamp(PROBE_INTERVAL_MS, PROBE_INTERVAL_MS_MAX);
+        let is_due = self.sent_at.is_none_or(|at| now.since(at) >= interval_ms);
+        if is_due {
+            self.sent_at = Some(now);
+            self.unanswered_since.get_or_insert(now);
+        }
+        is_due
+    }
+}
+
+/// What probes have shown about one peer.
+#[derive(Debug, Default)]
+struct Peer {
+    /// Indexed by [`Lane`].
+    lanes: [LaneProbes; 3],
+    /// When the last reply on the control lane arrived.
+    heard_at: Millis,
+    /// The shortest recent round trip, and when it was measured.
+    round_trip: Option<(u64, Millis)>,
+}
+
+/// The probes of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Transit {
+    /// The live nodes that support probes. For all others, timers count all time.
+    peers: BTreeMap<Incarnation, Peer>,
+    /// Probes and replies. They are sent after all other frames of an event.
+    outgoing: Vec<(Incarnation, Lane, PeerFrame)>,
+}
+
+impl Transit {
+    /// Adapts to a new cluster state.
+    pub(crate) fn set_peers(&mut self, me: Incarnation, cluster: &ClusterState) {
+        let is_probed = |node: &Incarnation| {
+            *node != me
+                && cluster.is_live(*node)
+                && !cluster.has_older_nodes
+                && !is_disabled(Rule::ProbeBeforeResending)
+        };
+        self.peers.retain(|node, _| is_probed(node));
+        for node in cluster.live.iter().filter(|node| is_probed(node)) {
+            self.peers.entry(*node).or_default();
+        }
+    }
+
+    /// Whether frames that were sent to a node at `sent_at`, or its responses on the same lane, may still be in
+    /// transit. If so, probes the lane.
+    pub(crate) fn is_in_transit(
+        &mut self,
+        (node, lane): (Incarnation, Lane),
+        sent_at: Millis,
+        now: Millis,
+    ) -> bool {
+        let peer = self.peers.get(&node);
+        let is_in_transit = peer.is_some_and(|it| it.lanes[lane as usize].confirmed_at <= sent_at);
+        if is_in_transit {
+            self.probe(node, lane, now);
+        }
+        is_in_transit
+    }
+
+    /// Pauses a timer for as long as its frames are in transit to a responsive node. Call this at each tick, from some
+    /// time before the timeout on.
+    pub(crate) fn pause_timer(
+        &mut self,
+        timer: &mut ResponseTimer,
+        (node, lane): (Incarnation, Lane),
+        now: Millis,
+    ) {
+        if !self.is_in_transit((node, lane), timer.started_at, now) {
+            return;
+        }
+        self.probe(node, Lane::Control, now);
+        if let Some(peer) = self.peers.get(&node) {
+            let round_trip_ms = peer.round_trip.map_or(0, |(ms, _)| ms);
+            timer.paused_until = timer.started_at.max(peer.heard_at) + round_trip_ms;
+        }
+    }
+
+    fn probe(&mut self, node: Incarnation, lane: Lane, now: Millis) {
+        if self.peers.get_mut(&node).is_some_and(|peer| peer.lanes[lane as usize].try_send(now)) {
+            self.outgoing.push((node, lane, PeerFrame::Probe { lane, sent_at: now }));
+        }
+    }
+
+    /// Replies to a peer's probe.
+    pub(crate) fn handle_probe(&mut self, from: Incarnation, lane: Lane, sent_at: Millis) {
+        self.outgoing.push((from, lane, PeerFrame::ProbeReply { lane, sent_at }));
+    }
+
+    /// Handles the reply to the probe that was sent at `sent_at`.
+    pub(crate) fn handle_reply(
+        &mut self,
+        (from, lane): (Incarnation, Lane),
+        sent_at: Millis,
+        now: Millis,
+    ) {
+        let Some(peer) = self.peers.get_mut(&from).filter(|_| sent_at <= now) else { return };
+        let probes = &mut peer.lanes[lane as usize];
+        (probes.confirmed_at, probes.unanswered_since) = (sent_at.max(probes.confirmed_at), None);
+        if lane != Lane::Control {
+            return;
+        }
+        peer.heard_at = now;
+        let sample_ms = now.since(sent_at).min(ROUND_TRIP_MS_MAX);
+        let known = peer.round_trip.filter(|(_, at)| now.since(*at) < ROUND_TRIP_TTL_MS);
+        if known.is_none_or(|(known_ms, _)| sample_ms < known_ms) {
+            peer.round_trip = Some((sample_ms, now));
+            if sample_ms > SHORT_ROUND_TRIP_MS && known.is_none() {
+                probes.sent_at = None;
+                self.probe(from, lane, now);
+            }
+        }
+    }
+
+    /// Sends the probes and replies of the current event.
+    pub(crate) fn flush(&mut self, out: &mut Output) {
+        self.outgoing.drain(..).for_each(|(node, lane, frame)| out.send(node, lane, frame));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: Incarnation = Incarnation(2);
+    const DATA: (Incarnation, Lane) = (PEER, Lane::Data);
+    const CONTROL: (Incarnation, Lane) = (PEER, Lane::Control);
+
+    fn transit(has_older_nodes: bool) -> Transit {
+        let cluster =
+            ClusterState { live: [PEER].into(), has_older_nodes, ..ClusterState::default() };
+        let mut transit = Transit::default();
+        transit.set_peers(Incarnation(1), &cluster);
+        transit
+    }
+
+    #[test]
+    fn frames_are_in_transit_until_a_later_probe_on_their_lane_has_a_reply() {
+        let mut transit = transit(false);
+        transit.handle_reply(DATA, Millis(10), Millis(20));
+        transit.handle_reply(CONTROL, Millis(11), Millis(20));
+        assert!(transit.is_in_transit(DATA, Millis(10), Millis(30)));
+        transit.handle_reply(DATA, Millis(30), Millis(40));
+        assert!(!transit.is_in_transit(DATA, Millis(10), Millis(40)));
+    }
+
+    #[test]
+    fn an_older_node_is_never_probed() {
+        let mut transit = transit(true);
+        assert!(!transit.is_in_transit(DATA, Millis(10), Millis(30)));
+        assert!(transit.outgoing.is_empty());
+    }
+
+    #[test]
+    fn probes_to_a_silent_peer_back_off() {
+        let mut transit = transit(false);
+        (0..=3_600).for_each(|ms| transit.probe(PEER, Lane::Data, Millis(ms)));
+        let times = transit.outgoing.iter().map(|(.., frame)| match frame {
+            PeerFrame::Probe { sent_at, .. } => sent_at.0,
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(times.collect::<Vec<_>>(), [0, 100, 200, 400, 800, 1_600, 2_600, 3_600]);
+    }
+
+    #[test]
+    fn a_timer_runs_only_once_the_peer_is_silent() {
+        let (mut transit, mut timer) = (transit(false), ResponseTimer::start(Millis(0)));
+        transit.handle_reply(CONTROL, Millis(700), Millis(700));
+        transit.pause_timer(&mut timer, DATA, Millis(1_000));
+        assert_eq!(timer.elapsed_ms(Millis(1_000)), 300);
+    }
+
+    #[test]
+    fn a_timer_allows_for_the_shortest_round_trip() {
+        let mut transit = transit(false);
+        let mut elapsed_after_reply = |sent_at, now| {
+            transit.handle_reply(CONTROL, Millis(sent_at), Millis(now));
+            let mut timer = ResponseTimer::start(Millis(now));
+            transit.pause_timer(&mut timer, DATA, Millis(now + 700));
+            timer.elapsed_ms(Millis(now + 700))
+        };
+        assert_eq!(elapsed_after_reply(0, 600), 100);
+        assert_eq!(elapsed_after_reply(1_000, 1_002), 698, "the peer was only stalled");
+        assert_eq!(elapsed_after_reply(2_000, 2_600), 698);
+        assert_eq!(elapsed_after_reply(20_000, 20_600), 100, "the route has changed");
+    }
+}
