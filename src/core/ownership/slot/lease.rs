@@ -1,5 +1,7 @@
 //! Read leases. An owner serves reads only if enough other nodes have confirmed recently that they have promised the
 //! slot to no other node. So an owner that was stalled or partitioned asks first, and learns that it was replaced.
+//! The lease must be valid when a read *arrives*, not when it is served. So a read that has waited for a confirmation is
+//! served however long the round trip took: no other node had taken over when the read began.
 //! Operations need no lease, because they are replicated before they are acknowledged. The exception is a stall: after
 //! it, the owner also needs a lease for operations, because the next owner may have applied them already.
 use super::log::Log;
@@ -33,11 +35,9 @@ impl Lease {
     }
 
     /// Records that enough nodes have confirmed the ownership, in response to a request sent at `at`.
-    pub(crate) fn confirm(&mut self, at: Millis, now: Millis) {
+    pub(crate) fn confirm(&mut self, at: Millis) {
         self.suspect_since = self.suspect_since.filter(|since| at < *since);
-        if now.since(at) < LEASE_MS {
-            self.confirmed_at = Some(at);
-        }
+        self.confirmed_at = self.confirmed_at.max(Some(at));
     }
 
     /// Whether a request was sent so recently that its response may still arrive.
@@ -57,17 +57,22 @@ impl OwnerState {
         if self.lease.suspect_since.is_none() {
             return true;
         }
-        let has_lease = self.ensure_lease(slot, cx);
+        let has_lease = self.ensure_lease(slot, cx.now, cx);
         if has_lease {
             self.lease.suspect_since = None;
         }
         has_lease
     }
 
-    /// Whether reads may be served. If only a confirmation is missing, this node requests one, and the parked requests
-    /// wait for it.
-    pub(crate) fn ensure_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
-        let has_lease = self.has_lease(cx.node, cx.now);
+    /// Whether a read that arrived at `received_at` may be served. If only a confirmation is missing, this node requests
+    /// one, and the parked requests wait for it.
+    pub(crate) fn ensure_lease(
+        &mut self,
+        slot: Slot,
+        received_at: Millis,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        let has_lease = self.has_lease(cx.node, received_at);
         if !has_lease {
             self.request_lease(slot, cx);
         }
@@ -85,18 +90,19 @@ impl OwnerState {
 
     /// Whether reads of values may be served. That needs a lease from a set of nodes of which the next owner must reach
     /// at least one.
-    pub(super) fn has_lease_for_values(&self, node: &NodeState, now: Millis) -> bool {
+    pub(super) fn has_lease_for_values(&self, node: &NodeState, received_at: Millis) -> bool {
         let has_followers = self.values.set.as_deref().is_some_and(|set| set.replicas.len() > 1);
-        let confirmed = self.values.lease_confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
-        self.has_lease(node, now)
+        let confirmed =
+            self.values.lease_confirmed_at.is_some_and(|at| received_at.since(at) < LEASE_MS);
+        self.has_lease(node, received_at)
             && (confirmed || !has_followers || is_disabled(Rule::LeaseFromReplicas))
     }
 
     /// Whether reads may be served, without requesting a lease. All changes inherited from earlier owners must be
     /// committed, and enough nodes must have confirmed recently that this node still owns the slot.
-    pub(super) fn has_lease(&self, node: &NodeState, now: Millis) -> bool {
+    pub(super) fn has_lease(&self, node: &NodeState, received_at: Millis) -> bool {
         let alone = node.cluster.view.members().iter().all(|it| it.id.incarnation == node.me);
-        let confirmed = self.lease.confirmed_at.is_some_and(|at| now.since(at) < LEASE_MS);
+        let confirmed = self.lease.confirmed_at.is_some_and(|at| received_at.since(at) < LEASE_MS);
         self.has_committed_inherited() && (alone || confirmed || is_disabled(Rule::ReadLease))
     }
 

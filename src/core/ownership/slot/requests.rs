@@ -69,13 +69,15 @@ impl OwnedSlot<'_> {
                 // This reads nothing either: the worker takes its job with an operation.
                 PeerFrame::Query { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
                 PeerFrame::Query { query: Query::Values(_), .. } => {
-                    !OwnedValues(self).accepts_reads(cx)
+                    !OwnedValues(self).accepts_reads(request.received_at, cx)
                 }
                 PeerFrame::Operation(Operation { body: OperationBody::Values(_), .. }) => {
                     !self.state.accepts_operations(self.id, cx)
                         || !OwnedValues(self).accepts_writes(cx)
                 }
-                PeerFrame::Query { .. } => !self.state.ensure_lease(self.id, cx),
+                PeerFrame::Query { .. } => {
+                    !self.state.ensure_lease(self.id, request.received_at, cx)
+                }
                 PeerFrame::Operation(_) => !self.state.accepts_operations(self.id, cx),
                 _ => false,
             };

@@ -22,7 +22,7 @@ fn key() -> ValueKey {
     keys.into_iter().find(|key| key.slot(SLOTS) == alice().slot(SLOTS)).expect("a key")
 }
 
-fn set_large_value() -> RequestKind {
+pub(super) fn set_large_value() -> RequestKind {
     let step = ValueStep::new(key(), ValueEdit::Set(vec![b' '; SIZE].into(), Ttl::Infinite));
     RequestKind::Operation(OperationBody::Values(ValueRequest::Run(step.into()).into()))
 }
@@ -65,6 +65,19 @@ fn a_snapshot_part_that_takes_longer_than_any_timeout_is_sent_once() {
     let mut links = links(mesh, 16_000);
     assert_eq!(take_crossings(&mut links), 1);
     assert_eq!(links.mesh.machines[&owner].status().replication.under_replicated, 0);
+}
+
+#[test]
+fn reads_are_served_if_a_round_trip_takes_longer_than_a_lease() {
+    let mut mesh = Mesh::new();
+    let [owner, ..] = mesh.roles();
+    mesh.request(owner, set_large_value());
+    let mut links = SlowLinks::new(mesh, SIZE, 300);
+    for read in [Query::Values(ValueQuery::Read(key())), Query::Presence] {
+        links.run(1_000);
+        let reply = links.request(owner, alice(), RequestKind::Read(read));
+        assert!(matches!(reply, Reply::Value(_) | Reply::Read(_)), "{reply:?}");
+    }
 }
 
 #[test]

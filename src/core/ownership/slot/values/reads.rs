@@ -30,12 +30,16 @@ impl SlotState {
 
 impl OwnedValues<'_, '_> {
     /// Whether a query can be served at once. If not, it waits for the slot's registered replicas, or for a read lease.
-    pub(in crate::slot) fn accepts_reads(&mut self, cx: &mut SlotContext<'_>) -> bool {
+    pub(in crate::slot) fn accepts_reads(
+        &mut self,
+        received_at: Millis,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
         let (slot, must_refuse) = (self.0.id, self.0.state.may_miss_values(cx.now));
         if must_refuse || !self.accepts_requests(cx) {
             return must_refuse;
         }
-        let has_lease = self.0.state.has_lease_for_values(cx.node, cx.now);
+        let has_lease = self.0.state.has_lease_for_values(cx.node, received_at);
         if !has_lease {
             self.0.state.request_lease(slot, cx);
         }
