@@ -59,7 +59,6 @@ use orbweb_ports::Ports;
 use orbweb_protocol::peer::SlotRange;
 use orbweb_runtime::log;
 use orbweb_runtime::tasks::{self, TaskExit};
-use orbweb_storage::DataDirError;
 use orbweb_transport::Peers;
 
 pub use crate::node::maintenance::token_keys::token_verifier;
@@ -83,6 +82,8 @@ use task_set::TaskSet;
 const CLOSES_PER_SECOND: u32 = 2_000;
 /// The minimum time reserved for the final stop of a leaving node, so that the links can still send their close frames.
 const STOP_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// How often a node logs the progress of its handover.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The exit code after a second stop signal.
 const EXIT_SECOND_SIGNAL: i32 = 130;
 
@@ -216,9 +217,9 @@ impl<L: Listener> Node<L> {
     }
 
     /// Announces that this node is leaving, hands over its slots, closes its connections and stops. This takes at most
-    /// `time_limit`, or `STOP_TIMEOUT_MIN` if that is longer. Fails if the node's data is neither fully on other nodes
-    /// nor on its disk.
-    pub async fn drain(mut self, time_limit: Duration) -> Result<(), DataDirError> {
+    /// `time_limit`, or `STOP_TIMEOUT_MIN` if that is longer. Fails if other nodes remain that may lack some of its
+    /// data, or if its data is neither fully on other nodes nor on its disk.
+    pub async fn drain(mut self, time_limit: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + time_limit;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let drain_state = self.context.drain_state();
@@ -230,16 +231,27 @@ impl<L: Listener> Node<L> {
         }
         // A quarter of the time is reserved for closing connections.
         let handed_over = timeout(time_limit * 3 / 4, self.hand_over()).await.is_ok();
-        let owned = self.status.load().slots_owned;
+        let had_successors = !handed_over || self.has_active_peers();
         if !handed_over {
-            tracing::warn!(slots_owned = owned, "drain.timed_out");
+            tracing::warn!(slots_owned = self.status.load().slots_owned, "drain.timed_out");
         }
-        // Without peers, nobody has taken over the slots. With peers, the status may predate the end of the handover.
-        let slots_left = if handed_over && self.has_active_peers() { 0 } else { owned };
         self.close_connections(remaining().saturating_sub(STOP_TIMEOUT_MIN)).await;
         let connections_left = self.gateway.connections() as u64;
         drain_state.advance_to(DrainStage::Closed);
         drain_state.calls_completed().await;
+        self.close_ports(remaining().saturating_sub(STOP_TIMEOUT_MIN)).await;
+        // The handover has continued meanwhile, and its last moments may save the last replicas.
+        let reserve = if self.data.is_some() { remaining() / 2 } else { Duration::ZERO };
+        let last_wait = remaining().saturating_sub(reserve + 2 * STOP_TIMEOUT_MIN);
+        let handed_over =
+            handed_over || timeout(last_wait, self.wait_until_drained()).await.is_ok();
+        let status = self.status.load_full();
+        let only_replicas = if handed_over { 0 } else { status.replication.only_replicas };
+        // Without peers, nobody has taken over the slots. With peers, the status may predate the end of the handover.
+        let slots_left = match handed_over && had_successors {
+            true => 0,
+            false => status.slots_owned.max(only_replicas),
+        };
         let persist_result = match &self.data {
             Some(data) => {
                 let is_replicated = handed_over && self.has_active_peers();
@@ -257,13 +269,42 @@ impl<L: Listener> Node<L> {
         self.stop(remaining().max(STOP_TIMEOUT_MIN)).await;
         drain_state.advance_to(DrainStage::Left(DrainOutcome { slots_left, connections_left }));
         let _notified = timeout(STOP_TIMEOUT_MIN, drain_state.requesters_notified()).await;
-        persist_result
+        if only_replicas > 0 {
+            tracing::error!(slots = only_replicas, "drain.only_replica");
+        }
+        persist_result?;
+        anyhow::ensure!(
+            only_replicas == 0,
+            "this node may have had the only replica of {only_replicas} slots, and `drain_timeout` ended before \
+             other nodes had them; their data is lost unless this node restarts with its `data_dir`"
+        );
+        Ok(())
     }
 
     async fn hand_over(&mut self) {
         // Sending fails only if the engine has stopped, and then this node owns nothing.
         let _stopped = self.engine.push(Event::Leave).await;
+        while timeout(PROGRESS_INTERVAL, self.wait_until_drained()).await.is_err() {
+            let status = self.status.load();
+            let only_replicas = status.replication.only_replicas;
+            tracing::info!(slots_owned = status.slots_owned, only_replicas, "drain.progress");
+        }
+    }
+
+    async fn wait_until_drained(&mut self) {
         let _stopped = self.progress.wait_for(|progress| progress.drained).await;
+    }
+
+    /// The ports close last: processes that know only this node have no other one to go to.
+    async fn close_ports(&self, time_limit: Duration) {
+        let closed = async {
+            self.ports.drain().await;
+            if self.ports.protocols().next().is_some() {
+                // The last messages of the backend processes must reach the other nodes before the links close.
+                self.bus.sync().await;
+            }
+        };
+        let _timed_out = timeout(time_limit, closed).await;
     }
 
     async fn close_connections(&self, time_limit: Duration) {
@@ -277,14 +318,7 @@ impl<L: Listener> Node<L> {
                     gatewayworker.drain(close_period).await;
                 }
             };
-            let drain_ports = async {
-                self.ports.drain().await;
-                if self.ports.protocols().next().is_some() {
-                    // The last messages of the backend processes must reach the other nodes before the links close.
-                    self.bus.sync().await;
-                }
-            };
-            tokio::join!(self.gateway.drain(close_period), drain_gatewayworker, drain_ports);
+            tokio::join!(self.gateway.drain(close_period), drain_gatewayworker);
             drain_state.calls_completed().await;
         };
         if timeout(time_limit, closed).await.is_err() {

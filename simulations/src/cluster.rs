@@ -43,7 +43,6 @@ use orbweb_config::Config;
 use orbweb_gateway::Threads;
 use orbweb_gateway::socket::memory::{MemoryDialer, MemoryListener};
 use orbweb_protocol::peer::SlotRange;
-use orbweb_storage::DataDirError;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -76,7 +75,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that is draining.
 pub(crate) struct DrainingNode {
     node: usize,
-    task: JoinHandle<Result<(), DataDirError>>,
+    task: JoinHandle<anyhow::Result<()>>,
 }
 
 impl DrainingNode {

@@ -60,6 +60,8 @@ pub(crate) enum Scenario {
     FlappingLink,
     /// Whole nodes: the link between two nodes has a high latency.
     SlowLink,
+    /// Whole nodes: a node joins and two leave at once, over links with little bandwidth.
+    NarrowLinks,
     /// Whole nodes: a network partition with two sides.
     SplitHalves,
     /// Whole nodes: a network partition with three sides.
@@ -117,7 +119,7 @@ impl Scenario {
         Self::Bus,
     ];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 35] = [
+    pub(crate) const WHOLE_NODE: [Self; 36] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -132,6 +134,7 @@ impl Scenario {
         Self::OneWay,
         Self::FlappingLink,
         Self::SlowLink,
+        Self::NarrowLinks,
         Self::SplitHalves,
         Self::ThreeWay,
         Self::Overflow,

@@ -177,8 +177,9 @@ pub(super) async fn start_serving<L: Listener>(
         }
     };
     let (state, progress) = (membership.state(), node.progress.clone());
-    node.tasks
-        .spawn_background("join", go_up(state, progress, disk_ready, membership.state_setter()));
+    let joined =
+        go_up(state, (progress, node.status.clone()), disk_ready, membership.state_setter());
+    node.tasks.spawn_background("join", joined);
     Ok(())
 }
 

@@ -7,16 +7,11 @@ use super::Node;
 use orbweb_api::DrainStage;
 use orbweb_gateway::socket::Listener;
 use orbweb_membership::{MemberState, Membership, Snapshot};
-use orbweb_storage::DataDirError;
 
 impl<L: Listener> Node<L> {
     /// Reports on `/readyz` that this node is leaving, keeps serving for `notice_period`, and then drains. All of this
     /// takes at most `time_limit`. Fails if the drain fails.
-    pub async fn leave(
-        self,
-        notice_period: Duration,
-        time_limit: Duration,
-    ) -> Result<(), DataDirError> {
+    pub async fn leave(self, notice_period: Duration, time_limit: Duration) -> anyhow::Result<()> {
         let started_at = Instant::now();
         self.context.drain_state().advance_to(DrainStage::Announced);
         self.ports.announce_leaving();

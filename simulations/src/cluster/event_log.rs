@@ -86,6 +86,7 @@ impl fmt::Display for RunEvent {
                 quality,
                 blocked,
                 extra_latency_ms: slow,
+                bytes_per_ms,
                 stalled,
                 paused,
             }) => {
@@ -93,7 +94,7 @@ impl fmt::Display for RunEvent {
                     f,
                     "{quality:?}, blocked: {blocked:?}, slow: {slow:?}, stalled: {stalled:?}, "
                 )?;
-                write!(f, "paused: {paused:?}")
+                write!(f, "paused: {paused:?}, bytes per ms: {bytes_per_ms:?}")
             }
             Self::ClientsSevered => f.write_str("all client connections severed"),
             Self::StepStarted(step, description) => write!(f, "step {step}: {description}"),

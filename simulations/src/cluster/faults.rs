@@ -104,6 +104,12 @@ impl Cluster {
             .log(format_args!("{extra_ms} ms extra latency between {} and {}", names.0, names.1));
     }
 
+    /// Limits the bandwidth of all links.
+    pub(crate) fn narrow_links(&self, bytes_per_ms: u64) {
+        self.update_conditions(|conditions| conditions.bytes_per_ms = Some(bytes_per_ms));
+        self.trace.log(format_args!("each link carries {bytes_per_ms} kB per second"));
+    }
+
     /// The owner of a random channel.
     pub(crate) async fn random_owner(&mut self) -> anyhow::Result<usize> {
         let number = self.rng.random_range(0..self.setup.channels);

@@ -24,6 +24,9 @@ const DATAGRAM_BYTES_MAX: usize = 1_472;
 /// How many outgoing datagrams of stalled machines are queued. Further ones are dropped.
 const STALLED_SENDS_MAX: usize = 10_000;
 
+/// A link with a limited bandwidth drops a datagram that would wait for longer, in microseconds.
+const QUEUE_DELAY_US_MAX: u64 = 50_000;
+
 /// A datagram in the network.
 pub(super) struct Datagram {
     pub(super) from: SocketAddr,
@@ -84,6 +87,8 @@ struct State {
     in_flight: BTreeMap<u64, Vec<Datagram>>,
     /// The arrival time of the last in-order datagram on each link.
     last_arrival: BTreeMap<(SocketAddr, SocketAddr), u64>,
+    /// When each link with a limited bandwidth has sent its queue, in microseconds.
+    busy_until_us: BTreeMap<DirectedLink, u64>,
     /// The links that have delivered a datagram.
     used_links: BTreeSet<DirectedLink>,
     /// How many datagrams were dropped because a receive buffer was full.
@@ -102,6 +107,7 @@ impl Network {
             buffers: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             last_arrival: BTreeMap::new(),
+            busy_until_us: BTreeMap::new(),
             used_links: BTreeSet::new(),
             overflow_drops: 0,
             trace,
@@ -213,6 +219,7 @@ impl State {
             }
             return;
         }
+        let Some(queue_ms) = self.enqueue(link, bytes.len()) else { return };
         let quality = self.conditions.quality;
         let copies = 1 + u32::from(self.chance(quality.duplication));
         for _ in 0..copies {
@@ -225,7 +232,7 @@ impl State {
                 continue;
             }
             let extra_ms = self.conditions.extra_latency_ms.get(&link).copied().unwrap_or_default();
-            let mut arrival = clock::now_ms() + latency + extra_ms;
+            let mut arrival = clock::now_ms() + queue_ms + latency + extra_ms;
             if reordered {
                 arrival += self.rng.random_range(0..=2 * max);
             } else {
@@ -236,6 +243,18 @@ impl State {
             let datagram = Datagram { from, to, bytes: bytes.into() };
             self.in_flight.entry(arrival).or_default().push(datagram);
         }
+    }
+
+    /// Returns how many milliseconds a datagram waits for a link's bandwidth, or `None` if the link's queue is full.
+    fn enqueue(&mut self, link: DirectedLink, bytes: usize) -> Option<u64> {
+        let Some(bytes_per_ms) = self.conditions.bytes_per_ms else { return Some(0) };
+        let (now_us, busy_until_us) =
+            (clock::now_ms() * 1_000, self.busy_until_us.entry(link).or_default());
+        let delay_us = busy_until_us.saturating_sub(now_us) + bytes as u64 * 1_000 / bytes_per_ms;
+        (delay_us <= QUEUE_DELAY_US_MAX).then(|| {
+            *busy_until_us = now_us + delay_us;
+            delay_us / 1_000
+        })
     }
 
     /// Delivers the datagrams that are due at this millisecond.

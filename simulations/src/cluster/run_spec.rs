@@ -32,6 +32,7 @@ impl RunSpec {
             Scenario::Fifty => generated.resized(Some(50), Some(50)),
             Scenario::HotChannel => generated.in_one_channel(),
             Scenario::SlowClients => generated.with_large_publications(),
+            Scenario::NarrowLinks => generated.with_large_histories(),
             Scenario::Overflow => generated.with_small_histories(),
             Scenario::Aftermath => generated.with_short_history_ttl(),
             Scenario::Records => generated.with_attributes(),

@@ -18,6 +18,7 @@ mod kill_leaving;
 mod kill_owner;
 mod loss;
 mod misfits;
+mod narrow_links;
 mod one_way;
 mod other_copies;
 mod outage;
@@ -89,6 +90,7 @@ async fn dispatch(
         Scenario::OneWay => one_way::run(cluster).await,
         Scenario::FlappingLink => flapping_link::run(cluster).await,
         Scenario::SlowLink => slow_link::run(cluster).await,
+        Scenario::NarrowLinks => narrow_links::run(cluster).await,
         Scenario::SplitHalves => split_halves::run(cluster).await,
         Scenario::ThreeWay => three_way::run(cluster).await,
         Scenario::Overflow => overflow::run(cluster).await,

@@ -131,6 +131,13 @@ impl Setup {
         Self { padding: LARGE_PAYLOAD_BYTES, ..self }
     }
 
+    /// Makes a few clients publish so rarely and so much that the histories take far longer to copy than the traffic.
+    pub(crate) fn with_large_histories(self) -> Self {
+        let setup =
+            Self { padding: LARGE_PAYLOAD_BYTES / 4, publish_interval_ms: 500, copies: 2, ..self };
+        setup.resized(Some(4), Some(8))
+    }
+
     /// Makes publications expire quickly.
     pub(crate) fn with_short_history_ttl(self) -> Self {
         Self { history_ttl: SHORT_HISTORY_TTL, ..self }

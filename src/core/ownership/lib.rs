@@ -73,6 +73,11 @@
 //! an event on all replicas of the slot, and so does each publication (`data/slot_data/events.rs`). The owner dispatches
 //! the event, and all replicas delete it when the backend has acknowledged it (`procedures/webhooks.rs`).
 //!
+//! **Joining and leaving.** A slot moves after its copy. A joining node follows the owners before it enters the view
+//! (`procedures/learner.rs`). A leaving owner serves each slot until its successor is a full replica
+//! (`procedures/handover.rs`). A claimant that must still pull data wins each slot when it has that slot
+//! (`procedures/claim/split.rs`).
+//!
 //! **Failure of an owner.** The next nodes on the ring become the preferred owners of its slots. They already have
 //! replicas, and claim the slots. A new owner appends each change to its own log again, unless it knows that the change
 //! is committed (`slot/replication/changes.rs`). Gateways retry the operations that got no response, and the new owner

@@ -7,6 +7,7 @@ use super::cluster::state::ClusterState;
 use super::data::slot_data::SlotData;
 use super::procedures::claim::Claims;
 use super::procedures::eviction::Eviction;
+use super::procedures::handover::Handovers;
 use super::procedures::learner::Learner;
 use super::procedures::leases::Leases;
 use super::procedures::orphans::Orphans;
@@ -45,6 +46,7 @@ pub struct Ownership {
     pub(super) pulls: Pulls,
     pub(super) pending_snapshots: PendingSnapshots,
     pub(super) orphans: Orphans,
+    pub(super) handovers: Handovers,
     pub(super) leases: Leases,
     pub(super) registrations: Registrations,
     pub(super) webhooks: WebhookDispatch,
@@ -71,6 +73,7 @@ impl Ownership {
             pulls: Pulls::default(),
             pending_snapshots: PendingSnapshots::default(),
             orphans: Orphans::default(),
+            handovers: Handovers::default(),
             leases: Leases::default(),
             registrations: Registrations::default(),
             webhooks: WebhookDispatch::default(),
@@ -97,6 +100,7 @@ impl Ownership {
         self.node.departures.record_replication_factor((before.copies, cluster.copies), now);
         if before.view != cluster.view {
             self.claims.handle_view_change(cluster.view.len(), now);
+            self.handovers.view_changed_at = now;
         }
         self.node.transit.set_peers(me, &cluster);
         self.node.cluster = cluster;
@@ -124,6 +128,7 @@ impl Ownership {
                 }
             }
         }
+        self.check_handovers(now, out);
         self.learner.check_caught_up(&self.node, out);
         for slot in self.node.parked.slots() {
             let role = self.slots.get(slot).map(SlotState::role);
@@ -140,6 +145,7 @@ impl Ownership {
         self.node.refusals.expire(now);
         self.pulls.expire(&self.slots, &mut self.node.transit, now, out);
         self.check_claim_timeouts(now, out);
+        self.check_handovers(now, out);
         self.claim_due_slots(now, out);
         let cx = &mut self.node.context(now, out);
         self.replication_timers.tick(&mut self.slots, &self.pulls.served, cx);
@@ -245,6 +251,9 @@ impl Ownership {
             }
             PeerFrame::Registered { number, rejected } => {
                 self.handle_registered(from, (number, &rejected), now, out);
+            }
+            PeerFrame::Handover { view_hash, held } => {
+                self.handle_handover(from, (view_hash, held), now, out);
             }
             PeerFrame::CaughtUp => self.learner.record_caught_up(from, &self.node, out),
             other => return Some(other),

@@ -7,6 +7,7 @@ pub(crate) mod claim;
 pub mod disk;
 pub(crate) mod eviction;
 mod key_summary;
+pub(crate) mod handover;
 mod inquiries;
 pub(crate) mod learner;
 pub(crate) mod leases;

@@ -117,6 +117,10 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
         }
         PeerFrame::Fenced { slots: promised }
         | PeerFrame::Registered { rejected: promised, .. } => check_slot_epochs(promised, slots),
+        PeerFrame::Handover { held, .. } => {
+            let ends = held.iter().flat_map(|range| [range.first, range.last]);
+            ensure(ends.is_sorted() && held.len() <= usize::from(slots), InvalidFrame::Ranges)
+        }
         PeerFrame::Register { sets, .. } => values::check_registrations(sets, slots),
         PeerFrame::Pulled { snapshots, .. } => {
             snapshots.iter().try_for_each(|snapshot| check_snapshot(snapshot, slots))

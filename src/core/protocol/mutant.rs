@@ -37,6 +37,12 @@ rules! {
     ProbeBeforeResending = "probe-before-resending",
     /// A gateway sends a request to the same node again only when that node doesn't have it.
     InquireBeforeResending = "inquire-before-resending",
+    /// A leaving owner serves a slot until its next owner has a replica.
+    MoveAfterCopy = "move-after-copy",
+    /// A claimant serves each slot as soon as it has pulled that slot.
+    WinPulledSlots = "win-pulled-slots",
+    /// With `partition = "majority"`, a leaving node stays while a slot has no registered replica in the view.
+    StayWhileRegistered = "stay-while-registered",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",
     /// A retried operation is acknowledged only when enough replicas have stored it.

@@ -434,6 +434,13 @@ pub enum PeerFrame {
     Inquiry(Inquiry),
     /// The response to `Inquiry`, with the requests that the gateway must send again. It is omitted if there are none.
     InquiryReply(Inquiry),
+    /// The sender owns slots although it isn't in the view, and lists those that it doesn't hand over yet (control lane).
+    Handover {
+        /// The hash of the sender's view.
+        view_hash: u64,
+        /// The slots of which the preferred owner in that view has no full replica, in order.
+        held: Vec<SlotRange>,
+    },
     /// Asks the receiver to store replica sets, and to promise their slots to the sender (data lane). It contains all
     /// sets that have changed since the last frame that the receiver acknowledged.
     Register {

@@ -32,7 +32,7 @@ object! {
     /// The slots and connections that a node still had when it left.
     #[derive(Copy, PartialOrd, Ord, Default)]
     pub DrainOutcome, DRAIN_OUTCOME:
-    slots_left: u32 = required(Unsigned, "Slots that no other node took over.");
+    slots_left: u32 = required(Unsigned, "Slots that no other node took over, or of which this node may have had the only replica.");
     connections_left: u64 = required(Unsigned, "Clients that were disconnected forcibly.");
 }
 

@@ -1,22 +1,27 @@
 //! The last step of a join: a node goes `up` once it has replicas of the slots that it will own.
+use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use orbweb_delivery::event::StateMachineStatus;
 use orbweb_engine::Progress;
 use orbweb_membership::MemberState;
 
 /// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node";
-/// How long a joining node waits for replicas of its future slots before it goes `up` without them.
+/// A joining node goes `up` without the replicas of its future slots if nothing of them arrives for this long.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a joining node checks and logs its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits for `storage_ready`, which resolves when a joining node can store its data. Then sets the node to `up` once it has
-/// caught up, or after a minute at most.
+/// caught up, or has made no progress for a minute.
 pub async fn go_up(
     mut state: watch::Receiver<MemberState>,
-    mut progress: watch::Receiver<Progress>,
+    (progress, status): (watch::Receiver<Progress>, Arc<ArcSwap<StateMachineStatus>>),
     storage_ready: impl Future<Output = ()>,
     set_state: impl FnOnce(MemberState),
 ) {
@@ -25,7 +30,7 @@ pub async fn go_up(
     }
     let catch_up = async {
         storage_ready.await;
-        timeout(CATCH_UP_TIMEOUT, progress.wait_for(|progress| progress.caught_up)).await.is_ok()
+        wait_until_caught_up(progress, &status).await
     };
     tokio::select! {
         biased;
@@ -39,11 +44,35 @@ pub async fn go_up(
     set_state(MemberState::Up);
 }
 
+/// Waits for as long as parts of snapshots arrive. Returns whether the node has caught up.
+async fn wait_until_caught_up(
+    mut progress: watch::Receiver<Progress>,
+    status: &ArcSwap<StateMachineStatus>,
+) -> bool {
+    let (mut parts, mut last_progress_at) = (0, Instant::now());
+    while last_progress_at.elapsed() < CATCH_UP_TIMEOUT {
+        if timeout(PROGRESS_INTERVAL, progress.wait_for(|progress| progress.caught_up))
+            .await
+            .is_ok()
+        {
+            return true;
+        }
+        let status = status.load();
+        if status.counters.snapshot_parts_pulled > parts {
+            (parts, last_progress_at) = (status.counters.snapshot_parts_pulled, Instant::now());
+            let (slots_copied, slots_left) =
+                (status.counters.snapshots_pulled, status.replication.pending_snapshots);
+            tracing::info!(target: LOG_TARGET, slots_copied, slots_left, "node.catching_up");
+        }
+    }
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::ready;
 
-    use tokio::time::{Instant, sleep};
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -57,7 +86,7 @@ mod tests {
         let (_state, states) = watch::channel(state);
         let (_progress, progress) = watch::channel(Progress { caught_up, ..Progress::default() });
         let (started_at, mut transition) = (Instant::now(), None);
-        go_up(states, progress, storage_ready, |state| {
+        go_up(states, (progress, Arc::default()), storage_ready, |state| {
             transition = Some((state, started_at.elapsed()))
         })
         .await;
@@ -81,6 +110,25 @@ mod tests {
         assert_eq!(
             time_until_up(MemberState::Joining, true, storage_ready).await,
             Some(2 * CATCH_UP_TIMEOUT)
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_counts_from_the_last_part_of_a_snapshot() {
+        let (_progress, progress) = watch::channel(Progress::default());
+        let (status, started_at) = (ArcSwap::<StateMachineStatus>::default(), Instant::now());
+        let pull = async {
+            for parts in 1..=3 {
+                sleep(Duration::from_secs(49)).await;
+                let mut next = StateMachineStatus::default();
+                next.counters.snapshot_parts_pulled = parts;
+                status.store(Arc::new(next));
+            }
+        };
+        let (caught_up, ()) = tokio::join!(wait_until_caught_up(progress, &status), pull);
+        assert_eq!(
+            (caught_up, started_at.elapsed()),
+            (false, Duration::from_secs(150) + CATCH_UP_TIMEOUT)
         );
     }
 

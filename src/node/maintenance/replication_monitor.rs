@@ -103,6 +103,8 @@ mod tests {
         repairable: 0,
         uncommitted: 0,
         pending_handoff: 0,
+        only_replicas: 0,
+        pending_snapshots: 0,
     };
     const UNDER_REPLICATED: ReplicationReport =
         ReplicationReport { under_replicated: 3, repairable: 1, ..FULLY_REPLICATED };

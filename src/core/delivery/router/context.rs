@@ -44,9 +44,10 @@ impl Context<'_> {
         slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest)
     }
 
-    /// The node to which the placement assigns a slot.
+    /// The node to which the placement assigns a slot, or the leaving owner that still holds it.
     pub(super) fn preferred_owner(&self, slot: Slot) -> Option<Incarnation> {
-        self.ownership.cluster_state().placement.preferred_owner(slot)
+        let placement = &self.ownership.cluster_state().placement;
+        self.ownership.holder(slot).or_else(|| placement.preferred_owner(slot))
     }
 
     /// The node to try after `from` has responded that it isn't the owner. If the placement assigns the slot to `from`,

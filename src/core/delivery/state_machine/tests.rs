@@ -10,6 +10,7 @@ mod idempotency;
 mod journal;
 mod locks;
 mod memory;
+mod moves;
 mod operations;
 mod owners;
 mod reads;

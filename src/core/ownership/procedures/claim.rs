@@ -9,6 +9,7 @@ mod debounce;
 mod preemptors;
 mod prepare;
 mod progress;
+mod split;
 mod stale_requests;
 mod timeouts;
 mod values;
@@ -56,6 +57,8 @@ pub(crate) struct Claim {
     /// Members that weren't asked because this node saw them become unreachable, although responses list them as live.
     skipped: BTreeSet<Incarnation>,
     started_at: Millis,
+    /// When it started, or was last split; see `claim/split.rs`.
+    split_at: Millis,
     /// How many requests this node had received when the claim started. The responses of gateways are newer than these.
     requests_received: u64,
     /// When the slots were won. The claim then stays open for late responses.
@@ -111,8 +114,10 @@ impl Claim {
 pub(crate) struct Claims {
     /// The open claims, by number.
     open: BTreeMap<u64, Claim>,
-    /// How many claims were started. It is also the number of the last one.
+    /// How many claims were started.
     started: u64,
+    /// The highest number of a claim.
+    last_number: u64,
     /// When to scan for slots to claim; `None` = after the next change.
     due: Option<Millis>,
     backoffs: BTreeMap<Slot, Backoff>,
@@ -132,6 +137,7 @@ impl Claims {
         Self {
             open,
             started: 0,
+            last_number: 0,
             due: None,
             backoffs,
             view_debounce: debounce,
@@ -230,8 +236,9 @@ impl Claims {
 }
 
 impl Ownership {
-    /// Claims all slots whose preferred owner is this node, except those that it already owns or claims and those in
-    /// backoff. While the view is unstable, it claims only the slots of dead owners.
+    /// Claims all slots whose preferred owner is this node, except those that it already owns or claims, those in
+    /// backoff and those that a leaving owner holds.
+    /// While the view is unstable, it claims only the slots of dead owners.
     pub(crate) fn claim_due_slots(&mut self, now: Millis, out: &mut Output) {
         let NodeState { me, cluster, .. } = &self.node;
         if (cluster.required_replicas() == 0 && !is_disabled(Rule::ClaimWhenServing))
@@ -256,16 +263,21 @@ impl Ownership {
                 && may_claim(slot.promised())
                 && self.claims.backoffs.get(&slot.id).is_none_or(|backoff| backoff.until <= now)
         });
-        let due: BTreeSet<Slot> = due.map(|slot| slot.id).collect();
+        let (held, due): (BTreeSet<Slot>, BTreeSet<Slot>) =
+            due.map(|slot| slot.id).partition(|slot| self.awaits_handover(*slot, now));
+        let handover_deadlines =
+            self.handovers.deadlines().into_iter().filter(|_| !held.is_empty());
         self.claims.backoffs.retain(|_, backoff| now < backoff.until + BACKOFF_RESET_MS);
         let backoff_deadlines = self.claims.backoffs.values().map(|backoff| backoff.until);
         let deadlines = [stable_at, settled_at, reclaim_at].into_iter().flatten();
-        self.claims.due = backoff_deadlines.filter(|until| *until > now).chain(deadlines).min();
+        let later = backoff_deadlines.chain(handover_deadlines).filter(|until| *until > now);
+        self.claims.due = later.chain(deadlines).min();
         if due.is_empty() {
             return;
         }
         self.claims.started += 1;
-        let number = self.claims.started;
+        self.claims.last_number += 1;
+        let number = self.claims.last_number;
         let mut claimed = Vec::new();
         for slot in &due {
             let [before, epoch] = self.slots.start_claim(*slot, number, self.node.me);
@@ -286,6 +298,7 @@ impl Ownership {
             acceptors: BTreeMap::new(),
             skipped: BTreeSet::new(),
             started_at: now,
+            split_at: now,
             requests_received: self.node.parked.received(),
             won_at: None,
             values: ValueRecovery::default(),

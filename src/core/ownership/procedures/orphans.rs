@@ -24,6 +24,11 @@ use orbweb_protocol::time::Millis;
 const REPORT_INTERVAL_MS: u64 = 5_000;
 /// How often a leaving node reports its replicas. It stays until other nodes have their data.
 const LEAVING_REPORT_MS: u64 = 200;
+/// That interval is at least the duration of the handover so far divided by this, up to [`LEAVING_REPORT_MS_MAX`]. A long
+/// handover means a narrow link, which the reports would fill.
+const LEAVING_REPORT_DIVISOR: u64 = 4;
+/// The upper limit of that interval.
+const LEAVING_REPORT_MS_MAX: u64 = 1_000;
 /// The maximum number of slots in one frame.
 const SLOTS_PER_FRAME: usize = 2_048;
 
@@ -46,6 +51,10 @@ pub(crate) struct Orphans {
 }
 
 impl Orphans {
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving
+    }
+
     /// Returns how far the data of the orphan with this fingerprint is replicated:
     ///
     /// - `Some(true)`: all nodes that must replicate the slot have it.
@@ -131,7 +140,10 @@ impl Ownership {
             }
         }
         let delay_ms = match (self.orphans.leaving, needs_handoff) {
-            (true, _) => Some(LEAVING_REPORT_MS),
+            (true, _) => {
+                let delay_ms = now.since(self.handovers.view_changed_at) / LEAVING_REPORT_DIVISOR;
+                Some(delay_ms.clamp(LEAVING_REPORT_MS, LEAVING_REPORT_MS_MAX))
+            }
             (false, true) => None,
             (false, false) => Some(REPORT_INTERVAL_MS),
         };
@@ -150,11 +162,13 @@ impl Ownership {
         self.node.pending.orphan_report = OrphanReportTimer::default();
     }
 
-    /// Whether other nodes have all of this node's data.
+    /// Whether other nodes have all of this node's data, and no slot depends on it as a registered replica.
     pub fn is_handoff_complete(&self) -> bool {
-        let mut slots_with_data = self.slots.iter().filter(|slot| slot.has_data());
-        is_disabled(Rule::StayUntilReplicated)
-            || slots_with_data.all(|slot| slot.handoff().replicated_digest == slot.digest())
+        let is_handed_off = |slot: &SlotState| {
+            (!slot.has_data() || slot.handoff().replicated_digest == slot.digest())
+                && !slot.is_last_registered_replica(&self.node)
+        };
+        is_disabled(Rule::StayUntilReplicated) || self.slots.iter().all(is_handed_off)
     }
 }
 

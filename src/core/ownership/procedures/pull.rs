@@ -36,7 +36,10 @@ struct Pull {
     from: Incarnation,
     /// Whether no claim waits for it.
     is_background: bool,
+    /// The slots, in the order in which they arrive.
     slots: Vec<Slot>,
+    /// How many of them have arrived completely.
+    completed: usize,
     /// The number of the last part that has arrived.
     received: u64,
     assembler: SnapshotAssembler,
@@ -98,6 +101,7 @@ impl Pulls {
             from,
             is_background: claim == NO_CLAIM,
             slots: slot_ids,
+            completed: 0,
             received: 0,
             assembler: SnapshotAssembler::default(),
             orphans: vec![],
@@ -118,6 +122,16 @@ impl Pulls {
     /// Whether a pull is still in progress.
     pub(crate) fn is_open(&self, pull: u64) -> bool {
         self.open.contains_key(&pull)
+    }
+
+    /// Whether any pull is in progress.
+    pub(crate) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// The slots that a pull has yet to transfer completely; `None` if it isn't in progress.
+    pub(crate) fn remaining_slots(&self, pull: u64) -> Option<&[Slot]> {
+        self.open.get(&pull).map(|pull| &pull.slots[pull.completed..])
     }
 
     /// Whether a pull from this node already transfers an orphaned replica with this fingerprint.
@@ -177,6 +191,9 @@ impl Pulls {
         }
         let lost = number > open.received + 1;
         open.received = number;
+        let current = snapshots.first().map(|snapshot| snapshot.slot);
+        let mut remaining = open.slots[open.completed..].iter();
+        open.completed += remaining.position(|slot| Some(*slot) == current).unwrap_or(0);
         let assembled = snapshots.into_iter().map(|snapshot| open.assembler.push(snapshot));
         let assembled = if lost { None } else { assembled.collect() };
         // The sender serves pulls in this order, so the later ones are queued behind this one.
@@ -229,6 +246,7 @@ impl Ownership {
             PartResult::Refused => return cancel_pull(from, pull, out),
             PartResult::Accepted(snapshots) => snapshots,
         };
+        self.node.counters.snapshot_parts_pulled += 1;
         for snapshot in assembled {
             let slot = snapshot.slot;
             let Some(state) = self.slots.get_mut(slot) else { continue };

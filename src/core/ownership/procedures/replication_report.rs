@@ -21,6 +21,10 @@ pub struct ReplicationReport {
     pub uncommitted: u64,
     /// Slots that need a handoff from this node: see `procedures/orphans.rs`.
     pub pending_handoff: u32,
+    /// While this node is leaving: the slots of which it may have the only replica.
+    pub only_replicas: u32,
+    /// Slots of which this node has yet to pull a snapshot.
+    pub pending_snapshots: u32,
 }
 
 impl ReplicationReport {
@@ -40,11 +44,14 @@ impl Ownership {
             required: cluster.required_replicas() as u32,
             replication_factor: replication_factor as u32,
             configured: self.configured_replication_factor.into(),
+            pending_snapshots: self.pending_snapshots.len() as u32,
             ..ReplicationReport::default()
         };
         let reachable = cluster.view.len().min(replication_factor);
         for slot in slots_with_data {
             report.pending_handoff += u32::from(slot.needs_handoff(&self.node) && slot.has_data());
+            report.only_replicas +=
+                u32::from(self.orphans.is_leaving() && slot.may_be_only_replica(&self.node));
             let Some(log) = slot.log() else { continue };
             let replicas = log.committed_replicas();
             let awaits_replicas = slot.owner().is_some_and(|it| it.awaits_replicas(&self.node));

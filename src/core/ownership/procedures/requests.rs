@@ -96,7 +96,8 @@ impl Ownership {
                         || self.claims.preemptors.defers_to(*claimant, now);
                     must_wait && *claimant != me && cluster.is_live(*claimant)
                 });
-                claimant.map_or(Route::Park, |claimant| Route::Redirect(Some(claimant)))
+                let owner = claimant.or_else(|| self.holder(slot).filter(|holder| *holder != me));
+                owner.map_or(Route::Park, |owner| Route::Redirect(Some(owner)))
             }
             Role::Idle | Role::Follower(_) => Route::Redirect(preferred_owner),
         }

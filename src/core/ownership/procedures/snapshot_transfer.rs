@@ -44,6 +44,10 @@ impl PendingSnapshot {
 pub(crate) struct PendingSnapshots(BTreeMap<Slot, PendingSnapshot>);
 
 impl PendingSnapshots {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// Cancels the pending snapshot of a slot, because the slot has another owner. That owner sends its own request if
     /// this node must be a replica.
     pub(crate) fn cancel(&mut self, slot: Slot) {

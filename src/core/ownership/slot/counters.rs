@@ -20,6 +20,8 @@ pub struct SlotCounters {
     pub changes_committed: u64,
     /// Snapshots that this node has pulled.
     pub snapshots_pulled: u64,
+    /// Parts of snapshots that this node has pulled.
+    pub snapshot_parts_pulled: u64,
     /// Substitutes that were added for an unresponsive follower.
     pub substitutes_added: u64,
     /// Requests that were parked and then handled by this node.

@@ -3,6 +3,7 @@
 use super::node_state::NodeState;
 use super::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// The owner's confirmations of this node's replica of a slot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,6 +66,27 @@ impl SlotState {
                 || self.promised().owner != preferred_owner
                 || !node.cluster.is_live(preferred_owner)
         })
+    }
+
+    /// Whether this node is a registered replica of the slot, and no node in the view is. With `partition = "majority"`,
+    /// the slot's values would be refused once these nodes are gone and its owner changes.
+    pub(crate) fn is_last_registered_replica(&self, node: &NodeState) -> bool {
+        let known = node.registry.get(self.id).filter(|_| node.cluster.memberships.is_some());
+        let mut replicas = known.iter().flat_map(|it| &it.set.replicas).map(|it| it.incarnation);
+        replicas.clone().any(|replica| replica == node.me)
+            && !replicas.any(|replica| node.cluster.view.contains(replica))
+            && !is_disabled(Rule::StayWhileRegistered)
+    }
+
+    /// Whether this node has data of the slot that no node in the view is known to have.
+    pub(crate) fn may_be_only_replica(&self, node: &NodeState) -> bool {
+        let is_replicated = match self.log() {
+            Some(log) => log.followers.iter().any(|(follower, progress)| {
+                node.cluster.view.contains(*follower) && progress.is_full_replica()
+            }),
+            None => !self.needs_handoff(node),
+        };
+        self.has_data() && (!is_replicated || self.is_last_registered_replica(node))
     }
 
     /// Records the owner's response to a report: the owner and all its followers have the replica's data.

@@ -16,5 +16,6 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         PeerFrame::ProbeReply { lane: Lane::Bulk, sent_at },
         PeerFrame::Inquiry(inquiry.clone()),
         PeerFrame::InquiryReply(inquiry),
+        PeerFrame::Handover { view_hash: 99, held: vec![SlotRange { first: Slot(3), last: SLOT }] },
     ]
 }

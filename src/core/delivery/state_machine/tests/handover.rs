@@ -4,7 +4,7 @@ use orbweb_ownership::slot_data::SNAPSHOT_PART_BYTES;
 use orbweb_protocol::backend::{EventFilter, EventKind};
 
 /// A cluster state with `members` in its view. The `non_members` are alive and own no slots.
-fn cluster_state_event(
+pub(super) fn cluster_state_event(
     members: &[Incarnation],
     non_members: &[Incarnation],
     serving: Serving,

@@ -94,6 +94,7 @@ impl Ownership {
             for (node, attempt) in retries {
                 claim.request.send(node, attempt, out);
             }
+            self.win_pulled_slots(number, now, out);
             self.check_claim(number, now, out);
         }
     }

@@ -39,7 +39,7 @@ pub struct MissingValues {
 }
 
 /// The evidence in the responses to a claim about the values of its slots.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ValueRecovery {
     /// The slots for which it is still unknown whether the claimant has their latest values.
     pub(super) undecided: BTreeSet<Slot>,

@@ -118,7 +118,11 @@ impl Log {
     /// Assigns the followers of the slot. Also call this when the cluster state has changed.
     pub(crate) fn assign_followers(&mut self, slot: Slot, now: Millis, node: &mut NodeState) {
         let NodeState { me, cluster, pending, registry, .. } = node;
-        let targets = cluster.replication_targets(*me, slot);
+        let mut targets = cluster.replication_targets(*me, slot);
+        if targets.is_empty() && !cluster.view.contains(*me) {
+            // Even with a replication factor of 1, the next owner gets a replica before the slot moves.
+            targets.extend(cluster.placement.preferred_owner(slot));
+        }
         // A dead node stores nothing, whatever it has acknowledged.
         self.followers.retain(|node, _| cluster.is_live(*node));
         for node in &targets {

@@ -1,0 +1,126 @@
+//! Handover: a slot moves after its copy. A claim stops the slot's owner, so a claimant that still had to pull the slot
+//! would serve nothing meanwhile. So a leaving owner *holds* each slot until the preferred owner is a full replica. It
+//! tells all nodes which slots it holds. They keep sending it their requests for these, and no node claims them.
+use std::collections::BTreeMap;
+
+use crate::cluster::ranges::ranges;
+use crate::owner::Ownership;
+use crate::slot::node_state::NodeState;
+use crate::slot::output::Output;
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotRange};
+use orbweb_protocol::time::Millis;
+
+/// How often an owner outside the view lists the slots that it holds. Each list may cause a claim.
+const INTERVAL_MS: u64 = 1_000;
+/// How long a list is valid. A preferred owner that pulls nothing for as long claims its slots anyway.
+const TIMEOUT_MS: u64 = 3 * INTERVAL_MS;
+/// How long after a view change a preferred owner waits for the list that belongs to the new view.
+const FIRST_LIST_TIMEOUT_MS: u64 = 500;
+
+/// The slots that an owner holds.
+#[derive(Debug)]
+struct HeldSlots {
+    /// The hash of the view in which the owner has chosen them.
+    view_hash: u64,
+    slots: Vec<SlotRange>,
+    listed_at: Millis,
+}
+
+/// The handovers of all nodes, including this one.
+#[derive(Debug, Default)]
+pub(crate) struct Handovers {
+    owners: BTreeMap<Incarnation, HeldSlots>,
+    pub(crate) view_changed_at: Millis,
+    /// When this node last had an open pull.
+    pulled_at: Millis,
+}
+
+impl Handovers {
+    /// The times at which a wait for an owner may end without a frame from it.
+    pub(super) fn deadlines(&self) -> [Millis; 2] {
+        let last_progress_at = self.view_changed_at.max(self.pulled_at);
+        [self.view_changed_at + FIRST_LIST_TIMEOUT_MS, last_progress_at + TIMEOUT_MS]
+    }
+}
+
+impl Ownership {
+    /// The leaving owner that holds a slot, if there is one. Requests go to it instead of the preferred owner.
+    pub fn holder(&self, slot: Slot) -> Option<Incarnation> {
+        if self.handovers.owners.is_empty() {
+            return None;
+        }
+        let owner = self.slots.promised(slot).owner;
+        let held = &self.handovers.owners.get(&owner)?.slots;
+        let range = held.get(held.partition_point(|range| range.last < slot))?;
+        (range.contains(slot) && self.node.cluster.is_live(owner)).then_some(owner)
+    }
+
+    /// Whether this node must not claim a slot yet, because its owner holds it, or may do so.
+    pub(super) fn awaits_handover(&self, slot: Slot, now: Millis) -> bool {
+        let (owner, cluster) = (self.slots.promised(slot).owner, &self.node.cluster);
+        if !cluster.is_live(owner) || cluster.view.contains(owner) || cluster.has_older_nodes {
+            return false;
+        }
+        let [list_deadline, progress_deadline] = self.handovers.deadlines();
+        let held = self.handovers.owners.get(&owner);
+        let is_current = held.is_some_and(|held| held.view_hash == cluster.view.hash());
+        !is_current && now < list_deadline || self.holder(slot).is_some() && now < progress_deadline
+    }
+
+    /// Drops expired lists, and sends this node's own if it is due. Call this at each tick and view change.
+    pub(crate) fn check_handovers(&mut self, now: Millis, out: &mut Output) {
+        let Handovers { owners, pulled_at, .. } = &mut self.handovers;
+        if self.pulls.has_open() {
+            *pulled_at = now;
+        }
+        if owners.extract_if(.., |_, held| now.since(held.listed_at) >= TIMEOUT_MS).count() > 0 {
+            self.claims.schedule(now);
+        }
+        let NodeState { me, cluster, .. } = &self.node;
+        if cluster.view.contains(*me) || cluster.has_older_nodes || self.roles().owned == 0 {
+            return;
+        }
+        let (view_hash, held) = (cluster.view.hash(), ranges(self.slots_to_hold()));
+        let is_due = self.handovers.owners.get(me).is_none_or(|last| {
+            last.view_hash != view_hash
+                || last.slots.is_empty() != held.is_empty()
+                || now.since(last.listed_at) >= INTERVAL_MS
+        });
+        if is_due {
+            let live: Vec<Incarnation> = cluster.live.iter().copied().collect();
+            out.send_all(&live, Lane::Control, PeerFrame::Handover { view_hash, held });
+        }
+    }
+
+    /// The slots that this node can still serve, and of which the preferred owner has no full replica.
+    fn slots_to_hold(&self) -> impl Iterator<Item = Slot> {
+        let cluster = &self.node.cluster;
+        let may_hold = self.orphans.is_leaving()
+            && cluster.required_replicas() > 0
+            && !is_disabled(Rule::MoveAfterCopy);
+        let logs = self.slots.logs(&self.node).take_while(move |_| may_hold);
+        logs.filter_map(|(slot, log)| {
+            (!log.is_full_replica(cluster.placement.preferred_owner(slot)?)).then_some(slot)
+        })
+    }
+
+    /// Records which slots an owner holds. Claims those that it has released, and redirects the requests for the others.
+    pub(crate) fn handle_handover(
+        &mut self,
+        owner: Incarnation,
+        (view_hash, slots): (u64, Vec<SlotRange>),
+        now: Millis,
+        out: &mut Output,
+    ) {
+        self.handovers.owners.insert(owner, HeldSlots { view_hash, slots, listed_at: now });
+        self.claims.schedule(now);
+        self.claim_due_slots(now, out);
+        for slot in self.node.parked.slots() {
+            if owner != self.node.me && self.holder(slot) == Some(owner) {
+                self.serve_parked(slot, now, out);
+            }
+        }
+    }
+}
