@@ -21,8 +21,9 @@ pub const STARTUP_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the seed names must resolve to only this node before it bootstraps a new cluster. Nodes that start together
 /// with it get their addresses at about the same time.
 pub const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
-/// The timeout of one DNS lookup.
-pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of one DNS lookup. The system's resolver has its own timeouts, and this one must not end a lookup that
+/// would succeed: each silent name server costs 5 s for each search domain, and there may be two before a working one.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The seed addresses resolved so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -153,6 +154,19 @@ async fn resolve(seed: &Seed, resolver: &Resolver) -> io::Result<Vec<SocketAddr>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_outlasts_two_silent_name_servers_with_six_search_domains() {
+        let address = SocketAddr::from(([10, 0, 0, 2], 7400));
+        let resolver: Resolver = std::sync::Arc::new(move |_| {
+            Box::pin(async move {
+                sleep(2 * 7 * Duration::from_secs(5)).await;
+                Ok(vec![address])
+            })
+        });
+        let seed = Seed::Name("peers:7400".to_owned());
+        assert_eq!(resolve(&seed, &resolver).await.unwrap(), [address]);
+    }
 
     #[test]
     fn a_missing_host_counts_once() {
