@@ -19,6 +19,7 @@ mod demo;
 mod doctor;
 mod drain;
 mod flags;
+mod forget;
 mod give_up_values;
 mod man_and_completions;
 mod owner;
@@ -75,6 +76,8 @@ enum CliCommand {
     Top(top::TopFlags),
     /// Make a node leave its cluster, and wait until it has left; exit code 0 = other nodes took over all its slots
     Drain(drain::DrainFlags),
+    /// Stop reporting a missing node that is gone for good
+    Forget(forget::ForgetFlags),
     /// Let slots that wait for missing replicas resume without their latest values
     GiveUpValues(give_up_values::GiveUpFlags),
     /// Show which node owns a user or channel
@@ -142,6 +145,7 @@ fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
         Some(CliCommand::Status(flags)) => status::status(&flags, env, out),
         Some(CliCommand::Top(flags)) => top::top(&flags, env, out),
         Some(CliCommand::Drain(flags)) => drain::drain(&flags, env, out),
+        Some(CliCommand::Forget(flags)) => forget::forget(&flags, env, out),
         Some(CliCommand::GiveUpValues(flags)) => give_up_values::give_up_values(&flags, env, out),
         Some(CliCommand::Owner(flags)) => owner::owner(&flags, env, out),
         Some(CliCommand::Doctor(flags)) => doctor::doctor(&flags, env, out),

@@ -4,10 +4,11 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use orbweb_ownership::placement::Placement;
+use orbweb_ownership::placement::{Placement, Ring};
 use orbweb_ownership::serving::{Observation, Serving, ServingGate};
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
+use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::time::Millis;
 
@@ -29,6 +30,7 @@ pub(crate) struct MemberInfo {
     pub(crate) state: State,
     /// Its configured replication factor.
     pub(crate) copies: u8,
+    pub(crate) zone: Option<Arc<str>>,
 }
 
 /// The effective replication factor for a node that sees these members: the minimum over the live ones. Joining nodes
@@ -95,14 +97,17 @@ pub(crate) fn cluster_state(
     let joining: Vec<Member> = in_state(State::Joining).map(member).collect();
     let planned = View::new(view.members().iter().cloned().chain(joining.iter().cloned()));
     let alive = members.iter().filter(|s| s.state != State::Dead);
+    let zones: Zones =
+        alive.clone().filter_map(|it| Some((it.id.incarnation, it.zone.clone()?))).collect();
     Arc::new(ClusterState {
         has_older_nodes: false,
         names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
         dead: in_state(State::Dead).map(|members| members.id.incarnation).collect(),
         memberships: None,
         absent: Vec::new(),
-        placement: placement(&view, slots),
-        planned: placement(&planned, slots),
+        placement: placement(&view, &zones, slots),
+        planned: placement(&planned, &zones, slots),
+        zones,
         joining,
         live: members.iter().filter(|s| s.state != State::Dead).map(|s| s.id.incarnation).collect(),
         copies: replication_factor(members),
@@ -115,7 +120,7 @@ pub(crate) fn cluster_state(
 const PLACEMENT_CACHE_LEN: usize = 16;
 
 /// Returns the placement of a view, from the cache if possible.
-fn placement(view: &View, slots: u16) -> Arc<Placement> {
+fn placement(view: &View, zones: &Zones, slots: u16) -> Arc<Placement> {
     thread_local! {
         static CACHE: RefCell<VecDeque<(u64, u16, Arc<Placement>)>> = RefCell::default();
     }
@@ -124,7 +129,7 @@ fn placement(view: &View, slots: u16) -> Arc<Placement> {
         if let Some((.., cached)) = cache.iter().find(|(h, s, _)| (*h, *s) == (hash, slots)) {
             return cached.clone();
         }
-        let computed = Arc::new(Placement::compute(view, slots));
+        let computed = Arc::new(Ring::new(view, slots).placement(view, zones));
         cache.push_front((hash, slots, computed.clone()));
         cache.truncate(PLACEMENT_CACHE_LEN);
         computed

@@ -123,6 +123,8 @@ pub(crate) struct RunConfig {
     pub(crate) copies: u8,
     /// Whether each node starts with a random replication factor of 2 or 3, as if an operator changed the setting.
     pub(crate) copies_vary: bool,
+    /// The number of zones to which nodes are assigned in turn; 0 = none.
+    pub(crate) zones: usize,
     pub(crate) channels: usize,
     /// The number of capped channels, which have a small history.
     pub(crate) capped_channels: usize,
@@ -240,6 +242,7 @@ impl RunConfig {
             },
             // Drawn last, so that it does not change the other values of a seed.
             copies_vary: maybe_draw(0.4, 1..2) > 0,
+            zones: if seed % 5 == 4 { 2 + (seed / 5 % 2) as usize } else { 0 },
             sync_before_ack: maybe_draw(only_in(&[Scenario::Blackouts], 0.5), 1..2) > 0,
             value_interval_ms: 0,
             isolate_interval_ms: 0,
@@ -309,6 +312,7 @@ impl RunConfig {
             slots: 1,
             copies: 2,
             copies_vary: false,
+            zones: 0,
             latency_ms: 5,
             idle_timeout_ms: 900,
             watched_users: 0,

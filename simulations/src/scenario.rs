@@ -84,6 +84,10 @@ pub(crate) enum Scenario {
     Pause,
     /// Whole nodes: processes are starved of CPU.
     Starvation,
+    /// Whole nodes: one node stalls repeatedly, and the disk of another one hangs.
+    SlowNode,
+    /// Whole nodes: each of three zones loses power in turn.
+    ZoneLoss,
     /// Whole nodes: all clients are in one channel.
     HotChannel,
     /// Whole nodes: the owners of user attributes lose power or leave.
@@ -119,7 +123,7 @@ impl Scenario {
         Self::Bus,
     ];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 36] = [
+    pub(crate) const WHOLE_NODE: [Self; 38] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -146,6 +150,8 @@ impl Scenario {
         Self::Standstill,
         Self::Pause,
         Self::Starvation,
+        Self::SlowNode,
+        Self::ZoneLoss,
         Self::HotChannel,
         Self::Records,
         Self::Clocks,
@@ -176,6 +182,7 @@ impl Scenario {
                 | Self::Standstill
                 | Self::Pause
                 | Self::Starvation
+                | Self::SlowNode
         )
     }
 

@@ -25,7 +25,7 @@ pub(super) struct DoctorFlags {
 
 /// The checks of the cluster, the most severe first: the name, the message if it has no problem, and its health rules.
 const TOPICS: &[(&str, &str, &[&str])] = &[
-    ("nodes", "all respond and are serving", &["unresponsive", "not_serving"]),
+    ("nodes", "all respond and are serving", &["unresponsive", "not_serving", "impaired"]),
     ("values", "no slot is missing its replicas", &["missing_values"]),
     ("links", "every node reaches every other", &["missing_links", "dial_failures"]),
     ("liveness connections", "TCP also works between all nodes", &["liveness_connections"]),
@@ -38,6 +38,11 @@ const TOPICS: &[(&str, &str, &[&str])] = &[
         "replication",
         "all data is on enough nodes",
         &["under_replicated", "orphaned_replicas", "copies_mismatch"],
+    ),
+    (
+        "zones",
+        "they are balanced, or not configured",
+        &["single_zone", "uneven_zones", "missing_zones"],
     ),
     ("disks", "all configured data directories are being written", &["disk_lag"]),
     ("versions", "all nodes run the same version", &["version_mismatch"]),

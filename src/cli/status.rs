@@ -1,5 +1,6 @@
 //! `orbweb status`: shows the nodes of a cluster as one of them sees them. Also serves as the health check of
 //! containers. Exit code 0 means that the queried node is ready.
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -127,6 +128,13 @@ fn write_readiness(url: &str, readiness: &Readiness, out: &mut dyn Write) -> any
 fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> {
     for line in align_columns(HEADER, nodes.iter().map(row), HEADER.len()) {
         writeln!(out, "{}", single_line(&line))?;
+    }
+    let mut zones = BTreeMap::<&str, Vec<&str>>::new();
+    for (zone, node) in nodes.iter().filter_map(|node| Some((node.zone.as_deref()?, node))) {
+        zones.entry(zone).or_default().push(node.name.as_str());
+    }
+    for (zone, names) in zones {
+        writeln!(out, "zone {}: {}", single_line(zone), names.join(", "))?;
     }
     for node in nodes.iter().filter(|node| !node.ports.is_empty()) {
         let counts = node.ports.iter().map(|(protocol, count)| format!("{count} {protocol}"));

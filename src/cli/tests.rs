@@ -287,7 +287,7 @@ fn status_warns_of_missing_replicas() {
     let (_, warnings) = text.split_once("warning: ").expect("a warning");
     assert_eq!(
         warnings,
-        "n4 disappeared without leaving the cluster: restart it\n\
+        "n4 disappeared without leaving the cluster: restart it, or run `orbweb forget n4`\n\
          warning: n3 may have the only replica of data in 5 slots: don't stop it yet\n\
          warning: n1 is degraded: it acknowledges with fewer replicas\n\
          warning: n1 has too few replicas of 7 slots: add nodes\n\

@@ -14,6 +14,7 @@ use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use crate::node::maintenance::cluster_state_task::{ClusterStateTask, log_serving};
 use crate::node::maintenance::join::go_up;
+use crate::node::maintenance::local_health;
 use crate::node::maintenance::persistence::LoadedData;
 use crate::node::maintenance::rebalance::RebalanceTask;
 use crate::node::maintenance::recovery::sync_cluster_time;
@@ -25,6 +26,7 @@ use orbweb_ownership::placement::Placement;
 use orbweb_ownership::serving::{Serving, ServingGate};
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
+use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::NodeId;
 use orbweb_transport::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
 
@@ -92,6 +94,7 @@ pub(super) fn join(
     membership.copies = config.copies;
     membership.slots = config.slots;
     membership.weight = config.weight;
+    membership.zone = config.zone.as_deref().map(Arc::from);
     membership.partition = config.partition;
     membership.gatewayworker = local_member.gatewayworker;
     membership.redis = local_member.redis;
@@ -171,6 +174,9 @@ pub(super) async fn start_serving<L: Listener>(
     let rebalancer =
         RebalanceTask::new(node_context.clone(), stats, client_rebalancer, membership.snapshots());
     node.tasks.spawn_critical("rebalancer", rebalancer.run());
+    let disk = data.as_ref().map(|data| data.health.clone());
+    let health = local_health::report(disk, status.clone(), membership.local_health_sender());
+    node.tasks.spawn_critical("local health", health);
     let disk_ready = async move {
         if let Some(disk) = data {
             disk.wait_until_may_go_up(node_context).await;
@@ -221,6 +227,7 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         has_older_nodes: false,
         names: [(id.incarnation, id.name.clone())].into(),
         dead: vec![],
+        zones: Zones::default(),
         memberships: None,
         absent: Vec::new(),
     }

@@ -33,7 +33,7 @@ use orbweb_runtime::metrics::{ProcessMetrics, register};
 use orbweb_runtime::tasks::{self, lock};
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
-use orbweb_transport::{LinkStatus, Peers};
+use orbweb_transport::{DialFailure, LinkStatus, Peers};
 
 /// The timeout for the responses of other nodes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,6 +44,7 @@ const PENDING_QUERIES_MAX: usize = 64;
 pub(super) struct LocalNodeContext {
     id: NodeId,
     client_url: String,
+    zone: Option<String>,
     slots: u16,
     started_at: Instant,
     peers: Option<Peers>,
@@ -120,6 +121,7 @@ impl LocalNodeContext {
         Self {
             id: shared.id.clone(),
             client_url: shared.client_url.clone(),
+            zone: shared.config.zone.clone(),
             slots: shared.config.slots,
             started_at: Instant::now(),
             peers,
@@ -259,6 +261,20 @@ impl LocalNodeContext {
         results
     }
 
+    /// The failed attempts to connect, except those to nodes that were replaced. These are still dialed, because they
+    /// may only be cut off, but the cluster is complete without them.
+    fn dial_failures(&self) -> Vec<DialFailure> {
+        let mut failures = self.peers.as_ref().map(Peers::dial_failures).unwrap_or_default();
+        if let Some((snapshot, query_handler)) = self.snapshot().zip(self.query_handler.get()) {
+            let missing = query_handler.event_log.missing();
+            failures.retain(|DialFailure { address, .. }| {
+                snapshot.seeds.contains(address)
+                    || snapshot.lost.get(address).is_none_or(|name| missing.contains(name))
+            });
+        }
+        failures
+    }
+
     /// Describes the nodes that this node can't reach. Returns `None` if all known nodes are linked.
     fn unreachable_nodes_reason(&self) -> Option<String> {
         let unreachable = self.peers.as_ref()?.dial_failures();
@@ -327,6 +343,7 @@ impl NodeContext for LocalNodeContext {
         let cluster_state = self.cluster_state.load();
         let (gateway, query_handler) = (self.gateway_stats.get(), self.query_handler.get());
         let snapshot = self.snapshot();
+        let me = snapshot.as_ref().and_then(|snapshot| snapshot.me());
         let links = self.peers.as_ref().map(Peers::links).unwrap_or_default();
         let mut link_versions = BTreeMap::new();
         for link in &links {
@@ -338,7 +355,10 @@ impl NodeContext for LocalNodeContext {
             state: self.state(),
             serving: cluster_state.serving.into(),
             client_url: self.client_url.clone(),
-            link_address: snapshot.and_then(|s| Some(s.me()?.address.to_string())),
+            link_address: me.map(|me| me.address.to_string()),
+            zone: self.zone.clone(),
+            impairment: me.and_then(|me| me.metadata.impairment).map(|it| it.as_str().to_owned()),
+            standby: cluster_state.view.is_standby(self.id.incarnation),
             slots_owned: status.slots_owned,
             slots_claiming: status.slots_claiming,
             copies: Some(status.replication.replication_factor),
@@ -368,7 +388,11 @@ impl NodeContext for LocalNodeContext {
             round_trips_us: links.iter().map(round_trip).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             view_hash: format!("{:016x}", status.view_hash),
-            checkup: Some(Box::new(self.self_check.report(self.peers.as_ref(), &links))),
+            checkup: Some(Box::new(self.self_check.report(
+                self.peers.as_ref(),
+                &links,
+                &self.dial_failures(),
+            ))),
         }
     }
 
@@ -382,6 +406,9 @@ impl NodeContext for LocalNodeContext {
             let (metadata, address) = (&member.metadata, member.address.to_string());
             let placeholder = NodeReport {
                 copies_set: Some(metadata.copies.into()),
+                zone: metadata.zone.as_deref().map(str::to_owned),
+                impairment: metadata.impairment.map(|it| it.as_str().to_owned()),
+                standby: self.cluster_state.load().view.is_standby(member.id.incarnation),
                 ..NodeReport::unresponsive(
                     member.id.clone(),
                     metadata.client_url.clone(),

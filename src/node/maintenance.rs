@@ -3,6 +3,8 @@
 pub mod cluster_state_task;
 pub mod event_log;
 pub mod join;
+pub(crate) mod local_health;
+mod lost_replicas;
 pub mod memory_monitor;
 pub(crate) mod missing_values;
 pub(crate) mod persistence;

@@ -3,18 +3,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::{mpsc, watch};
 
 use super::port_probe::PortProbe;
 use crate::node::maintenance::event_log::EventLog;
 use crate::node::maintenance::missing_values;
 use crate::node::maintenance::stats_collector::StatsCollector;
 use crate::node::maintenance::token_keys::JwksKeys;
-use orbweb_api::cluster_query::{ClusterQuery, FindResponse, SubscribedClient, UserIncident};
+use orbweb_api::cluster_query::{
+    ClusterQuery, FindResponse, ForgetResponse, SubscribedClient, UserIncident,
+};
 use orbweb_api::{DrainStage, DrainState, MissingSlots};
 use orbweb_client::mailbox::EngineSender;
 use orbweb_delivery::event::Event;
 use orbweb_engine::EngineHandle;
 use orbweb_gateway::{GatewayStats, SubscriberLister};
+use orbweb_membership::Snapshot;
 use orbweb_ports::{PortProtocol, Ports};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
@@ -39,6 +43,8 @@ pub(super) struct QueryHandler {
     pub(super) memory: MemoryBudget,
     pub(super) ports: Ports,
     pub(super) jwks: Arc<JwksKeys>,
+    /// The snapshots of membership, and its queue of nodes to forget. `None` on a standalone node.
+    pub(super) membership: Option<(watch::Receiver<Arc<Snapshot>>, mpsc::Sender<NodeName>)>,
 }
 
 impl QueryHandler {
@@ -91,6 +97,25 @@ impl QueryHandler {
         Some(slots)
     }
 
+    /// Stops reporting and dialing a node that won't return. Quorums don't change: only a majority may shrink them.
+    async fn forget(&self, name: NodeName) -> ForgetResponse {
+        let Some((snapshots, forgotten)) = &self.membership else { return ForgetResponse::Unknown };
+        let snapshot = snapshots.borrow().clone();
+        if snapshot.members.iter().any(|member| member.id.name == name) {
+            return ForgetResponse::Running;
+        }
+        let address = snapshot.lost.iter().find(|(_, lost)| **lost == name).map(|(at, _)| at);
+        if !self.event_log.forget(&name) && address.is_none() {
+            return ForgetResponse::Unknown;
+        }
+        tracing::info!(peer = %name, "member.forgotten");
+        let _stopped = forgotten.send(name).await;
+        match address.is_some_and(|address| snapshot.seeds.contains(address)) {
+            true => ForgetResponse::Seed,
+            false => ForgetResponse::Forgotten,
+        }
+    }
+
     /// Handles a JSON query and returns the JSON response.
     pub(super) async fn handle(&self, query: &[u8]) -> Bytes {
         let truncated = query.get(..query.len().min(QUERY_BYTES_MAX));
@@ -110,6 +135,7 @@ impl QueryHandler {
                 serde_json::to_vec(&true)
             }
             Some(ClusterQuery::GiveUpValues) => serde_json::to_vec(&self.give_up_values().await),
+            Some(ClusterQuery::Forget { node }) => serde_json::to_vec(&self.forget(node).await),
             None => Ok(UNKNOWN_QUERY_RESPONSE.to_vec()),
         };
         response.unwrap_or_else(|_| UNKNOWN_QUERY_RESPONSE.to_vec()).into()

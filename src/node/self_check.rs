@@ -13,7 +13,7 @@ use orbweb_config::{Config, Namespace, SecretString};
 use orbweb_gateway::ConnectionLimits;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_protocol::time::WallClock;
-use orbweb_transport::{LinkStatus, Peers};
+use orbweb_transport::{DialFailure, LinkStatus, Peers};
 
 /// The maximum number of unreachable addresses to report. The first few are enough for a diagnosis.
 const UNREACHABLE_MAX: usize = 8;
@@ -62,7 +62,12 @@ impl SelfCheck {
         }
     }
 
-    pub(super) fn report(&self, peers: Option<&Peers>, links: &[LinkStatus]) -> Diagnostics {
+    pub(super) fn report(
+        &self,
+        peers: Option<&Peers>,
+        links: &[LinkStatus],
+        unreachable: &[DialFailure],
+    ) -> Diagnostics {
         let with_setting = |setting: &'static str| {
             move |(certificate, seconds_left): (&str, i64)| {
                 (format!("{setting} ({certificate})"), seconds_left)
@@ -73,7 +78,6 @@ impl SelfCheck {
             self.certificate.as_ref().map(|it| it.seconds_left()).unwrap_or_default();
         let client_certificates =
             client_certificates.into_iter().map(with_setting("client.tls.cert"));
-        let unreachable = peers.map(Peers::dial_failures).unwrap_or_default();
         Diagnostics {
             clock_ms: self.now_ms(),
             heard_ms: None,

@@ -410,6 +410,7 @@ fn start_diagnostics<L: Listener>(
         memory: memory.clone(),
         ports: node.ports.clone(),
         jwks: node.jwks.clone(),
+        membership: node.membership.as_ref().map(|it| (it.snapshots(), it.forget_sender())),
     });
     let sources = event_log::Sources {
         node: name.clone(),

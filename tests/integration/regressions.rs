@@ -90,6 +90,7 @@ impl Cluster {
             has_older_nodes: false,
             names: self.machines.keys().map(|node| (*node, id(*node).name)).collect(),
             dead: vec![],
+            zones: Default::default(),
             memberships: None,
             absent: Vec::new(),
             planned: placement.clone(),

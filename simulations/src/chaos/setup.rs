@@ -36,6 +36,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
         clock_skew: false,
         foreign_nodes: 0,
+        zones: None,
         partition,
         network_quality: NetworkQuality::default(),
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_ownership::serving::Serving;
+use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::peer::{Change, SlotTail};
@@ -69,13 +70,13 @@ pub(crate) fn publication<'a>(
     })
 }
 
-/// Checks that at least `copies` of these nodes store the write.
+/// Checks that at least `copies` of these nodes store the write. Returns those that do.
 pub(crate) fn check(
     nodes: &[(Incarnation, &StateMachine)],
     slot: Slot,
     write: AckedWrite<'_>,
     copies: u8,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<Incarnation>> {
     let stamp = match write {
         AckedWrite::Publication(..) => None,
         AckedWrite::Change(user, change, known) => {
@@ -103,6 +104,15 @@ pub(crate) fn check(
     ensure!(
         replicas.len() >= usize::from(copies),
         "I4: {copies} replicas were acknowledged for {write:?}, but only {replicas:?} store it"
+    );
+    Ok(replicas)
+}
+
+/// I20: checks that the replicas of a write are in two zones, if its owner sees two.
+pub(crate) fn check_zones(cluster: &ClusterState, replicas: &[Incarnation]) -> anyhow::Result<()> {
+    ensure!(
+        !cluster.requires_two_zones() || cluster.zones.span_two(replicas.iter().copied()),
+        "I20: only {replicas:?} store an acknowledged write, and they share a zone"
     );
     Ok(())
 }

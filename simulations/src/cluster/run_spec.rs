@@ -39,6 +39,8 @@ impl RunSpec {
             // A node that restarts with its disk has data that the others may have dropped in the meantime.
             Scenario::RollingRestart if self.seed.is_multiple_of(2) => generated.with_disks(),
             Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
+            Scenario::SlowNode => generated.with_disks(),
+            Scenario::ZoneLoss => Setup { nodes: 6, copies: 2, ..generated },
             Scenario::Clocks => generated.with_clock_skew(),
             Scenario::Strangers => generated.with_foreign_cluster(),
             Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {

@@ -29,6 +29,7 @@ mod records;
 mod rolling_restart;
 mod slow_clients;
 mod slow_link;
+mod slow_node;
 mod smoke;
 mod split_halves;
 mod standstill;
@@ -37,6 +38,7 @@ mod strangers;
 mod swarm;
 mod three_way;
 mod upgrade;
+mod zone_loss;
 
 use anyhow::ensure;
 use orbweb_config::Partition;
@@ -102,6 +104,8 @@ async fn dispatch(
         Scenario::Standstill => standstill::run(cluster).await,
         Scenario::Pause => pause::run(cluster).await,
         Scenario::Starvation => starvation::run(cluster).await,
+        Scenario::SlowNode => slow_node::run(cluster).await,
+        Scenario::ZoneLoss => zone_loss::run(cluster).await,
         Scenario::HotChannel => hot_channel::run(cluster).await,
         Scenario::Records => records::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,

@@ -73,6 +73,8 @@ pub(crate) struct Setup {
     pub(crate) foreign_nodes: usize,
     /// Which sides serve during a network partition.
     pub(crate) partition: Partition,
+    /// The number of zones to which newly started nodes are assigned in turn.
+    pub(crate) zones: Option<usize>,
 }
 
 impl Setup {
@@ -102,6 +104,7 @@ impl Setup {
             versions: PROTOCOL_MIN..=PROTOCOL_MAX,
             clock_skew: false,
             foreign_nodes: 0,
+            zones: None,
             partition: match rng.random_bool(0.3) {
                 true => Partition::Majority,
                 false => Partition::Serve,
@@ -240,6 +243,7 @@ impl Setup {
             slots: self.slots,
             copies: self.copies,
             partition: self.partition,
+            zone: self.zones.map(|zones| format!("z{}", node % zones)),
             data_dir: self.data_dir.clone(),
             client: config::ClientConfig {
                 allow_anonymous: true,

@@ -41,6 +41,7 @@ pub(super) struct Node {
     pub(super) state: State,
     /// Its configured replication factor.
     copies: u8,
+    zone: Option<Arc<str>>,
     /// The members as this node sees them.
     pub(super) members: BTreeMap<Incarnation, MemberInfo>,
     pub(super) gate: ServingGate,
@@ -60,7 +61,7 @@ pub(super) struct Node {
 impl Node {
     /// The node as seen by others who believe that it is in this state.
     pub(super) fn member_info(&self, state: State) -> MemberInfo {
-        MemberInfo { id: self.id.clone(), state, copies: self.copies }
+        MemberInfo { id: self.id.clone(), state, copies: self.copies, zone: self.zone.clone() }
     }
 }
 
@@ -102,7 +103,8 @@ impl World {
             isolated.into_iter().filter(|n| n.paused.is_none()).map(member_info).collect();
         let mut members: BTreeMap<Incarnation, MemberInfo> =
             members.into_iter().map(|n| (n.id.incarnation, member_info(n))).collect();
-        members.insert(node, MemberInfo { id: id.clone(), state, copies });
+        let zone = number.checked_rem(self.config.zones).map(|zone| Arc::from(zone.to_string()));
+        members.insert(node, MemberInfo { id: id.clone(), state, copies, zone: zone.clone() });
         self.log(format_args!("{id} starts with replication factor {copies}"));
         let (seeded, gate_decision, serving) = (!first || self.config.partitions, None, None);
         let (ticks, paused, stall) = (0, None, StallDetector::new(GOSSIP_INTERVAL_MS));
@@ -112,6 +114,7 @@ impl World {
             machine,
             state,
             copies,
+            zone,
             members,
             gate,
             majority: MajorityState::default(),
@@ -335,6 +338,7 @@ impl World {
                         write,
                         copies,
                     )
+                    .and_then(|replicas| self.check_zones(owner, &replicas))
                     .with_context(|| format!("{owner:?} acknowledges {position:?}"))
                 })
             }
@@ -362,7 +366,13 @@ impl World {
         // The node may itself have been paused since it received the result.
         let replicas = self.replica_nodes(2 * self.death_detection_ms());
         replication::check(&replicas, channel.slot(self.config.slots), write, copies)
-            .with_context(|| format!("{node:?} acknowledges to a client"))
+            .with_context(|| format!("{node:?} acknowledges to a client"))?;
+        Ok(())
+    }
+
+    fn check_zones(&self, owner: Incarnation, replicas: &[Incarnation]) -> anyhow::Result<()> {
+        let Some(owner) = self.nodes.get(&owner) else { return Ok(()) };
+        replication::check_zones(owner.machine.ownership().cluster_state(), replicas)
     }
 
     fn check_replica_count(&self, owner: Incarnation, copies: u8) -> anyhow::Result<()> {

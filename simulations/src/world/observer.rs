@@ -144,7 +144,7 @@ impl World {
         if !is_preferred_owner || ownership.replication_report().repairable > 0 {
             return None;
         }
-        let replicas = cluster.placement.preference_list(slot).take(cluster.copies.into());
+        let replicas = cluster.designated_replicas(slot);
         replicas.map(|node| self.can_reach(me, node).then(|| self.nodes[&node].number)).collect()
     }
 

@@ -112,6 +112,7 @@ pub(crate) fn measure(nodes: usize, seed: u64) -> anyhow::Result<ScalingReport> 
         slots: SLOTS,
         copies: 2,
         copies_vary: false,
+        zones: 0,
         channels: 100,
         capped_channels: 0,
         expiring_channels: 0,

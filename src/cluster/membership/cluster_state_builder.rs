@@ -6,10 +6,12 @@ use std::sync::Arc;
 use super::metadata::MemberState;
 use super::older_nodes::OlderNodes;
 use super::snapshot::Snapshot;
+use super::standby::Impairment;
 use orbweb_ownership::placement::{Placement, Ring};
 use orbweb_ownership::serving::{Observation, ServingGate};
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
+use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
@@ -33,22 +35,23 @@ pub struct PlacementCache {
 const PLACEMENTS_MAX: usize = 4;
 
 impl PlacementCache {
-    /// Returns the placement of a view, and computes it only on a cache miss.
-    pub fn placement(&mut self, view: &View, slots: u16) -> Arc<Placement> {
+    /// Returns the placement of a view, and computes it only on a cache miss. The view determines the zones of its
+    /// members.
+    pub fn placement(&mut self, view: &View, zones: &Zones, slots: u16) -> Arc<Placement> {
         let hash = view.hash();
         let cached = self.recent.iter().position(|&(h, s, _)| (h, s) == (hash, slots));
         let placement = match cached {
             Some(index) => self.recent.remove(index).2,
-            None => Arc::new(self.compute(view, slots)),
+            None => Arc::new(self.compute(view, zones, slots)),
         };
         self.recent.insert(0, (hash, slots, placement.clone()));
         self.recent.truncate(PLACEMENTS_MAX);
         placement
     }
 
-    fn compute(&mut self, view: &View, slots: u16) -> Placement {
-        let cached = self.ring.as_ref().and_then(|ring| ring.try_placement(view, slots));
-        cached.unwrap_or_else(|| self.ring.insert(Ring::new(view, slots)).placement(view))
+    fn compute(&mut self, view: &View, zones: &Zones, slots: u16) -> Placement {
+        let cached = self.ring.as_ref().and_then(|ring| ring.try_placement(view, zones, slots));
+        cached.unwrap_or_else(|| self.ring.insert(Ring::new(view, slots)).placement(view, zones))
     }
 }
 
@@ -66,7 +69,7 @@ fn build_cluster_state(
     // A node whose disk has failed gets no slot snapshots, so it doesn't join. It still reports which data it has.
     let writable =
         snapshot.joining().filter(|member| member.metadata.headroom != Headroom::DiskFailed);
-    let joining: Vec<Member> = writable.map(|member| member.to_view_member()).collect();
+    let mut joining: Vec<Member> = writable.map(|member| member.to_view_member()).collect();
     let planned = View::new(view.members().iter().chain(&joining).cloned());
     let copies = snapshot.replication_factor();
     let serving = gate.observe(
@@ -83,14 +86,23 @@ fn build_cluster_state(
             leaving: &snapshot.leaving_names(),
         },
     );
+    // A member on probation gets replicas of its slots in advance, as a joining one does.
+    let on_standby =
+        snapshot.members.iter().filter(|member| view.is_standby(member.id.incarnation));
+    let (returning, impaired): (Vec<_>, Vec<_>) =
+        on_standby.partition(|member| member.metadata.impairment == Some(Impairment::Probation));
+    joining.extend(returning.into_iter().map(|member| member.to_view_member()));
+    let planned = planned.with_standby(impaired.into_iter().map(|member| member.id.incarnation));
+    let zones = snapshot.zones();
     ClusterState {
         has_older_nodes: false,
         names: BTreeMap::new(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         memberships: snapshot.stable_memberships.clone(),
         absent: snapshot.missing_seeds.clone(),
-        placement: cache.placement(view, slots),
-        planned: cache.placement(&planned, slots),
+        placement: cache.placement(view, &zones, slots),
+        planned: cache.placement(&planned, &zones, slots),
+        zones,
         view: view.clone(),
         joining,
         live: snapshot.members.iter().map(|member| member.id.incarnation).collect(),
@@ -184,7 +196,7 @@ impl ClusterStateBuilder {
     }
 }
 
-/// Equal views have equal placements, and equal live nodes have equal names, so those needn't be compared.
+/// Equal views have equal placements, and equal live nodes have equal names and zones, so those needn't be compared.
 fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
     left.view == right.view
         && left.joining == right.joining

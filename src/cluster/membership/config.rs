@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
-use orbweb_config::Partition;
+use orbweb_config::{Partition, ZONE_BYTES_MAX};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_runtime::memory::Headroom;
 use orbweb_runtime::tasks::Spawner;
@@ -45,6 +45,8 @@ pub struct MembershipConfig {
     pub slots: u16,
     /// This node's relative share of the ring, 1 to 64.
     pub weight: u16,
+    /// This node's zone, if it has one.
+    pub zone: Option<Arc<str>>,
     /// Which sides of a network partition keep serving.
     pub partition: Partition,
     /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
@@ -106,6 +108,7 @@ impl MembershipConfig {
             copies: 2,
             slots: orbweb_protocol::ids::SLOTS_DEFAULT,
             weight: 1,
+            zone: None,
             partition: Partition::default(),
             gatewayworker: None,
             redis: None,
@@ -145,6 +148,8 @@ impl MembershipConfig {
             copies: self.copies,
             slots: self.slots,
             weight: self.weight,
+            zone: self.zone.clone(),
+            impairment: None,
             headroom: Headroom::Enough,
             gatewayworker: self.gatewayworker,
             redis: self.redis.clone(),
@@ -158,6 +163,10 @@ impl MembershipConfig {
         }
         if !(1..=WEIGHT_MAX).contains(&self.weight) {
             return Err(MembershipError::Weight(self.weight));
+        }
+        let zone_bytes = self.zone.as_deref().map(str::len);
+        if let Some(bytes) = zone_bytes.filter(|bytes| !(1..=ZONE_BYTES_MAX).contains(bytes)) {
+            return Err(MembershipError::Zone(bytes));
         }
         let interval = self.detector.gossip_interval.as_millis();
         if !(20..=5_000).contains(&interval) {

@@ -21,8 +21,9 @@ use super::metadata::{self, MemberMetadata, MemberState};
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot};
 use super::stall::TICK_MS;
+use super::standby::LocalHealth;
 use super::transport::ChannelTransport;
-use orbweb_protocol::ids::NodeId;
+use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::reachability::ProbeResult;
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
@@ -51,6 +52,8 @@ pub(super) struct GossipContext {
     pub(super) state: Arc<watch::Sender<MemberState>>,
     pub(super) headroom: watch::Receiver<Headroom>,
     pub(super) gateways: watch::Receiver<Vec<SocketAddrV4>>,
+    pub(super) local_health: watch::Receiver<LocalHealth>,
+    pub(super) forgotten: mpsc::Receiver<NodeName>,
     pub(super) stop: CancellationToken,
 }
 
@@ -204,6 +207,10 @@ impl GossipTask {
                 Ok(()) = self.state.changed() => {}
                 Ok(()) = self.context.headroom.changed() => {}
                 Ok(()) = self.context.gateways.changed() => {}
+                Ok(()) = self.context.local_health.changed() => {
+                    self.member_tracker.set_local_health(*self.context.local_health.borrow_and_update());
+                }
+                Some(name) = self.context.forgotten.recv() => self.member_tracker.forget(&name),
                 _ = tick.tick() => is_tick = true,
             }
             let now = self.now();
@@ -274,6 +281,9 @@ impl GossipTask {
                 state.set(metadata::MEMBER_DIGEST, metadata.encode_member_digest());
                 state.set(metadata::DISTRUSTED, metadata.encode_distrusted());
                 state.set(metadata::STATE, metadata.encode_state());
+                if metadata.impairment != announced.impairment {
+                    state.set(metadata::IMPAIRMENT, metadata.encode_impairment());
+                }
                 if metadata.stable_memberships != announced.stable_memberships {
                     state.set(metadata::STABLE_MEMBERSHIPS, metadata.encode_stable_memberships());
                 }
@@ -346,6 +356,19 @@ fn log_changes(before: &Snapshot, after: &Snapshot) {
     if before.view != after.view {
         let names: Vec<&str> = after.view.members().iter().map(|m| m.id.name.as_str()).collect();
         tracing::info!(hash = format_args!("{:016x}", after.view.hash()), ?names, "view.changed");
+    }
+    for member in &after.members {
+        let node = member.id.incarnation;
+        match (before.view.is_standby(node), after.view.is_standby(node)) {
+            (false, true) => {
+                let cause = member.metadata.encode_impairment();
+                tracing::warn!(peer = %member.id, cause, "member.standby");
+            }
+            (true, false) if after.view.contains(node) => {
+                tracing::info!(peer = %member.id, "member.active");
+            }
+            _ => {}
+        }
     }
     if let (None, Some(replacement)) = (&before.replaced_by, &after.replaced_by) {
         tracing::error!(node = %after.me, by = %replacement.id, address = %replacement.address, "node.replaced");

@@ -10,7 +10,7 @@
 //! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`stall`] (detects stalls of
 //!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
-//!   the view), [`relay`] (which nodes are reached through others). It asks [`orbweb_ownership::quorum`] whether this
+//!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others). It asks [`orbweb_ownership::quorum`] whether this
 //!   side of a partition may serve.
 //! - [`seeds`]: resolves the seed addresses; [`discovery`]: which addresses to try next; [`transport`]: chitchat's socket;
 //!   `live_nodes`: the nodes that chitchat reports as live; `gossip`: the task.
@@ -28,7 +28,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::sync::DropGuard;
 
-use orbweb_protocol::ids::NodeId;
+use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::reachability::ProbeResult;
 use orbweb_runtime::memory::Headroom;
 
@@ -49,6 +49,7 @@ pub mod relay;
 pub mod seeds;
 pub mod snapshot;
 pub mod stall;
+pub mod standby;
 pub mod transport;
 pub mod view_tracker;
 
@@ -78,6 +79,9 @@ pub enum MembershipError {
     /// A weight outside the allowed range.
     #[error("weight is {0}, expected 1 to {max}", max = metadata::WEIGHT_MAX)]
     Weight(u16),
+    /// A zone that is empty, or too long to gossip.
+    #[error("zone is {0} bytes long, expected 1 to {max}", max = orbweb_config::ZONE_BYTES_MAX)]
+    Zone(usize),
     /// A gossip interval outside the range that the failure detector supports.
     #[error("gossip interval is {0} ms, expected 20 to 5000")]
     GossipInterval(u128),
@@ -90,6 +94,8 @@ pub struct Membership {
     state: Arc<watch::Sender<MemberState>>,
     headroom: watch::Sender<Headroom>,
     gateways: watch::Sender<Vec<SocketAddrV4>>,
+    local_health: watch::Sender<standby::LocalHealth>,
+    forgotten: mpsc::Sender<NodeName>,
     stop: DropGuard,
     task: JoinHandle<()>,
 }
@@ -118,6 +124,8 @@ impl Membership {
         let state = Arc::new(watch::Sender::new(state));
         let headroom = watch::Sender::new(Headroom::Enough);
         let gateways = watch::Sender::new(Vec::new());
+        let local_health = watch::Sender::default();
+        let (forgotten, forgotten_rx) = mpsc::channel(1);
         let spawner = config.spawner.clone();
         let stop = CancellationToken::new();
         let gossip_task = gossip::GossipTask::new(gossip::GossipContext {
@@ -132,6 +140,8 @@ impl Membership {
             state: state.clone(),
             headroom: headroom.subscribe(),
             gateways: gateways.subscribe(),
+            local_health: local_health.subscribe(),
+            forgotten: forgotten_rx,
             stop: stop.clone(),
             linked,
             probe_results,
@@ -139,7 +149,16 @@ impl Membership {
         });
         let snapshots = gossip_task.snapshots();
         let task = spawner.spawn_critical("membership", gossip_task.run());
-        Ok(Self { snapshots, state, headroom, gateways, stop: stop.drop_guard(), task })
+        Ok(Self {
+            snapshots,
+            state,
+            headroom,
+            gateways,
+            local_health,
+            forgotten,
+            stop: stop.drop_guard(),
+            task,
+        })
     }
 
     /// Subscribes to membership snapshots.
@@ -171,6 +190,16 @@ impl Membership {
     /// Returns the sender through which the node announces the PHP gateways that are registered with it.
     pub fn gateways_sender(&self) -> watch::Sender<Vec<SocketAddrV4>> {
         self.gateways.clone()
+    }
+
+    /// Returns the sender through which the node reports the state of its disk and its replicas.
+    pub fn local_health_sender(&self) -> watch::Sender<standby::LocalHealth> {
+        self.local_health.clone()
+    }
+
+    /// Returns the sender for the names of lost members that won't return. Their addresses are no longer dialed.
+    pub fn forget_sender(&self) -> mpsc::Sender<NodeName> {
+        self.forgotten.clone()
     }
 
     /// Announces that this node is leaving. It drops out of every view within a few gossip intervals. It keeps

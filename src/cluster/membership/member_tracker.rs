@@ -13,11 +13,12 @@ use super::relay::relays;
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest};
 use super::stall::StallDetector;
+use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
 use super::view_tracker::ViewTracker;
 use orbweb_config::Partition;
 use orbweb_ownership::quorum::{Quorum, QuorumObservation};
 use orbweb_ownership::view::{Candidate, NameHash, View};
-use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
 use orbweb_protocol::time::Millis;
 
@@ -61,10 +62,10 @@ pub struct Inputs<'a> {
     pub healthy: bool,
 }
 
-/// The incarnation that was lost at an address, and when.
-#[derive(Clone, Copy, Debug)]
+/// The member that was lost at an address, and when.
+#[derive(Clone, Debug)]
 struct LostMember {
-    node: Incarnation,
+    id: NodeId,
     lost_at: Millis,
 }
 
@@ -75,6 +76,8 @@ pub struct MemberTracker {
     generation: u64,
     gossip_interval_ms: u64,
     stall_detector: StallDetector,
+    impairment: ImpairmentTracker,
+    local_health: LocalHealth,
     liveness: Liveness,
     confirmed_deaths: ConfirmedDeaths,
     rejoin_barrier: RejoinBarrier,
@@ -105,6 +108,8 @@ impl MemberTracker {
             generation: config.generation,
             gossip_interval_ms,
             stall_detector: StallDetector::new(gossip_interval_ms),
+            impairment: ImpairmentTracker::default(),
+            local_health: LocalHealth::default(),
             liveness: Liveness::new(millis(config.detector.suspicion_timeout)),
             confirmed_deaths: ConfirmedDeaths::new(&config.detector),
             rejoin_barrier: RejoinBarrier::new(gossip_interval_ms),
@@ -121,6 +126,16 @@ impl MemberTracker {
     /// This node, with the metadata that it gossips.
     pub fn me(&self) -> &LiveMember {
         &self.me
+    }
+
+    /// Records the state of this node's disk and replicas.
+    pub fn set_local_health(&mut self, health: LocalHealth) {
+        self.local_health = health;
+    }
+
+    /// Stops dialing a lost member.
+    pub fn forget(&mut self, name: &NodeName) {
+        self.lost.retain(|_, lost| lost.id.name != *name);
     }
 
     /// Records that an input or the snapshot has changed.
@@ -160,6 +175,8 @@ impl MemberTracker {
         };
         let candidates = up.map(candidate).collect();
         let view = self.view_tracker.observe(now, candidates);
+        let standby = choose_standby(&view, &members);
+        let view = view.with_standby(standby);
         let distrusted = self.view_tracker.distrusted();
         if self.me.metadata.distrusted != distrusted {
             Arc::make_mut(&mut self.me).metadata.distrusted = distrusted;
@@ -179,6 +196,11 @@ impl MemberTracker {
             has_seeds: inputs.seeds.has_remote,
             has_link: !inputs.linked.is_empty(),
             dead: self.confirmed_deaths.dead(),
+            lost: self
+                .lost
+                .iter()
+                .map(|(address, lost)| (*address, lost.id.name.clone()))
+                .collect(),
             stalled,
             gossip_interval_ms: self.gossip_interval_ms,
             healthy: inputs.healthy,
@@ -217,6 +239,14 @@ impl MemberTracker {
         };
         let mut metadata = self.me.metadata.clone();
         (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
+        // A node that is joining or leaving gets no slots anyway.
+        metadata.impairment = match inputs.state {
+            MemberState::Up => {
+                let stalls = self.stall_detector.stalls_repeatedly(now);
+                self.impairment.observe(now, stalls, self.local_health)
+            }
+            MemberState::Recovering | MemberState::Joining | MemberState::Leaving => None,
+        };
         if metadata != self.me.metadata {
             Arc::make_mut(&mut self.me).metadata = metadata;
         }
@@ -278,8 +308,7 @@ impl MemberTracker {
         for dead in self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths)
         {
             if dead.metadata.state != MemberState::Leaving {
-                self.lost
-                    .insert(dead.address, LostMember { node: dead.id.incarnation, lost_at: now });
+                self.lost.insert(dead.address, LostMember { id: dead.id.clone(), lost_at: now });
             }
         }
         let others = self
@@ -290,7 +319,7 @@ impl MemberTracker {
         self.update_own_metadata(now, inputs, &members);
         members.push(self.me.clone());
         self.rejoin_barrier.filter(now, &mut members, |member| {
-            self.lost.get(&member.address).is_some_and(|lost| lost.node == member.id.incarnation)
+            self.lost.get(&member.address).is_some_and(|lost| lost.id == member.id)
         });
         members.sort_by(|left, right| left.id.cmp(&right.id));
         let digest = Some(member_digest(&members));

@@ -3,10 +3,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddrV4;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use thiserror::Error;
 use tokio::sync::watch;
 
+use super::standby::Impairment;
+use orbweb_config::ZONE_BYTES_MAX;
 use orbweb_ownership::quorum::{NAMES_MAX, Names};
 use orbweb_ownership::view::{IncarnationHash, Links, NameHash};
 use orbweb_protocol::ids::Incarnation;
@@ -86,6 +89,10 @@ pub struct MemberMetadata {
     pub slots: u16,
     /// Its relative share of the ring.
     pub weight: u16,
+    /// Its zone, if it has one.
+    pub zone: Option<Arc<str>>,
+    /// Why it should own no slots, if it is impaired.
+    pub impairment: Option<Impairment>,
     /// Whether it has memory for more data. A member that doesn't gossip this has enough.
     pub headroom: Headroom,
     /// The address at which GatewayWorker's PHP workers reach it, if it serves them.
@@ -152,6 +159,9 @@ const PROTOCOL: &str = "proto";
 const COPIES: &str = "copies";
 const SLOTS: &str = "slots";
 const WEIGHT: &str = "weight";
+const ZONE: &str = "zone";
+/// Gossip key of the impairment.
+pub(super) const IMPAIRMENT: &str = "impaired";
 /// Gossip key of the stable memberships.
 pub(super) const STABLE_MEMBERSHIPS: &str = "stable";
 /// Gossip key of the headroom.
@@ -177,6 +187,13 @@ impl MemberMetadata {
             (DISTRUSTED, self.encode_distrusted()),
             (STATE, self.state.as_str().to_owned()),
         ];
+        if let Some(zone) = &self.zone {
+            // Gossip delivers keys in this order, so no peer sees the member without its zone.
+            pairs.insert(0, (ZONE, zone.to_string()));
+        }
+        if self.impairment.is_some() {
+            pairs.push((IMPAIRMENT, self.encode_impairment().to_owned()));
+        }
         if self.unlinked.is_some() {
             pairs.push((UNLINKED, self.encode_unlinked()));
         }
@@ -204,6 +221,11 @@ impl MemberMetadata {
     /// Encodes the value of [`STATE`].
     pub(super) fn encode_state(&self) -> &'static str {
         self.state.as_str()
+    }
+
+    /// Encodes the value of [`IMPAIRMENT`].
+    pub(super) fn encode_impairment(&self) -> &'static str {
+        self.impairment.map_or("", Impairment::as_str)
     }
 
     /// Encodes the value of [`LINKS`].
@@ -283,6 +305,10 @@ impl MemberMetadata {
             slots: parse_number(SLOTS, required(SLOTS)?)?,
             weight,
             headroom: parse_headroom(value_of(HEADROOM), value_of(VALUE_HEADROOM)),
+            zone: value_of(ZONE)
+                .filter(|it| (1..=ZONE_BYTES_MAX).contains(&it.len()))
+                .map(Arc::from),
+            impairment: value_of(IMPAIRMENT).and_then(Impairment::parse),
             // Workers can only be given an IPv4 address, so any other value is ignored.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
             redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::metadata::{MemberDigest, MemberMetadata, MemberState};
 use orbweb_ownership::quorum::Names;
 use orbweb_ownership::view::{Member, NameHash, View};
+use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::link::PROTOCOL_OF_REPLICA_SETS;
 use orbweb_protocol::reachability::DialTarget;
@@ -97,6 +98,8 @@ pub struct Snapshot {
     pub has_link: bool,
     /// Incarnations that are confirmed dead. For a while, gossip that reports them as live is ignored.
     pub dead: Vec<NodeId>,
+    /// The members that were declared dead without having left, by the addresses that are still dialed for them.
+    pub lost: BTreeMap<SocketAddr, NodeName>,
     /// Whether this node's own ticks were late. Its information may then be stale, so it declares no node dead.
     pub stalled: bool,
     /// The interval between gossip rounds. Information may be a few rounds old.
@@ -162,6 +165,12 @@ impl Snapshot {
         let headrooms =
             self.members.iter().map(|member| (member.id.incarnation, member.metadata.headroom));
         headrooms.filter(|(_, headroom)| *headroom != Headroom::Enough).collect()
+    }
+
+    /// The zones of the live members.
+    pub fn zones(&self) -> Zones {
+        let zone = |it: &Arc<LiveMember>| Some((it.id.incarnation, it.metadata.zone.clone()?));
+        self.members.iter().filter_map(zone).collect()
     }
 
     /// The names of the leaving members.

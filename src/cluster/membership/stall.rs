@@ -12,6 +12,13 @@ pub const GRACE_MS_MAX: u64 = 2_000;
 /// Number of gossip rounds until this node has received heartbeats from all peers again.
 const GRACE_ROUNDS: u64 = 3;
 
+/// A stall continues a series if the node has served for less than this since the last one.
+const SERIES_GAP_MS: u64 = 300;
+/// A series impairs the node once it has this many stalls, and has lasted this long. Others then take over its slots
+/// before the requests from the start of the series time out.
+const SERIES_STALLS_MIN: u32 = 3;
+const SERIES_MS_MIN: u64 = 2_000;
+
 /// Detects from the times at which it is called whether this process was stalled.
 #[derive(Clone, Debug)]
 pub struct StallDetector {
@@ -19,6 +26,8 @@ pub struct StallDetector {
     last_tick: Option<Millis>,
     stalled_until: Millis,
     outage_grace_until: Millis,
+    /// When the last series of stalls began, and how many it has.
+    series: (Millis, u32),
 }
 
 impl StallDetector {
@@ -29,6 +38,7 @@ impl StallDetector {
             last_tick: None,
             stalled_until: Millis(0),
             outage_grace_until: Millis(0),
+            series: (Millis(0), 0),
         }
     }
 
@@ -38,12 +48,29 @@ impl StallDetector {
         let delay_ms = self.last_tick.map_or(0, |last| now.since(last).saturating_sub(TICK_MS));
         self.last_tick = Some(now);
         if delay_ms > self.gossip_interval_ms.max(STALL_THRESHOLD_MS) {
+            self.extend_series(Millis(now.0 - delay_ms));
             self.record_outage(now, delay_ms);
         } else if delay_ms > STALL_THRESHOLD_MS {
             // The process didn't miss a whole round, so its peers don't seem silent to it.
             self.stalled_until = self.stalled_until.max(now + delay_ms);
         }
         now < self.stalled_until && !is_disabled(Rule::DetectOwnStall)
+    }
+
+    fn extend_series(&mut self, stalled_at: Millis) {
+        let (began_at, stalls) = self.series;
+        let continues = stalls > 0 && stalled_at.since(self.outage_grace_until) < SERIES_GAP_MS;
+        self.series =
+            if continues { (began_at, stalls.saturating_add(1)) } else { (stalled_at, 1) };
+    }
+
+    /// Whether stalls follow each other so closely that this node hardly serves. One stall isn't enough, however long
+    /// it is: the peers declare such a node dead.
+    pub fn stalls_repeatedly(&self, now: Millis) -> bool {
+        let (began_at, stalls) = self.series;
+        stalls >= SERIES_STALLS_MIN
+            && now.since(began_at) >= SERIES_MS_MIN
+            && now < self.outage_grace_until
     }
 
     /// The end of the grace period after a stall longer than a gossip round. A shorter stall makes no peer seem silent.
@@ -97,6 +124,21 @@ mod tests {
             let is_over = tick * TICK_MS == GRACE_MS_MAX + 3 * 5_000;
             assert_eq!(detector.observe(Millis(8_000 + tick * TICK_MS)), !is_over);
         }
+    }
+
+    #[test]
+    fn only_stalls_that_follow_each_other_closely_impair_a_node() {
+        let impaired_at = |held_ms: u64, free_ms: u64| {
+            let mut detector = StallDetector::new(100);
+            let ticks = (0..20_000).step_by(TICK_MS as usize);
+            ticks.filter(|ms| ms % (held_ms + free_ms) < free_ms).find(|ms| {
+                detector.observe(Millis(*ms));
+                detector.stalls_repeatedly(Millis(*ms))
+            })
+        };
+        assert_eq!(impaired_at(250, 450), Some(450 + SERIES_MS_MIN));
+        assert_eq!(impaired_at(250, 2_000), None);
+        assert_eq!(impaired_at(6_000, 5_000), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The health of disk writes, for the status, for Prometheus, and for the readiness of a node that depends on its disk.
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub struct DiskHealth {
     /// The sync interval. If it is zero, the node acknowledges only what is on disk.
     sync_interval: Duration,
     last_write: watch::Sender<LastWrite>,
+    /// Whether the current or the last write has taken so long that requests which wait for it may time out.
+    is_slow: AtomicBool,
     /// The cluster time at which the disk was last up to date.
     synced_ms: AtomicU64,
     stats: DiskStats,
@@ -52,6 +54,7 @@ impl DiskHealth {
             former_name,
             sync_interval,
             last_write: watch::Sender::default(),
+            is_slow: AtomicBool::new(false),
             synced_ms: AtomicU64::new(0),
             stats: DiskStats::default(),
             restore_blocker: Mutex::default(),
@@ -78,6 +81,17 @@ impl DiskHealth {
     /// Records that a write hangs. It may still complete.
     pub fn record_hang(&self) {
         self.last_write.send_replace(LastWrite::Failed("a write hangs".to_owned()));
+    }
+
+    /// Records whether a write is slow.
+    pub fn set_slow(&self, is_slow: bool) {
+        self.is_slow.store(is_slow, Ordering::Relaxed);
+    }
+
+    /// Whether acknowledgements wait for this disk, and its writes are slow or fail.
+    pub fn blocks_acknowledgements(&self) -> bool {
+        let has_failed = matches!(*self.last_write.borrow(), LastWrite::Failed(_));
+        self.sync_interval.is_zero() && (has_failed || self.is_slow.load(Ordering::Relaxed))
     }
 
     /// How many seconds the disk lags behind memory.

@@ -308,6 +308,8 @@ pub struct StateMachineStatus {
     pub owned_ranges: Arc<[SlotRange]>,
     /// The number of slots being claimed.
     pub slots_claiming: u32,
+    /// Whether this node is about to get slots, and doesn't have replicas of all of them yet.
+    pub is_catching_up: bool,
     /// The number of streams stored on this node, as owner or not.
     pub streams: u64,
     /// The number of pending requests from local clients.

@@ -261,6 +261,7 @@ impl StateMachine {
             slots_owned: roles.owned,
             owned_ranges: roles.ranges,
             slots_claiming: roles.claiming,
+            is_catching_up: self.ownership.is_catching_up(),
             streams: usage.streams,
             pending: (self.router.operations.len() + self.router.queries.len()) as u64,
             parked,

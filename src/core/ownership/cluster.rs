@@ -6,3 +6,4 @@ pub(crate) mod ranges;
 pub mod serving;
 pub mod state;
 pub mod view;
+pub mod zones;

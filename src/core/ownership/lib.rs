@@ -60,6 +60,14 @@
 //! by node. All nodes use the smallest value of any live node (`cluster/state.rs`). For a moment after a change, they
 //! may use different values. An acknowledged change then has at least as many replicas as the smaller value requires.
 //!
+//! **Zones.** Nodes may name their zone (`cluster/zones.rs`). If an owner and its followers are all in one zone, the next
+//! node on the ring from another zone is a follower, too (`cluster/state.rs`). While the view has two zones, a change is
+//! committed only when nodes of two zones store it (`slot/zones.rs`). Zones move no owner.
+//!
+//! **Standby.** A member that can't do its part stays in the view, so it counts towards every quorum. But it comes last
+//! in each preference list (`cluster/placement.rs`), so the others claim its slots. Before it returns, it catches up like
+//! a joining node (`procedures/learner.rs`).
+//!
 //! **Values.** The owner executes a request on a slot's values (`slot/values/execution.rs`), and logs the result together
 //! with the reply (`slot/values.rs`). So the next owner can respond to a retry with the original reply
 //! (`data/values/replies.rs`). Only a replica set that is registered with a majority can commit values
@@ -111,7 +119,7 @@ mod procedures;
 mod slot;
 pub mod validate;
 
-pub use cluster::{placement, quorum, serving, state, view};
+pub use cluster::{placement, quorum, serving, state, view, zones};
 pub use data::{slot_data, stream, user, values};
 pub use procedures::claim::MissingValues;
 pub use procedures::claim::{IncomingPrepare, LocalInterest};

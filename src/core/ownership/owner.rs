@@ -332,6 +332,11 @@ impl Ownership {
         self.node.departures.has_recent_failures(now)
     }
 
+    /// Whether this node is about to get slots, and doesn't have replicas of all of them yet.
+    pub fn is_catching_up(&self) -> bool {
+        self.learner.is_catching_up(&self.node)
+    }
+
     /// The latest cluster state.
     pub fn cluster_state(&self) -> &ClusterState {
         &self.node.cluster

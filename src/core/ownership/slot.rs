@@ -34,3 +34,4 @@ pub(crate) mod transit;
 pub(crate) mod unsynced;
 mod users;
 pub(crate) mod values;
+mod zones;

@@ -45,6 +45,14 @@ rules! {
     StayWhileRegistered = "stay-while-registered",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",
+    /// A slot whose replicas would share a zone gets one more in another zone.
+    Zones = "zones",
+    /// A change is committed only when nodes of two zones store it.
+    CommitInTwoZones = "commit-in-two-zones",
+    /// The registered replicas of a slot's values are in two zones.
+    ReplicaSetInTwoZones = "replica-set-in-two-zones",
+    /// The substitute for an unresponsive follower is in another zone than the owner.
+    SubstituteInOtherZone = "substitute-in-other-zone",
     /// A retried operation is acknowledged only when enough replicas have stored it.
     DedupAfterReplication = "dedup-after-replication",
     /// An acknowledgement needs the configured replication factor, even if the view is smaller. `Serving` lists the
@@ -104,6 +112,12 @@ rules! {
     ReportGap = "report-gap",
     /// A node whose own ticks are late doesn't declare other nodes dead.
     DetectOwnStall = "detect-own-stall",
+    /// A member that stalls repeatedly, or whose disk blocks acknowledgements, gives up its slots.
+    Standby = "standby",
+    /// No more members are on standby than are healthy.
+    StandbyLimit = "standby-limit",
+    /// A member returns from standby only after it has been well for a while.
+    StandbyProbation = "standby-probation",
     /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.
     MergeBothBranches = "merge-both-branches",
     /// A position is resolved by its epoch and its offset, not by its offset alone.

@@ -34,6 +34,25 @@ pub enum ClusterQuery {
     /// Forces an unclean failover: the node accepts the loss of the values that only unreachable nodes have, so that
     /// their slots resume. The response is the node's previous [`MissingSlots`](super::MissingSlots).
     GiveUpValues,
+    /// Declares that a missing node won't return. The response is a [`ForgetResponse`].
+    Forget {
+        /// The name of that node.
+        node: NodeName,
+    },
+}
+
+/// What a node knew about the node that it was asked to forget.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ForgetResponse {
+    /// It was missing, and is forgotten.
+    Forgotten,
+    /// The same, but its address is a seed, and so is still dialed.
+    Seed,
+    /// It is a live member.
+    Running,
+    /// It wasn't missing.
+    Unknown,
 }
 
 /// The nodes that a query is sent to.

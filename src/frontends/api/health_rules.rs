@@ -1,4 +1,6 @@
 //! The health rules of a cluster: each condition on the node reports, with its threshold, severity and messages.
+mod placement;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -27,15 +29,19 @@ pub(super) const RULES: &[Rule] = &[
     ("not_serving", Critical, EachNode(not_serving)),
     ("orphaned_replicas", Critical, EachNode(orphaned_replicas)),
     ("disk_lag", Critical, EachNode(disk_lag)),
+    ("impaired", Warning, EachNode(placement::impaired)),
     ("low_memory", Warning, EachNode(low_memory)),
     ("degraded", Warning, EachNode(|node| fewer_replicas(node, ServingState::Degraded))),
     ("standalone", Warning, EachNode(|node| fewer_replicas(node, ServingState::Standalone))),
     ("under_replicated", Warning, EachNode(under_replicated)),
+    ("single_zone", Warning, Cluster(placement::single_zone)),
     ("dial_failures", Warning, Cluster(dial_failures)),
     ("certificates", Warning, Cluster(certificates)),
     ("copies_mismatch", Warning, Cluster(copies_mismatch)),
     ("view_mismatch", Warning, Cluster(view_mismatch)),
     ("joining_or_leaving", Info, EachNode(joining_or_leaving)),
+    ("uneven_zones", Advice, Cluster(placement::uneven_zones)),
+    ("missing_zones", Advice, Cluster(placement::missing_zones)),
     ("missing_links", Advice, Cluster(missing_links)),
     ("liveness_connections", Advice, EachNode(liveness_connections)),
     ("path_mtu", Advice, Cluster(path_mtu)),
@@ -122,7 +128,11 @@ fn unresponsive(nodes: &[NodeReport]) -> Vec<Problem> {
 fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
     let mut missing: BTreeSet<_> = nodes.iter().flat_map(|node| &node.missing).collect();
     missing.retain(|name| nodes.iter().all(|node| node.name != **name));
-    let warning = |name| format!("{name} disappeared without leaving the cluster: restart it");
+    let warning = |name| {
+        format!(
+            "{name} disappeared without leaving the cluster: restart it, or run `orbweb forget {name}`"
+        )
+    };
     missing.into_iter().map(warning).map(Problem::warning).collect()
 }
 
@@ -144,8 +154,12 @@ fn missing_values(nodes: &[NodeReport]) -> Vec<Problem> {
 }
 
 /// A node that is joining or leaving gets no warning, because it isn't expected to accept clients.
-fn not_serving(NodeReport { name, state, serving, .. }: &NodeReport) -> Option<Problem> {
-    (*serving == ServingState::No && *state != NodeState::Silent).then(|| {
+/// A node that stalls refuses for another reason, which has its own rule.
+fn not_serving(
+    NodeReport { name, state, serving, impairment, .. }: &NodeReport,
+) -> Option<Problem> {
+    let stalls = impairment.as_deref() == Some("stalls");
+    (*serving == ServingState::No && *state != NodeState::Silent && !stalls).then(|| {
         let description = format!("{name} sees too few nodes and acknowledges nothing");
         let remedy = "start the missing nodes, or repair the network between them";
         let warning = format!("{name} refuses clients, because it sees too few nodes");

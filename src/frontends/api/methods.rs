@@ -7,6 +7,7 @@ pub(super) mod cluster;
 mod connections;
 mod drain;
 mod find;
+pub(super) mod forget;
 pub(super) mod missing_values;
 pub(super) mod monitoring;
 mod overview;
@@ -26,7 +27,7 @@ use super::schema::FieldSpec;
 use orbweb_config::ApiRight;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 14] = [
+const METHODS: [&[ApiMethod]; 15] = [
     channels::METHODS,
     users::METHODS,
     values::METHODS,
@@ -41,6 +42,7 @@ const METHODS: [&[ApiMethod]; 14] = [
     rpc::METHODS,
     drain::METHODS,
     missing_values::METHODS,
+    forget::METHODS,
 ];
 
 /// The definition of a method.

@@ -21,6 +21,12 @@ object! {
     client_url: String = required(Text, "The URL for clients.");
     // `None` for a standalone node.
     link_address: Option<String> = required(Json, "The address for other nodes, or null.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    zone: Option<String> = optional(Text, "The node's zone.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    impairment: Option<String> = optional(Text, "Why it should own no slots: `stalls`, `disk` or `probation`.");
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    standby: bool = optional(Bool, "Whether it has given up its slots for that reason.");
     slots_owned: u32 = required(Unsigned, "Slots that it owns.");
     slots_claiming: u32 = required(Unsigned, "Slots that it is claiming.");
     // The lowest value that is configured on any node of the cluster.
@@ -100,6 +106,9 @@ impl NodeReport {
             serving: ServingState::No,
             client_url,
             link_address,
+            zone: None,
+            impairment: None,
+            standby: false,
             slots_owned: 0,
             slots_claiming: 0,
             copies: None,

@@ -152,6 +152,7 @@ impl NodeContext for FakeContext {
             ClusterQuery::Ports => json!([{"to": "n2", "address": "127.0.0.1:7402"}]),
             ClusterQuery::TokenKeys => json!(null),
             ClusterQuery::Leave => json!(true),
+            ClusterQuery::Forget { .. } => json!("forgotten"),
             ClusterQuery::GiveUpValues => json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]}),
         };
         let responses = vec![("n1".parse().expect("a name"), response.to_string().into())];

@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::lost_replicas::LostReplicas;
 use super::missing_values::MissingValuesLog;
 use super::replication_monitor::{Notice, ReplicationMonitor};
 use super::restart_quorum::StableMembership;
@@ -81,6 +82,7 @@ impl ClusterStateTask {
     /// Runs until membership or the state machines stop. Keeps `outage` up to date for the store.
     pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
         let mut missing_values = MissingValuesLog::default();
+        let mut lost_replicas = LostReplicas::default();
         let mut ticker = interval(CHECK_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         snapshots.mark_changed(); // the first snapshot has the seeds
@@ -124,6 +126,7 @@ impl ClusterStateTask {
             let notices =
                 self.replication_monitor.observe(cluster_state.serving, status.replication, now);
             notices.into_iter().for_each(Notice::log);
+            lost_replicas.observe(&cluster_state, now);
             missing_values.observe(&status.missing_values, now);
         }
     }

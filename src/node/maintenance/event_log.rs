@@ -72,7 +72,7 @@ pub struct EventLog {
     events: Mutex<VecDeque<ClusterEvent>>,
     counter: watch::Sender<EventCounter>,
     recent_refusals: Mutex<RecentRefusals>,
-    missing: Mutex<Vec<NodeName>>,
+    members: Mutex<MemberTracker>,
     commands_per_s: AtomicU64,
     messages_per_s: AtomicU64,
 }
@@ -107,7 +107,12 @@ impl EventLog {
 
     /// Returns the nodes that died or became unreachable without announcing a drain.
     pub fn missing(&self) -> Vec<NodeName> {
-        lock(&self.missing).clone()
+        lock(&self.members).missing().to_vec()
+    }
+
+    /// Stops counting a node as missing. Returns whether it was.
+    pub fn forget(&self, name: &NodeName) -> bool {
+        lock(&self.members).forget(name)
     }
 
     /// Returns the commands from clients and the messages to clients, per second.
@@ -158,8 +163,8 @@ pub struct Sources {
 pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
     let mut ticker = interval(SAMPLE_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut members, mut local_node, mut refusal_reporter) =
-        (MemberTracker::default(), LocalNodeReporter::default(), RefusalReporter::default());
+    let (mut local_node, mut refusal_reporter) =
+        (LocalNodeReporter::default(), RefusalReporter::default());
     let mut counts = VecDeque::with_capacity(RATE_WINDOW_SAMPLES + 1);
     loop {
         let mut events = Vec::new();
@@ -167,8 +172,8 @@ pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
             () = changed(&mut sources.snapshots) => {
                 if let Some(snapshots) = &mut sources.snapshots {
                     let snapshot = snapshots.borrow_and_update().clone();
-                    events = members.observe(&snapshot.me.name, member_states(&snapshot), &snapshot.dead);
-                    *lock(&event_log.missing) = members.missing().to_vec();
+                    let states = member_states(&snapshot);
+                    events = lock(&event_log.members).observe(&snapshot.me.name, states, &snapshot.dead);
                 }
             }
             _ = ticker.tick() => {

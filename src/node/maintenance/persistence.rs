@@ -37,6 +37,8 @@ const CLOCK_TOLERANCE_MS: u64 = 1_000;
 const CLOCK_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The initial and the maximum backoff after a failed write.
 const RETRY_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
+/// A write that takes this long counts as slow. A request may wait for two writes, and times out after 4.5 s.
+const SLOW_THRESHOLD: Duration = Duration::from_millis(1_500);
 /// A write that takes this long counts as hung.
 const HANG_THRESHOLD: Duration = Duration::from_secs(10);
 /// A node that must persist before it acknowledges, but whose writes fail, still goes `up` if no other node has served
@@ -335,7 +337,9 @@ impl Persistence {
             let _closed = sender.send((log, written));
         };
         let mut done = self.storage.run(Box::new(write));
-        if timeout(HANG_THRESHOLD, &mut done).await.is_err() {
+        let is_slow = timeout(SLOW_THRESHOLD, &mut done).await.is_err();
+        self.health.set_slow(is_slow);
+        if is_slow && timeout(HANG_THRESHOLD - SLOW_THRESHOLD, &mut done).await.is_err() {
             tracing::error!(after = ?HANG_THRESHOLD, "data.hangs");
             self.health.record_hang();
             self.engine.call(|machine, _| machine.disk().record_stall()).await;

@@ -15,7 +15,9 @@ pub fn reasons(me: Incarnation, cluster_state: &ClusterState, linked: bool) -> V
     if !cluster_state.view.contains(me) {
         reasons.push("not in the view".to_owned());
     }
-    if !cluster_state.serving.is_allowed() {
+    if !cluster_state.serving.is_allowed() && cluster_state.view.is_standby(me) {
+        reasons.push("is on standby and doesn't serve".to_owned());
+    } else if !cluster_state.serving.is_allowed() {
         reasons.push("sees too few nodes to serve".to_owned());
     }
     if cluster_state.view.len() > 1 && !linked {

@@ -65,7 +65,9 @@ impl RebalanceTask {
     async fn sample(&self) -> Option<Distribution> {
         let too_few_clients = self.gateway.connections.get() < SURPLUS_MIN;
         let low_memory = !self.snapshots.borrow().headrooms().is_empty();
-        if too_few_clients || low_memory || !self.rebalancer.is_enabled() {
+        // A moved client may reconnect to the impaired node.
+        let has_standby = !self.snapshots.borrow().view.standby().is_empty();
+        if too_few_clients || low_memory || has_standby || !self.rebalancer.is_enabled() {
             return None;
         }
         Distribution::from_reports(&self.context.cluster().await, self.gateway.moved.get())

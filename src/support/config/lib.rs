@@ -66,7 +66,9 @@ pub use layers::Layers;
 pub use limits::ClientLimits;
 pub use log_level::LogLevel;
 pub use network::Network;
-pub use node::{COPIES_MAX, Config, DegradedMode, LinkTls, LogConfig, Partition, WEIGHT_MAX};
+pub use node::{
+    COPIES_MAX, Config, DegradedMode, LinkTls, LogConfig, Partition, WEIGHT_MAX, ZONE_BYTES_MAX,
+};
 pub use outbox::OutboxConfig;
 pub use ports::{PortAddress, PortLimits, PortProtocol, PortsConfig, RedisConfig, WorkermanConfig};
 pub use pusher::{PusherApp, PusherApps, PusherConfig};

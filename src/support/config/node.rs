@@ -33,6 +33,8 @@ use orbweb_runtime::log::LogFormat;
 pub const COPIES_MAX: u8 = 5;
 /// Maximum weight of a node on the ring, in units of 256 virtual nodes.
 pub const WEIGHT_MAX: u16 = 64;
+/// Maximum length of a zone in bytes. A host name fits.
+pub const ZONE_BYTES_MAX: usize = 255;
 /// Upper limit of `drain_timeout`: after an hour, an operator wants the node to exit.
 const DRAIN_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
@@ -109,6 +111,13 @@ declare_settings! {
         pub weight: u16 = 1 =>
             allowed("a whole number from 1 to 64"),
             check(|weight| (1..=WEIGHT_MAX).contains(weight));
+        /// The group of nodes that may fail together with this one, such as its availability zone, rack or host.
+        /// What is acknowledged is stored in two zones, as long as the cluster has two. Default: a zone of its own.
+        pub zone: Option<String> =>
+            allowed("a text of 1 to 255 bytes, without control characters"),
+            check(|zone| zone.as_ref().is_none_or(|zone| {
+                (1..=ZONE_BYTES_MAX).contains(&zone.len()) && !zone.contains(char::is_control)
+            }));
         /// Interval between gossip rounds. A shorter interval detects unresponsive nodes sooner and costs bandwidth;
         /// use 1s for 100 nodes. A silent link times out after ten rounds, but after at least 1s and at most 8s.
         pub gossip_interval: Duration = Duration::from_millis(100) =>

@@ -96,6 +96,7 @@ fn cluster_state(nodes: &[Incarnation]) -> ClusterState {
         has_older_nodes: false,
         names: nodes.iter().map(|node| (*node, member(node).id.name)).collect(),
         dead: vec![],
+        zones: Default::default(),
         memberships: None,
         absent: vec![],
         view,

@@ -25,6 +25,7 @@ mod value_costs;
 mod transit;
 mod values;
 mod webhooks;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,10 +38,11 @@ use crate::event::{
 };
 use crate::operations::{OPERATION_TIMEOUT_MS, SLOT_OPERATIONS_MAX};
 use crate::router::{QUERIES_MAX, QUERY_BYTES_MAX};
-use orbweb_ownership::placement::Placement;
+use orbweb_ownership::placement::{Placement, Ring};
 use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, NameHash, View};
+use orbweb_ownership::zones::Zones;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
@@ -109,6 +111,7 @@ struct Mesh {
     stable_membership: Option<Vec<Incarnation>>,
     /// The seeds of all nodes.
     seeds: Vec<Incarnation>,
+    zones: Zones,
 }
 
 impl Mesh {
@@ -142,6 +145,7 @@ impl Mesh {
             partitioned: vec![],
             stable_membership: None,
             seeds: vec![],
+            zones: Zones::default(),
         };
         mesh.set_view(&nodes);
         mesh.run(500);
@@ -155,9 +159,8 @@ impl Mesh {
 
     /// Gives the nodes in `to` a cluster state with `nodes` in the view and `joining` as joining nodes.
     fn set_view_on(&mut self, to: &[Incarnation], nodes: &[Incarnation], joining: &[Incarnation]) {
-        let placement = Arc::new(Placement::compute(&view(nodes), SLOTS));
-        let planned = view(&[nodes, joining].concat());
-        let planned = Arc::new(Placement::compute(&planned, SLOTS));
+        let place = |view: View| Arc::new(Ring::new(&view, SLOTS).placement(&view, &self.zones));
+        let (placement, planned) = (place(view(nodes)), place(view(&[nodes, joining].concat())));
         let joining = view(joining).members().to_vec();
         let (view, serving) = (view(nodes), Serving::Full);
         let others =
@@ -175,6 +178,7 @@ impl Mesh {
             copies,
             serving,
             has_older_nodes: self.has_older_nodes,
+            zones: self.zones.clone(),
             memberships: self.stable_membership.as_ref().map(|stable| {
                 [stable.iter().map(|node| NameHash::of(&name(*node))).collect()].into()
             }),

@@ -1,12 +1,17 @@
 //! Placement: the owner and the followers of each slot, computed from a view alone by consistent hashing. Every node
 //! computes it independently, so all nodes must hash the same input in the same way. If that changed, nodes of two
 //! versions would disagree on every slot.
+//!
+//! A slot's *preference list* has the nodes in ring order, with two exceptions. Members on standby come last. And a
+//! list that would be filled from one zone ends with the next node from another zone.
 use std::hash::{BuildHasher, Hash, Hasher};
+use std::ops::Range;
 
 use hashring::HashRing;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::view::View;
+use crate::cluster::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
 
 #[cfg(test)]
@@ -31,12 +36,26 @@ type Row = [u16; PREFERENCE_LIST_LEN];
 pub struct Placement {
     nodes: Vec<Incarnation>,
     table: Vec<Row>,
+    /// Whether nodes name their zones, and the active members are in two or more.
+    has_two_zones: bool,
+    /// The number of active members in the largest zone.
+    largest_zone: usize,
 }
 
 impl Placement {
-    /// Computes the placement of `slots` slots.
+    /// Computes the placement of `slots` slots in a cluster without zones.
     pub fn compute(view: &View, slots: u16) -> Self {
-        Ring::new(view, slots).placement(view)
+        Ring::new(view, slots).placement(view, &Zones::default())
+    }
+
+    /// Whether nodes name their zones, and each preference list has active members of two.
+    pub(super) fn has_two_zones(&self) -> bool {
+        self.has_two_zones
+    }
+
+    /// The number of active members in the largest zone.
+    pub(super) fn largest_zone(&self) -> usize {
+        self.largest_zone
     }
 
     /// A slot's preferred owner and its successors in ring order, at most [`PREFERENCE_LIST_LEN`] nodes. Empty for an empty
@@ -107,13 +126,13 @@ impl Ring {
     }
 
     /// The placement of `view`, which must be the view that this ring was built from.
-    pub fn placement(&self, view: &View) -> Placement {
-        self.build_placement(&(0..NO_NODE).take(self.nodes.len()).collect::<Vec<_>>(), view)
+    pub fn placement(&self, view: &View, zones: &Zones) -> Placement {
+        self.build_placement(&(0..NO_NODE).take(self.nodes.len()).collect::<Vec<_>>(), view, zones)
     }
 
-    /// Returns the same as [`Placement::compute`], but faster. Returns `None` if a member of the view isn't on the
+    /// Returns the same as a new ring would, but faster. Returns `None` if a member of the view isn't on the
     /// ring, or if the view has fewer than half of the ring's nodes.
-    pub fn try_placement(&self, view: &View, slots: u16) -> Option<Placement> {
+    pub fn try_placement(&self, view: &View, zones: &Zones, slots: u16) -> Option<Placement> {
         let mut members = view.members().iter().zip(0..NO_NODE).peekable();
         let index_of = |(name, weight): &(NodeName, u16)| {
             let found = members.next_if(|(m, _)| m.id.name == *name && m.weight == *weight);
@@ -122,20 +141,36 @@ impl Ring {
         let indexes: Vec<u16> = self.nodes.iter().map(index_of).collect();
         let matches = members.peek().is_none() && self.first_vnodes.len() == usize::from(slots);
         (matches && 2 * view.len() >= self.nodes.len())
-            .then(|| self.build_placement(&indexes, view))
+            .then(|| self.build_placement(&indexes, view, zones))
     }
 
     /// `indexes` maps each node of the ring to its index in the view, or to [`NO_NODE`].
-    fn build_placement(&self, indexes: &[u16], view: &View) -> Placement {
+    fn build_placement(&self, indexes: &[u16], view: &View, zones: &Zones) -> Placement {
         let members = view.members().iter().take(NO_NODE.into());
         let nodes: Vec<_> = members.map(|m| m.id.incarnation).collect();
+        let indexes_where = |is_standby: bool| -> Vec<u16> {
+            let is_chosen = |index: &u16| {
+                let node = nodes.get(usize::from(*index));
+                node.is_some_and(|node| view.is_standby(*node) == is_standby)
+            };
+            indexes.iter().map(|index| if is_chosen(index) { *index } else { NO_NODE }).collect()
+        };
+        let (active, standby) = (indexes_where(false), indexes_where(true));
+        let active_len = nodes.len() - view.standby().len();
+        let has_two_zones = !zones.is_empty() && zones.span_two(view.active());
         let mut table = Vec::with_capacity(self.first_vnodes.len());
         for slots in self.first_vnodes.chunk_by(|one, next| one == next) {
             let (before, from) = self.order.split_at(slots[0] as usize);
-            let clockwise = from.iter().chain(before).map(|node| indexes[usize::from(*node)]);
-            table.resize(table.len() + slots.len(), row_of(clockwise, nodes.len()));
+            let clockwise = || from.iter().chain(before).map(|node| usize::from(*node));
+            let mut row = [NO_NODE; PREFERENCE_LIST_LEN];
+            fill_row(&mut row, clockwise().map(|node| active[node]), 0..active_len);
+            fill_row(&mut row, clockwise().map(|node| standby[node]), active_len..nodes.len());
+            if has_two_zones {
+                include_second_zone(&mut row, clockwise().map(|node| active[node]), &nodes, zones);
+            }
+            table.resize(table.len() + slots.len(), row);
         }
-        Placement { nodes, table }
+        Placement { nodes, table, has_two_zones, largest_zone: zones.largest(view.active()) }
     }
 }
 
@@ -187,20 +222,28 @@ fn sorted_vnodes(nodes: &[(NodeName, u16)]) -> Vec<VirtualNode> {
     vnodes
 }
 
-/// The first distinct nodes that the iterator yields. `nodes` is the total number of distinct nodes.
-fn row_of(vnodes: impl Iterator<Item = u16>, nodes: usize) -> Row {
-    let (mut row, mut len) = ([NO_NODE; PREFERENCE_LIST_LEN], 0);
-    for node in vnodes {
+/// Fills these places of a row, as far as it has them, with the first distinct nodes that the iterator yields.
+fn fill_row(row: &mut Row, mut vnodes: impl Iterator<Item = u16>, places: Range<usize>) {
+    for place in places.start..places.end.min(PREFERENCE_LIST_LEN) {
         // This also skips `NO_NODE`, because the row's unused entries have that value.
-        if !row.contains(&node) {
-            row[len] = node;
-            len += 1;
-            if len == nodes.min(PREFERENCE_LIST_LEN) {
-                break;
-            }
-        }
+        row[place] = vnodes.find(|node| !row.contains(node)).unwrap_or(NO_NODE);
     }
-    row
+}
+
+/// Gives the last place of a row to the first node from another zone than the owner's, unless the row has that node.
+fn include_second_zone(
+    row: &mut Row,
+    mut vnodes: impl Iterator<Item = u16>,
+    nodes: &[Incarnation],
+    zones: &Zones,
+) {
+    let owner = nodes[usize::from(row[0])];
+    let is_elsewhere = |index: &u16| {
+        nodes.get(usize::from(*index)).is_some_and(|node| !zones.are_same(owner, *node))
+    };
+    if let Some(node) = vnodes.find(is_elsewhere).filter(|node| !row.contains(node)) {
+        row[PREFERENCE_LIST_LEN - 1] = node;
+    }
 }
 
 /// A position to look up on the ring.

@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::cluster::placement::Placement;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::{Member, NameHash, View};
+use crate::cluster::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 
@@ -23,7 +24,7 @@ pub struct ClusterState {
     pub placement: Arc<Placement>,
     /// The placement once all of `joining` are up. Equal to `placement` if no node is joining.
     pub planned: Arc<Placement>,
-    /// Live nodes that are waiting to enter the view.
+    /// Live nodes that are waiting to enter the view, and members that are about to return from standby.
     pub joining: Vec<Member>,
     /// All live nodes, including this one. Nodes outside the view still respond: they are joining, leaving, or waiting
     /// to rejoin.
@@ -39,6 +40,8 @@ pub struct ClusterState {
     pub has_older_nodes: bool,
     /// The names of the live nodes.
     pub names: BTreeMap<Incarnation, NodeName>,
+    /// The zones of the live nodes.
+    pub zones: Zones,
     /// Nodes whose process is known to have exited recently.
     pub dead: Vec<Incarnation>,
     /// With `partition = "majority"`, the stable memberships that this node takes into account.
@@ -99,7 +102,7 @@ impl ClusterState {
         self.absent.len() >= self.replication_factor()
     }
 
-    /// Whether a node is waiting to enter the view.
+    /// Whether a node is waiting to enter the view, or to return from standby.
     pub fn is_joining(&self, node: Incarnation) -> bool {
         self.joining.iter().any(|member| member.id.incarnation == node)
     }
@@ -120,12 +123,83 @@ impl ClusterState {
         serving.required_replicas(self.copies, self.view.len())
     }
 
-    /// Whether a node is the preferred owner of a slot or one of its followers on the ring: a *designated replica*.
+    /// Whether a write must be stored in two zones before it is acknowledged.
+    pub fn requires_two_zones(&self) -> bool {
+        self.applies_zones(&self.placement)
+    }
+
+    /// A replication factor of 1 asks for no second replica, wherever the nodes are.
+    fn applies_zones(&self, placement: &Placement) -> bool {
+        placement.has_two_zones() && self.copies > 1 && !is_disabled(Rule::Zones)
+    }
+
+    /// Whether these nodes are in as many zones as a write needs.
+    pub(crate) fn satisfies_zones(&self, nodes: impl IntoIterator<Item = Incarnation>) -> bool {
+        !self.requires_two_zones() || self.zones.span_two(nodes)
+    }
+
+    /// How many active members may fail together.
+    pub(crate) fn failure_domain_len(&self) -> usize {
+        if self.requires_two_zones() { self.placement.largest_zone() } else { 1 }
+    }
+
+    /// The *designated replicas* of a slot: its preferred owner, and the followers of that node.
+    pub fn designated_replicas(&self, slot: Slot) -> impl Iterator<Item = Incarnation> + '_ {
+        self.replicas_in(&self.placement, slot)
+    }
+
+    /// Whether a node is one of the [`Self::designated_replicas`] of a slot.
     pub(crate) fn is_designated_replica(&self, node: Incarnation, slot: Slot) -> bool {
-        self.placement
-            .preference_list(slot)
-            .take(self.replication_factor())
-            .any(|replica| replica == node)
+        self.designated_replicas(slot).any(|replica| replica == node)
+    }
+
+    /// Whether a node will be a designated replica of a slot once the joining nodes are up.
+    pub fn is_planned_replica(&self, node: Incarnation, slot: Slot) -> bool {
+        self.replicas_in(&self.planned, slot).any(|replica| replica == node)
+    }
+
+    /// The first `copies` nodes of a slot's preference list. If they share a zone, also the next node from another one.
+    fn replicas_in<'a>(
+        &self,
+        placement: &'a Placement,
+        slot: Slot,
+    ) -> impl Iterator<Item = Incarnation> + 'a {
+        let copies = self.replication_factor();
+        let first = move || placement.preference_list(slot).take(copies);
+        first().chain(self.second_zone_replica(placement, slot, first()))
+    }
+
+    /// The node that must store a slot in addition to `replicas`, if they share a zone.
+    fn second_zone_replica(
+        &self,
+        placement: &Placement,
+        slot: Slot,
+        mut replicas: impl Iterator<Item = Incarnation>,
+    ) -> Option<Incarnation> {
+        if !self.applies_zones(placement) {
+            return None;
+        }
+        let first = replicas.next()?;
+        let is_elsewhere = |node: &Incarnation| !self.zones.are_same(first, *node);
+        match replicas.find(is_elsewhere) {
+            Some(_) => None,
+            None => placement.preference_list(slot).find(is_elsewhere),
+        }
+    }
+
+    /// The nodes that may substitute for an unresponsive follower of `owner`, the best first. That follower may be the
+    /// only one in another zone, so nodes in other zones come first.
+    pub fn substitutes(
+        &self,
+        owner: Incarnation,
+        slot: Slot,
+    ) -> impl Iterator<Item = Incarnation> + '_ {
+        let prefers_zones = self.requires_two_zones() && !is_disabled(Rule::SubstituteInOtherZone);
+        let all = self.placement.preference_list(slot).chain(self.view.active());
+        let elsewhere = all
+            .take_while(move |_| prefers_zones)
+            .filter(move |node| !self.zones.are_same(owner, *node) && !self.view.is_standby(*node));
+        elsewhere.chain(self.placement.preference_list(slot))
     }
 
     /// The nodes that `owner` asks for a read lease. The lease confirms that it still owns a slot, and permits it to
@@ -156,8 +230,13 @@ impl ClusterState {
         let copies = self.replication_factor();
         let mut targets: Vec<Incarnation> =
             self.placement.preference_list(slot).filter(others).take(copies - 1).collect();
-        let planned = self.planned.preference_list(slot).take(copies).filter(others);
-        targets.extend(planned.filter(|node| self.is_joining(*node)));
+        let replicas = [owner].into_iter().chain(targets.iter().copied());
+        targets.extend(self.second_zone_replica(&self.placement, slot, replicas).filter(others));
+        for node in self.replicas_in(&self.planned, slot).filter(others) {
+            if self.is_joining(node) && !targets.contains(&node) {
+                targets.push(node);
+            }
+        }
         targets
     }
 }

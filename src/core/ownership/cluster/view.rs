@@ -24,6 +24,8 @@ pub struct View {
     members: Vec<Member>,
     /// The incarnations of the members, sorted.
     incarnations: Vec<Incarnation>,
+    /// The members that are on standby, sorted.
+    standby: Vec<Incarnation>,
 }
 
 impl View {
@@ -38,7 +40,30 @@ impl View {
         let mut incarnations: Vec<Incarnation> =
             members.iter().map(|member| member.id.incarnation).collect();
         incarnations.sort_unstable();
-        Self { members, incarnations }
+        Self { members, incarnations, standby: Vec::new() }
+    }
+
+    /// Puts these members on standby: they still count towards quorums, but come last in each preference list.
+    #[must_use]
+    pub fn with_standby(self, standby: impl IntoIterator<Item = Incarnation>) -> Self {
+        let mut standby: Vec<_> = standby.into_iter().filter(|node| self.contains(*node)).collect();
+        standby.sort_unstable();
+        Self { standby, ..self }
+    }
+
+    /// The members that are on standby.
+    pub fn standby(&self) -> &[Incarnation] {
+        &self.standby
+    }
+
+    /// Whether this incarnation is a member on standby.
+    pub fn is_standby(&self, node: Incarnation) -> bool {
+        self.standby.binary_search(&node).is_ok()
+    }
+
+    /// The members that aren't on standby, in the order of their names.
+    pub fn active(&self) -> impl Iterator<Item = Incarnation> + '_ {
+        self.members.iter().map(|it| it.id.incarnation).filter(|node| !self.is_standby(*node))
     }
 
     /// The members, sorted by name.
@@ -69,6 +94,7 @@ impl View {
             hash.update(&member.id.incarnation.0.to_le_bytes());
             hash.update(&member.weight.to_le_bytes());
         }
+        self.standby.iter().for_each(|node| hash.update(&node.0.to_le_bytes()));
         hash.digest()
     }
 }

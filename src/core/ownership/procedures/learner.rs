@@ -1,6 +1,6 @@
 //! Learners: a joining node follows the owners before it is a member, and gets snapshots of all slots that it will own
 //! or follow. Its claim then transfers only the latest changes. This is the side of the joining node. It becomes `up`
-//! when every owner has confirmed that it has caught up.
+//! when every owner has confirmed that it has caught up. A member that returns from standby is a learner, too.
 use std::collections::BTreeSet;
 
 use crate::slot::node_state::NodeState;
@@ -36,12 +36,22 @@ impl Learner {
     /// Reports, once, that this joining node has caught up with every member of the view.
     pub(crate) fn check_caught_up(&mut self, node: &NodeState, out: &mut Output) {
         let NodeState { me, cluster, .. } = node;
-        let members = cluster.view.members();
-        let all = members.iter().all(|m| self.caught_up_with.contains(&m.id.incarnation));
-        if cluster.is_joining(*me) && !members.is_empty() && all && !self.is_reported {
+        if cluster.view.contains(*me) && !cluster.is_joining(*me) {
+            // It must catch up again before it returns from standby.
+            self.caught_up_with.clear();
+        }
+        let is_new = cluster.is_joining(*me) && !cluster.view.contains(*me);
+        if is_new && !cluster.view.is_empty() && !self.is_catching_up(node) && !self.is_reported {
             self.is_reported = true;
             out.caught_up = true;
         }
+    }
+
+    /// Whether this node is a learner, and some member hasn't confirmed that it has caught up.
+    pub(crate) fn is_catching_up(&self, node: &NodeState) -> bool {
+        let NodeState { me, cluster, .. } = node;
+        let mut members = cluster.view.members().iter().map(|member| member.id.incarnation);
+        cluster.is_joining(*me) && members.any(|it| it != *me && !self.caught_up_with.contains(&it))
     }
 
     /// If all live nodes are joining, there is nothing to replicate: they bootstrap a new cluster.

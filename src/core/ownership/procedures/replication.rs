@@ -70,9 +70,7 @@ impl ReplicationTimers {
         let joining = cluster.joining.iter().map(|member| member.id.incarnation);
         for node in joining.filter(|node| *node != cx.node.me) {
             let is_caught_up = |(slot, log): (Slot, &Log)| {
-                let mut replicas =
-                    cluster.planned.preference_list(slot).take(cluster.replication_factor());
-                !replicas.any(|replica| replica == node)
+                !cluster.is_planned_replica(node, slot)
                     || log.followers.get(&node).is_some_and(|follower| follower.is_full_replica())
             };
             if !self.caught_up_sent_at.contains_key(&node) && slots.logs(cx.node).all(is_caught_up)
@@ -102,7 +100,10 @@ impl Slots {
             let Some(mut owned) = self.owned(slot) else { continue };
             let term = owned.term();
             let Some(log) = owned.log_mut() else { continue };
-            log.collect_tails(term, one_follower_commits, cx.now, &mut tails);
+            let commits_alone = |follower| {
+                one_follower_commits && cx.node.cluster.satisfies_zones([cx.node.me, follower])
+            };
+            log.collect_tails(term, commits_alone, cx.now, &mut tails);
             cx.node.pending.unsent_commits.insert(slot);
             owned.try_commit(cx);
         }

@@ -13,7 +13,7 @@ pub struct ReplicationReport {
     pub replication_factor: u32,
     /// This node's `copies` setting.
     pub configured: u32,
-    /// Owned slots with fewer replicas than the replication factor.
+    /// Owned slots with fewer replicas than the replication factor, or with none in a second zone.
     pub under_replicated: u32,
     /// Under-replicated slots that could have more replicas, because the view has more nodes.
     pub repairable: u32,
@@ -55,8 +55,10 @@ impl Ownership {
             let Some(log) = slot.log() else { continue };
             let replicas = log.committed_replicas();
             let awaits_replicas = slot.owner().is_some_and(|it| it.awaits_replicas(&self.node));
-            report.under_replicated += u32::from(replicas < replication_factor || awaits_replicas);
-            report.repairable += u32::from(replicas < reachable);
+            let lacks_zone = !log.is_committed_in_zones(&self.node);
+            report.under_replicated +=
+                u32::from(replicas < replication_factor || lacks_zone || awaits_replicas);
+            report.repairable += u32::from(replicas < reachable || lacks_zone);
             report.uncommitted += log.uncommitted_len() as u64;
         }
         report

@@ -83,11 +83,13 @@ impl MemoryUsage {
             (self.breakdown.values + after.values as u64).saturating_sub(before.values as u64);
     }
 
-    /// Recomputes the headroom. If a member dies, the others take over its replicas, so memory is reserved for that.
+    /// Recomputes the headroom. If a member or a zone fails, the others take over its replicas, so memory is reserved
+    /// for that: at most half.
     pub(crate) fn update_headroom(&mut self, cluster: &ClusterState, values_max: Option<u64>) {
-        let members = cluster.view.len() as u64;
+        let members = (cluster.view.len() - cluster.view.standby().len()) as u64;
+        let survivors = members.saturating_sub(cluster.failure_domain_len() as u64);
         let max = match members > u64::from(cluster.copies) {
-            true => self.max_bytes / members * (members - 1),
+            true => self.max_bytes / members * survivors.max(members.div_ceil(2)),
             false => self.max_bytes,
         };
         self.values_max_bytes = values_max.unwrap_or(max / 4 * VALUES_SHARE).min(max);

@@ -20,7 +20,7 @@ impl OwnedSlot<'_> {
         let required =
             if is_disabled(Rule::AckAfterReplication) { required.min(1) } else { required };
         let Some(log) = self.state.log.as_deref().filter(|_| required > 0) else { return };
-        let mut committable = log.committable(required);
+        let mut committable = log.committable(required).min(log.committable_in_zones(cx.node));
         if committable > log.committed()
             && self.state.values.takeover_index > 0
             && !is_disabled(Rule::OnlyReplicasCommit)

@@ -107,7 +107,7 @@ impl OwnedSlot<'_> {
             return (!is_waiting).then_some(Outcome::NotOwner(None));
         }
         let replicas = self.state.committed_replicas();
-        if usize::from(replicas) >= cx.node.cluster.required_replicas() {
+        if self.state.has_required_replicas(cx.node) {
             return Some(Outcome::Changed { replicas });
         }
         // The change has lost replicas since, so it is logged again.

@@ -60,6 +60,11 @@ impl MemberTracker {
     pub(super) fn missing(&self) -> &[NodeName] {
         self.missing.names()
     }
+
+    /// Stops counting a node as missing. Returns whether it was.
+    pub(super) fn forget(&mut self, name: &NodeName) -> bool {
+        self.missing.forget(name)
+    }
 }
 
 fn removal_event(

@@ -93,7 +93,7 @@ fn a_restarted_node_gets_its_old_slots() {
 fn a_ring_is_not_reused_for_other_virtual_nodes_or_slots() {
     let ring = Ring::new(&View::new([member("a", 1, 1), member("c", 3, 1)]), 64);
     let place = |has_moved: Member, slots| {
-        ring.try_placement(&View::new([member("a", 1, 1), has_moved]), slots)
+        ring.try_placement(&View::new([member("a", 1, 1), has_moved]), &Zones::default(), slots)
     };
     assert!(place(member("c", 4, 1), 64).is_some(), "it has restarted");
     assert_eq!(place(member("b", 2, 1), 64), None);
@@ -183,7 +183,34 @@ proptest! {
         };
         let (before, after) = (view(1, true), view(100, false));
         let expected = (2 * after.len() >= before.len()).then(|| Placement::compute(&after, slots));
-        prop_assert_eq!(Ring::new(&before, slots).try_placement(&after, slots), expected);
+        let reused = Ring::new(&before, slots).try_placement(&after, &Zones::default(), slots);
+        prop_assert_eq!(reused, expected);
+    }
+
+    #[test]
+    fn zones_move_no_owner_and_each_list_has_two(view in views(), lone in any::<prop::sample::Index>()) {
+        let lone = view.members()[lone.index(view.len())].id.incarnation;
+        let zones = view.active().map(|node| (node, if node == lone { "a" } else { "b" }.into()));
+        let zones: Zones = zones.collect();
+        let (plain, zoned) = (Placement::compute(&view, 512), Ring::new(&view, 512).placement(&view, &zones));
+        for slot in (0..512).map(Slot) {
+            let first = |placement: &Placement| {
+                placement.preference_list(slot).take(PREFERENCE_LIST_LEN - 1).collect::<Vec<_>>()
+            };
+            prop_assert_eq!(first(&zoned), first(&plain));
+            prop_assert!(zoned.preference_list(slot).any(|node| node == lone));
+        }
+    }
+
+    #[test]
+    fn a_member_on_standby_comes_after_all_others(view in views(), slow in any::<prop::sample::Index>()) {
+        let slow = view.members()[slow.index(view.len())].id.incarnation;
+        let others = View::new(view.members().iter().filter(|m| m.id.incarnation != slow).cloned());
+        let (without, with) = (Placement::compute(&others, 512), Placement::compute(&view.with_standby([slow]), 512));
+        for slot in (0..512).map(Slot) {
+            let expected = without.preference_list(slot).chain([slow]).take(PREFERENCE_LIST_LEN);
+            prop_assert_eq!(with.preference_list(slot).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+        }
     }
 
     #[test]

@@ -188,7 +188,7 @@ impl Log {
                 let is_available = |node: &Incarnation| {
                     *node != *me && cluster.is_live(*node) && !self.followers.contains_key(node)
                 };
-                if let Some(node) = cluster.placement.preference_list(slot).find(is_available) {
+                if let Some(node) = cluster.substitutes(*me, slot).find(is_available) {
                     self.add_follower(node, true, now);
                     counters.substitutes_added += 1;
                     pending.unsent.insert(slot);
@@ -240,12 +240,12 @@ impl Log {
         all_complete
     }
 
-    /// Collects the changes to send to each follower. `one_follower_commits`: a change is committed as soon as one
-    /// follower stores it.
+    /// Collects the changes to send to each follower. `commits_alone` returns whether a change is committed as
+    /// soon as this follower stores it.
     pub(crate) fn collect_tails(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
-        one_follower_commits: bool,
+        commits_alone: impl Fn(Incarnation) -> bool,
         now: Millis,
         tails: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
     ) {
@@ -257,7 +257,7 @@ impl Log {
                 continue;
             }
             let commits_on_receipt =
-                one_follower_commits && allows_early_delivery && follower.is_full_replica();
+                commits_alone(node) && allows_early_delivery && follower.is_full_replica();
             if commits_on_receipt {
                 self.maybe_delivered = self.maybe_delivered.max(follower.sent);
             }

@@ -240,7 +240,7 @@ impl OwnedSlot<'_> {
             return self.state.previous_outcome((first, true), retry, cx.node).into_published();
         }
         let replicas = self.state.committed_replicas();
-        let has_enough_replicas = usize::from(replicas) >= cx.node.cluster.required_replicas();
+        let has_enough_replicas = self.state.has_required_replicas(cx.node);
         let stream = self.data().and_then(|data| data.stream(channel));
         let position = stream.and_then(|stream| stream.find(first));
         let committed = stream.map_or(0, |stream| stream.committed().offset);

@@ -36,7 +36,7 @@ impl OwnerState {
         }
         let replicas = self.committed_replicas();
         // If it has lost replicas since, the sender retries until there are new ones.
-        DedupResult::Done(match usize::from(replicas) >= node.cluster.required_replicas() {
+        DedupResult::Done(match self.has_required_replicas(node) {
             true => Outcome::Changed { replicas },
             false => Outcome::NotOwner(None),
         })

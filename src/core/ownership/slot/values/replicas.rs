@@ -2,13 +2,15 @@
 //!
 //! 1. The claim finds the latest values (`procedures/claim/values.rs`).
 //! 2. The owner takes them over under its epoch.
-//! 3. It chooses a replica set among the followers that are full replicas, and registers it with a majority.
+//! 3. It chooses a replica set among the followers that are full replicas, and registers it with a majority. The set
+//!    spans two zones, if the view has two.
 //!
 //! From then on, a change of values is committed when all of these replicas store it. If one fails, requests wait until
 //! another follower has a snapshot and a new set is registered.
 use std::sync::Arc;
 
 use super::OwnedValues;
+use crate::cluster::state::ClusterState;
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
@@ -74,7 +76,8 @@ impl OwnerState {
         let set = self.values.set.as_deref()?;
         let is_registered =
             set.number <= node.registry.last_registered || is_disabled(Rule::RegisterFirst);
-        if !is_registered || set.replicas.len() < node.cluster.required_replicas() {
+        let is_large_enough = set.replicas.len() >= node.cluster.required_replicas();
+        if !is_registered || !is_large_enough || !satisfies_zones(&set.replicas, &node.cluster) {
             return None;
         }
         let Some(log) = self.log.as_deref() else { return Some(0) };
@@ -190,6 +193,7 @@ impl OwnedValues<'_, '_> {
         let is_still_valid = |set: &ReplicaSet| {
             set.missing == missing
                 && set.replicas.len() == required
+                && satisfies_zones(&set.replicas, cluster)
                 && set.replicas.iter().all(|it| is_eligible(&it.incarnation))
         };
         if state.values.set.as_deref().is_some_and(is_still_valid) {
@@ -202,10 +206,7 @@ impl OwnedValues<'_, '_> {
         let ids = eligible.filter_map(|node| {
             Some(NodeId { name: cluster.names.get(node)?.clone(), incarnation: *node })
         });
-        let replicas: Vec<NodeId> = ids.take(required).collect();
-        if replicas.len() < required {
-            return false;
-        }
+        let Some(replicas) = first_valid_set(ids, required, cluster) else { return false };
         self.0.state.lease.cancel_request();
         let state = &mut self.0.state.values;
         (state.set, state.lease_confirmed_at) =
@@ -221,7 +222,9 @@ impl OwnedValues<'_, '_> {
             return;
         }
         cx.node.pending.blocking_requests.insert(slot);
-        if self.0.log_mut().is_some_and(|log| log.prioritize_snapshots(required, cx.now)) {
+        let Some(log) = self.0.log_mut() else { return };
+        log.promote_substitute_for_zones(cx.node, cx.now);
+        if log.prioritize_snapshots(required, cx.now) {
             cx.node.pending.needs_snapshot.insert(slot);
             cx.node.pending.urgent_snapshots.insert(slot);
         }
@@ -240,4 +243,22 @@ impl OwnedValues<'_, '_> {
             self.0.handle_merged_data(cx);
         }
     }
+}
+
+/// Takes the first `len` candidates. If they share a zone, the next one from another zone replaces the last.
+fn first_valid_set(
+    mut candidates: impl Iterator<Item = NodeId>,
+    len: usize,
+    cluster: &ClusterState,
+) -> Option<Vec<NodeId>> {
+    let mut replicas: Vec<NodeId> = candidates.by_ref().take(len).collect();
+    while !satisfies_zones(&replicas, cluster) {
+        *replicas.last_mut()? = candidates.next()?;
+    }
+    (replicas.len() == len).then_some(replicas)
+}
+
+fn satisfies_zones(replicas: &[NodeId], cluster: &ClusterState) -> bool {
+    cluster.satisfies_zones(replicas.iter().map(|replica| replica.incarnation))
+        || is_disabled(Rule::ReplicaSetInTwoZones)
 }

@@ -7,6 +7,8 @@
  * @property {"joining" | "up" | "leaving" | "silent"} state
  * @property {"full" | "standalone" | "degraded" | "no"} serving
  * @property {string} client_url
+ * @property {string} [zone]
+ * @property {boolean} [standby]
  * @property {number} slots_owned
  * @property {number} slots_claiming
  * @property {number} slots_under_replicated

@@ -43,6 +43,8 @@ const RULE_FORMATS = {
   missing_nodes: (_, texts) => texts,
   missing_values: (_, texts) => texts.map(capitalize),
   not_serving: (_, texts) => texts,
+  impaired: (_, texts) => texts,
+  single_zone: (_, texts) => texts.map(capitalize),
   joining_or_leaving: (_, texts) => texts,
   orphaned_replicas: (nodes) => nodes.map((node) => `${node.name} may have the only replica of some data: don't stop it yet`),
   low_memory: (nodes) => nodes.map((node) => `${node.name} is almost out of memory`),
@@ -113,7 +115,7 @@ function renderNode(node, existing) {
   const card = existing ?? html("article", { class: "card node" });
   const severity = severityOf(node);
   card.setAttribute("data-severity", severity);
-  const state = node.down ? "down" : node.state === "silent" ? "doesn't respond" : node.serving === "no" && node.state === "up" ? "refuses clients" : node.state;
+  const state = node.down ? "down" : node.state === "silent" ? "doesn't respond" : node.standby ? "on standby" : node.serving === "no" && node.state === "up" ? "refuses clients" : node.state;
   const title = html("h3", {}, node.name, html("small", { class: severity }, state));
   if (node.down || node.state === "silent") {
     patchChildren(card, title);
@@ -126,6 +128,7 @@ function renderNode(node, existing) {
     html("span", {}, html("b", {}, formatCount(node.messages_per_s ?? 0)), " messages/s"),
     html("span", {}, html("b", {}, formatCount(node.slots_owned)), " slots"),
   );
+  if (node.zone) stats.append(html("span", {}, "zone ", html("b", {}, node.zone)));
   for (const [protocol, connections] of Object.entries(node.ports ?? {})) {
     stats.append(html("span", {}, html("b", {}, formatCount(connections)), ` via ${protocol}`));
   }

@@ -41,6 +41,11 @@ impl MissingNodes {
         }
     }
 
+    /// Stops counting a node as missing. Returns whether it was.
+    pub(super) fn forget(&mut self, name: &NodeName) -> bool {
+        self.names.extract_if(.., |missing| missing == name).count() > 0
+    }
+
     /// Returns the missing nodes, in the order in which they failed.
     pub(super) fn names(&self) -> &[NodeName] {
         &self.names

@@ -1,0 +1,116 @@
+//! Standby for members that are alive but can't do their part. Each node judges only itself, and gossips its
+//! [`Impairment`]. Every node computes from that gossip which members are on standby, so all have the same view. A
+//! member on standby owns no slots, but still counts towards quorums. Pure.
+use std::sync::Arc;
+
+use super::snapshot::LiveMember;
+use orbweb_ownership::view::View;
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::time::Millis;
+
+#[cfg(test)]
+mod tests;
+
+/// How long a node must have been well before owners send it replicas again.
+const QUIET_MS: u64 = 5_000;
+/// How long a node must have been well before it gets its slots back.
+const PROBATION_MS: u64 = 15_000;
+/// The probation doubles with each relapse, up to this value.
+const PROBATION_MS_MAX: u64 = 480_000;
+/// Trouble within this time after a return is a relapse.
+const RELAPSE_WINDOW_MS: u64 = 600_000;
+
+/// Why a node should own no slots. The most urgent reason comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Impairment {
+    /// It acknowledges only what is on its disk, and writes hang or fail.
+    Disk,
+    /// Its process stalls so often that it hardly serves.
+    Stalls,
+    /// It is well again, and catches up while it waits for the end of its probation.
+    Probation,
+}
+
+impl Impairment {
+    const ALL: [Self; 3] = [Self::Disk, Self::Stalls, Self::Probation];
+
+    /// The name in gossip, the status and the diagnostic log.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Disk => "disk",
+            Self::Stalls => "stalls",
+            Self::Probation => "probation",
+        }
+    }
+
+    /// Parses a gossiped value, which is empty for a healthy node. An unknown cause comes from a newer version, and
+    /// still means that the node should own no slots.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let known = Self::ALL.into_iter().find(|it| it.as_str() == text);
+        (!text.is_empty()).then(|| known.unwrap_or(Self::Stalls))
+    }
+}
+
+/// What membership can't observe about its own node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LocalHealth {
+    /// Whether acknowledgements wait for a disk whose writes hang or fail.
+    pub is_disk_blocked: bool,
+    /// Whether the node still lacks replicas of the slots that it will get back.
+    pub is_catching_up: bool,
+}
+
+/// Decides when this node is impaired, and when it has recovered.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ImpairmentTracker {
+    /// The last trouble and its time, until the node has recovered.
+    trouble: Option<(Impairment, Millis)>,
+    probation_ms: u64,
+    recovered_at: Option<Millis>,
+}
+
+impl ImpairmentTracker {
+    /// Returns the impairment to gossip.
+    pub(super) fn observe(
+        &mut self,
+        now: Millis,
+        stalls_repeatedly: bool,
+        health: LocalHealth,
+    ) -> Option<Impairment> {
+        let disk = health.is_disk_blocked.then_some(Impairment::Disk);
+        if let Some(cause) = disk.or(stalls_repeatedly.then_some(Impairment::Stalls))
+            && self.trouble.replace((cause, now)).is_none()
+        {
+            let is_relapse = self.recovered_at.is_some_and(|at| now.since(at) < RELAPSE_WINDOW_MS);
+            let doubled = (2 * self.probation_ms).min(PROBATION_MS_MAX);
+            self.probation_ms = if is_relapse { doubled } else { PROBATION_MS };
+        }
+        let (cause, at) = self.trouble?;
+        let well_ms = now.since(at);
+        if well_ms >= self.probation_ms && !health.is_catching_up
+            || well_ms > 0 && is_disabled(Rule::StandbyProbation)
+        {
+            (self.trouble, self.recovered_at) = (None, Some(now));
+            return None;
+        }
+        Some(if well_ms < QUIET_MS { cause } else { Impairment::Probation })
+    }
+}
+
+/// The members of a view that go on standby: the impaired ones, but never more than there are healthy ones to take
+/// their slots. So if all are overloaded, no slot moves.
+pub(super) fn choose_standby(view: &View, members: &[Arc<LiveMember>]) -> Vec<Incarnation> {
+    // An older version would compute other owners.
+    if members.iter().any(|member| member.is_older_version()) || is_disabled(Rule::Standby) {
+        return Vec::new();
+    }
+    let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
+    let mut impaired: Vec<_> =
+        in_view.filter_map(|member| Some((member.metadata.impairment?, &member.id))).collect();
+    impaired.sort_unstable();
+    if !is_disabled(Rule::StandbyLimit) {
+        impaired.truncate(view.len() - impaired.len());
+    }
+    impaired.into_iter().map(|(_, id)| id.incarnation).collect()
+}

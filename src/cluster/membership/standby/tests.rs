@@ -1,0 +1,57 @@
+//! Tests of when a node is impaired, and of which members go on standby.
+use super::Impairment::{Disk, Probation, Stalls};
+use super::*;
+use crate::fixtures::{live_member, snapshot_of};
+use orbweb_protocol::link::PROTOCOL_MAX;
+
+const WELL: LocalHealth = LocalHealth { is_disk_blocked: false, is_catching_up: false };
+
+/// The indexes of the members on standby.
+fn standby(impairments: &[Option<Impairment>], protocol: u16) -> Vec<u128> {
+    let member = |(index, impairment): (u128, &Option<Impairment>)| {
+        let mut member = live_member(&format!("n{index}"), index);
+        (member.metadata.impairment, member.metadata.protocol) = (*impairment, protocol.into());
+        Arc::new(member)
+    };
+    let snapshot = snapshot_of((0..).zip(impairments).map(member).collect());
+    choose_standby(&snapshot.view, &snapshot.members).into_iter().map(|node| node.0).collect()
+}
+
+#[test]
+fn no_more_members_go_on_standby_than_are_healthy() {
+    assert_eq!(standby(&[None, Some(Stalls), None], PROTOCOL_MAX), [1]);
+    assert_eq!(standby(&[Some(Probation), Some(Stalls), Some(Disk), None], PROTOCOL_MAX), [2]);
+    assert!(standby(&[Some(Stalls); 3], PROTOCOL_MAX).is_empty());
+}
+
+#[test]
+fn no_member_goes_on_standby_beside_an_older_version() {
+    assert!(standby(&[None, Some(Stalls), None], 4).is_empty());
+}
+
+#[test]
+fn the_probation_doubles_with_each_relapse() {
+    let (mut tracker, mut now) = (ImpairmentTracker::default(), Millis(0));
+    let mut probation_s_after = |healthy_ms: u64| {
+        let troubled_at = now + healthy_ms;
+        assert_eq!(tracker.observe(troubled_at, true, WELL), Some(Stalls));
+        now = troubled_at;
+        while tracker.observe(now, false, WELL).is_some() {
+            now = now + 1_000;
+        }
+        now.since(troubled_at) / 1_000
+    };
+    assert_eq!([3_000; 7].map(&mut probation_s_after), [15, 30, 60, 120, 240, 480, 480]);
+    assert_eq!(probation_s_after(RELAPSE_WINDOW_MS), 15);
+}
+
+#[test]
+fn a_node_returns_only_when_it_has_caught_up() {
+    let mut tracker = ImpairmentTracker::default();
+    let blocked = LocalHealth { is_disk_blocked: true, ..WELL };
+    let behind = LocalHealth { is_catching_up: true, ..WELL };
+    assert_eq!(tracker.observe(Millis(0), false, blocked), Some(Disk));
+    assert_eq!(tracker.observe(Millis(QUIET_MS - 1), false, WELL), Some(Disk));
+    assert_eq!(tracker.observe(Millis(10 * PROBATION_MS), false, behind), Some(Probation));
+    assert_eq!(tracker.observe(Millis(10 * PROBATION_MS), false, WELL), None);
+}
