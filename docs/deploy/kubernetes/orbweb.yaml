@@ -98,13 +98,20 @@ spec:
         app.kubernetes.io/instance: orbweb
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 0dcce1e60b722689720e1a025d35be2e9e37451f136c929fd82ab0741c12f439
+        checksum/values: 0fceb829c3c565f2d626f0e9584c9438b65767acfc3353f0be4b117aaebe11b1
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
       terminationGracePeriodSeconds: 90
       topologySpreadConstraints:
-        # Two nodes on one machine may hold the only two copies of a publication.
+        # Data is stored in two zones, so each zone should have about as many nodes.
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: orbweb
+              app.kubernetes.io/instance: orbweb
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -127,6 +134,8 @@ spec:
             # The same after a restart, so that the node gets its old places in the cluster.
             - name: ORBWEB_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: ORBWEB_ZONE
+              valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
             - name: ORBWEB_LISTEN
               value: "0.0.0.0:8000"
             - name: ORBWEB_MESH_LISTEN

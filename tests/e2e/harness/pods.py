@@ -83,6 +83,8 @@ class Kubernetes:
 
     def _value(self, item: dict[str, Any], pod: str) -> str:
         if "valueFrom" in item:
+            if item["valueFrom"] == {"fieldRef": {"fieldPath": "spec.nodeName"}}:
+                return f"host-of-{pod}"
             assert item["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.name"}}
             return pod
         mounted = self._container["volumeMounts"][0]["mountPath"]

@@ -67,8 +67,11 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
-# [] = on as many machines as possible.
+# [] = in as many zones and on as many machines as possible.
 topologySpreadConstraints: []
+# The source of each node's `zone`. Data survives the loss of one zone.
+# host: the name of its machine. label: the pod's label topology.kubernetes.io/zone. none: no zone is set.
+zoneFrom: host
 
 # Nodes don't need one, because they don't talk to Kubernetes.
 serviceAccount:

@@ -37,7 +37,13 @@ spec:
         {{- with .Values.topologySpreadConstraints }}
         {{- toYaml . | nindent 8 }}
         {{- else }}
-        # Two nodes on one machine may hold the only two copies of a publication.
+        # Data is stored in two zones, so each zone should have about as many nodes.
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "orbweb.selector" . | nindent 14 }}
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
@@ -88,6 +94,13 @@ spec:
             # The same after a restart, so that the node gets its old places in the cluster.
             - name: ORBWEB_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- if eq .Values.zoneFrom "host" }}
+            - name: ORBWEB_ZONE
+              valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+            {{- else if eq .Values.zoneFrom "label" }}
+            - name: ORBWEB_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            {{- end }}
             - name: ORBWEB_LISTEN
               value: "{{ .Values.listenIp }}:8000"
             - name: ORBWEB_MESH_LISTEN
