@@ -441,7 +441,7 @@ fn split_frames(mut frames: Vec<PeerFrame>) -> SmallVec<[Vec<PeerFrame>; 1]> {
 fn is_expensive(frame: &PeerFrame) -> bool {
     let PeerFrame::Query { query, .. } = frame else { return false };
     match query {
-        Query::History(_) | Query::Presence | Query::Resume(_) => true,
+        Query::History(_) | Query::Presence | Query::Resume(_) | Query::Export(_) => true,
         Query::Subscribe { recover, .. } => *recover != Recover::No,
         Query::Values(query) => matches!(query, ValueQuery::List { .. }),
         Query::PresenceStats

@@ -208,6 +208,10 @@ impl StateMachine {
             actions.extend(out.webhook_batches.drain(..).map(Action::DispatchWebhooks));
             for mut outgoing in out.frames.drain(..) {
                 if self.ownership.cluster_state().has_older_nodes {
+                    // An older node has appeared while this request was pending. The request times out.
+                    if outgoing.frame.is_backup_request() {
+                        continue;
+                    }
                     outgoing.frame.downgrade();
                 }
                 let len = outgoing.to.len();

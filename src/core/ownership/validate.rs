@@ -1,5 +1,6 @@
 //! Validates frames from peers before the state machines handle them. Peers are authenticated, but may be faulty or run
 //! another version. Nothing that they send may cause unbounded work or an overflow.
+mod backup;
 mod values;
 
 use thiserror::Error;
@@ -73,6 +74,9 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
                 }
                 _ => check_slot(*slot, channel)?,
             }
+            if let OperationBody::Restore(restore) = body {
+                backup::check_restore(channel, restore)?;
+            }
             if let OperationBody::User(change) = body {
                 check_user_change(channel, change)?;
                 // Only the owner sets these fields, because it sees who is connected.
@@ -86,6 +90,9 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
         }
         PeerFrame::Query { slot, epoch, channel, options, query, .. } => {
             match query {
+                Query::Export(query) => {
+                    ensure(query.slot == *slot && slot.0 < slots, InvalidFrame::Slot)?
+                }
                 Query::Values(query) => {
                     ensure(query.slot(slots) == *slot && slot.0 < slots, InvalidFrame::Slot)?
                 }

@@ -3,6 +3,7 @@
 //!
 //! A new kind of frame or a new field adds lines. The failing test prints them; add them to the file of the newest
 //! version. Nodes never send new frames to a node with an older protocol version: see [`super::link::PROTOCOL_MAX`].
+mod backup;
 mod frames;
 mod parts;
 mod replicas;
@@ -110,7 +111,7 @@ fn to_msgpack(value: &impl Serialize) -> Vec<u8> {
 #[test]
 fn peer_frames_match_released_versions() {
     let frames =
-        [requests(), control_commands(), ownership(), replicas::frames(), transfer::frames()]
+        [requests(), control_commands(), ownership(), replicas::frames(), transfer::frames(), backup::frames()]
             .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
     let encoded: Vec<Vec<u8>> = frames.iter().map(to_msgpack).collect();

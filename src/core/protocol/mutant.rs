@@ -221,6 +221,14 @@ rules! {
     OnlyOwnersMerge = "only-owners-merge",
     /// A merge by key gives a value table a version that only copies of the result have.
     MergesAreVersioned = "merges-are-versioned",
+    /// An owner exports nothing to a backup while only missing nodes may have some of its slot's data.
+    ExportNeedsReplica = "export-needs-replica",
+    /// A restored publication is appended only right after its predecessor.
+    RestoreContinuesStream = "restore-continues-stream",
+    /// A restored publication is skipped only if the one in its place is committed.
+    RestoreSkipsCommitted = "restore-skips-committed",
+    /// A restore doesn't replace a field of a user's record.
+    RestoreKeepsFields = "restore-keeps-fields",
     /// After an unclean failover, a slot retains its tombstones until its missing replicas return.
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.

@@ -118,6 +118,12 @@ impl<K: Ord, V> SmallMap<K, V> {
         vector.iter().map(|(key, value)| (key, value)).chain(tree.into_iter().flatten())
     }
 
+    /// Iterates in order over all entries, or over those with keys greater than `after`.
+    pub fn iter_from(&self, after: Option<&K>) -> impl Iterator<Item = (&K, &V)> {
+        let all = after.is_none().then(|| self.iter());
+        all.into_iter().flatten().chain(after.map(|key| self.iter_after(key)).into_iter().flatten())
+    }
+
     /// Whether the map contains a key.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where

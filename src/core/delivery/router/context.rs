@@ -35,6 +35,13 @@ impl Context<'_> {
         kind: &RequestKind,
     ) -> Result<Slot, ErrorCode> {
         let slot = match kind {
+            RequestKind::Operation(OperationBody::Restore(_))
+            | RequestKind::Read(Query::Export(_))
+                if self.ownership.cluster_state().has_older_nodes =>
+            {
+                return Err(ErrorCode::NotAvailable);
+            }
+            RequestKind::Read(Query::Export(query)) => Some(query.slot),
             RequestKind::Operation(OperationBody::Values(operation)) => {
                 operation.request.slot(self.slots).ok()
             }

@@ -1,6 +1,7 @@
 //! A test harness that connects the state machines of a few nodes in memory. Tests can drop frames between them.
 mod absence;
 mod await_applied;
+mod backup;
 mod branches;
 mod claims;
 mod control;

@@ -7,6 +7,7 @@ mod changes;
 mod detached;
 mod digest;
 mod events;
+mod export;
 mod idempotency;
 mod ranges;
 mod records;

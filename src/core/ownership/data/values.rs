@@ -9,6 +9,7 @@ mod changes;
 mod deltas;
 mod eviction;
 mod expiry;
+mod export;
 mod merge;
 mod replies;
 #[cfg(test)]

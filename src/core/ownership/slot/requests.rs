@@ -1,5 +1,6 @@
 //! Requests from gateways to a slot's owner: operations, queries and interest. This file decides whether a request is
 //! served at once or waits.
+mod backup;
 mod interest;
 mod operations;
 mod queries;
@@ -68,7 +69,7 @@ impl OwnedSlot<'_> {
                 PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
                 // This reads nothing either: the worker takes its job with an operation.
                 PeerFrame::Query { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
-                PeerFrame::Query { query: Query::Values(_), .. } => {
+                PeerFrame::Query { query: Query::Values(_) | Query::Export(_), .. } => {
                     !OwnedValues(self).accepts_reads(request.received_at, cx)
                 }
                 PeerFrame::Operation(Operation { body: OperationBody::Values(_), .. }) => {

@@ -1,10 +1,19 @@
 //! Downgrades frames for a cluster with nodes of version 4, which close the link if they read an unknown field.
 use std::sync::Arc;
 
-use super::{Change, OperationBody, PeerFrame, Query, Response, ValuesSnapshot};
+use super::{Change, Operation, OperationBody, PeerFrame, Query, Response, ValuesSnapshot};
 use crate::value::{ValueEdit, ValueQuery, ValueRequest, ValueResponse};
 
 impl PeerFrame {
+    /// Whether version 4 has no equivalent of this request, so that it must not be sent.
+    pub fn is_backup_request(&self) -> bool {
+        matches!(
+            self,
+            Self::Query { query: Query::Export(_), .. }
+                | Self::Operation(Operation { body: OperationBody::Restore(_), .. })
+        )
+    }
+
     /// Removes the fields that version 5 added to the frames of earlier versions.
     pub fn downgrade(&mut self) {
         match self {

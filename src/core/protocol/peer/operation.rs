@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::Restore;
 use crate::channel::{Channel, ChannelOptions};
 use crate::codes::ErrorCode;
 use crate::ids::{Epoch, Incarnation, Position, Slot};
@@ -60,6 +61,10 @@ pub enum OperationBody {
     // Version 4.
     /// Change values. Their keys determine the slot; the operation's channel is ignored.
     Values(ValueOperation),
+
+    // Version 5.
+    /// Add an entry of a backup to the channel's stream, or to the record of the user with this inbox.
+    Restore(Box<Restore>),
 }
 
 impl OperationBody {
@@ -71,6 +76,7 @@ impl OperationBody {
             }
             Self::User(change) => change.len(),
             Self::RemoveHistory => 0,
+            Self::Restore(restore) => restore.size_bytes(),
             Self::Values(operation) => operation.request.size_bytes(),
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::{Entry, ExportPage, ExportQuery};
 use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Position};
 use crate::message::{ClientInfo, HistoryQuery, Message, Publication, Recover};
@@ -44,6 +45,10 @@ pub enum Query {
     // Version 4.
     /// A query on values. Their keys determine the slot; the channel is ignored.
     Values(ValueQuery),
+
+    // Version 5.
+    /// A page of a slot's data, for a backup. The channel is ignored.
+    Export(Box<ExportQuery>),
 }
 
 impl Query {
@@ -60,6 +65,7 @@ impl Query {
             Self::Fanout(message) => message.size_bytes(),
             Self::Values(query) => query.size_bytes(),
             Self::Gateways
+            | Self::Export(_)
             | Self::Resume(_)
             | Self::History(_)
             | Self::Presence
@@ -107,6 +113,10 @@ pub enum Response {
     // Version 4.
     /// The response to `Values`.
     Value(ValueResponse),
+
+    // Version 5.
+    /// The response to `Export`.
+    Export(Box<ExportPage>),
 }
 
 /// The start of a subscription. Later deliveries continue from `position`.
@@ -145,6 +155,7 @@ impl Response {
             }
             Self::Gateways(nodes) => size_of_val(&nodes[..]),
             Self::Value(response) => response.size_bytes(),
+            Self::Export(page) => page.entries.iter().map(Entry::size_bytes).sum(),
             Self::PresenceStats { .. } | Self::User(_) | Self::Failed(_) | Self::Accepted => 0,
         }
     }

@@ -70,6 +70,13 @@ impl<V: MemorySize> SizedMap<V> {
         self.entries.iter()
     }
 
+    pub(super) fn iter_from(
+        &self,
+        after: Option<&Channel>,
+    ) -> impl Iterator<Item = (&Channel, &V)> {
+        self.entries.iter_from(after)
+    }
+
     pub(super) fn get(&self, channel: &Channel) -> Option<&V> {
         self.entries.get(channel)
     }

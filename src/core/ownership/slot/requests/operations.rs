@@ -115,6 +115,9 @@ impl OwnedSlot<'_> {
                 }
                 values.apply(decided, &operation.request, cx)
             }
+            OperationBody::Restore(restore) => {
+                return self.restore((id, is_retry), (channel, options), *restore, cx);
+            }
             OperationBody::RemoveHistory => {
                 self.remove_history((id, is_retry), (channel, ttl_ms), cx)
             }

@@ -85,6 +85,7 @@ impl OwnedSlot<'_> {
                 QueryResult::Ready(Response::Accepted)
             }
             Query::Values(query) => return OwnedValues(self).handle_query(from, number, query, cx),
+            Query::Export(query) => QueryResult::Ready(self.export(query, cx.now)),
             Query::Gateways => QueryResult::Ready(Response::Gateways(
                 self.state.possible_gateways(channel, &cx.node.cluster),
             )),
@@ -262,6 +263,7 @@ impl OwnedSlot<'_> {
 /// The lane for a response. Deliveries must arrive after the response to a subscription, so that one stays in their
 /// lane.
 fn lane_of(response: &Response) -> Lane {
-    let is_read = matches!(response, Response::History { .. } | Response::Presence(_));
+    let is_read =
+        matches!(response, Response::History { .. } | Response::Presence(_) | Response::Export(_));
     if is_read && response.size_bytes() > BULK_THRESHOLD_BYTES { Lane::Bulk } else { Lane::Data }
 }

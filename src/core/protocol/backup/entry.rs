@@ -1,0 +1,168 @@
+//! The entries of a backup. They are stored data: every later version must read them.
+//!
+//! Variants are encoded by name and fields by position. So add a variant, or a last field with a default, and never
+//! rename or reorder anything.
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use thiserror::Error;
+
+use crate::channel::Channel;
+use crate::message::Message;
+use crate::user::{TOKEN_ID_BYTES_MAX, TokenRevocation, UserChange};
+use crate::value::{KeySpace, QueueName, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueKey};
+
+/// The longest TTL of a publication that nodes accept from each other: ten years.
+const HISTORY_TTL_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
+/// The size that is counted for each entry in addition to its names and its payload.
+const OVERHEAD_BYTES: usize = 64;
+
+/// One piece of a cluster's data. A TTL is the time that remained when the entry was read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Entry {
+    /// A value.
+    Value {
+        /// The key, with its key space.
+        key: ValueKey,
+        /// The content.
+        content: Content,
+        /// The TTL; `None` = the value never expires.
+        ttl_ms: Option<u64>,
+    },
+    /// A job, leased or not. The jobs of a queue are in queue order.
+    Job {
+        /// The queue.
+        queue: QueueName,
+        /// The job.
+        bytes: Bytes,
+    },
+    /// A publication. Those of one channel are adjacent, oldest first.
+    Publication {
+        /// The channel or inbox.
+        channel: Channel,
+        /// The stream's `history_size`.
+        history_size: u32,
+        /// The stream's `history_ttl`.
+        history_ttl_ms: u64,
+        /// The message.
+        message: Arc<Message>,
+        /// The TTL.
+        ttl_ms: u64,
+    },
+    /// An attribute of a user.
+    Attribute {
+        /// The user's inbox.
+        user: Channel,
+        /// The attribute's key.
+        key: Arc<str>,
+        /// The attribute's value in JSON.
+        value: Bytes,
+    },
+    /// A subscription that the server API made for a user.
+    Subscription {
+        /// The user's inbox.
+        user: Channel,
+        /// The channel.
+        channel: Channel,
+    },
+    /// A revocation of a user's tokens.
+    Revocation {
+        /// The user's inbox.
+        user: Channel,
+        /// The tokens.
+        revoked: TokenRevocation,
+        /// The TTL.
+        ttl_ms: u64,
+    },
+}
+
+/// The content of a value, by its type. A new type, such as a hash or a list, is a new variant.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Content {
+    /// A string of bytes.
+    String(Bytes),
+}
+
+/// An entry that no cluster can have produced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+#[error("{0}")]
+pub struct InvalidEntry(&'static str);
+
+impl Entry {
+    /// The approximate size in bytes.
+    pub fn size_bytes(&self) -> usize {
+        let content = match self {
+            Self::Value { key, content: Content::String(bytes), .. } => {
+                key.name().len() + bytes.len()
+            }
+            Self::Job { queue, bytes } => queue.name().len() + bytes.len(),
+            Self::Publication { channel, message, .. } => {
+                channel.as_str().len() + message.size_bytes()
+            }
+            Self::Attribute { user, key, value } => user.as_str().len() + key.len() + value.len(),
+            Self::Subscription { user, channel } => user.as_str().len() + channel.as_str().len(),
+            Self::Revocation { user, revoked: TokenRevocation::Token(id), .. } => {
+                user.as_str().len() + id.len()
+            }
+            Self::Revocation { user, .. } => user.as_str().len(),
+        };
+        content + OVERHEAD_BYTES
+    }
+
+    /// The TTL, if the entry has one.
+    pub fn ttl_ms_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Self::Value { ttl_ms, .. } => ttl_ms.as_mut(),
+            Self::Publication { ttl_ms, .. } | Self::Revocation { ttl_ms, .. } => Some(ttl_ms),
+            Self::Job { .. } | Self::Attribute { .. } | Self::Subscription { .. } => None,
+        }
+    }
+
+    /// Checks an untrusted entry against the limits that all data in a cluster meets.
+    pub fn check(&self) -> Result<(), InvalidEntry> {
+        match self {
+            Self::Value { key, content: Content::String(bytes), ttl_ms } => {
+                ensure(key.space() != KeySpace::Jobs, "a value has the key of a job")?;
+                ensure(bytes.len() <= VALUE_BYTES_MAX, "a value is too large")?;
+                ensure(*ttl_ms <= Some(VALUE_TTL_MS_MAX), "the TTL of a value is too long")
+            }
+            Self::Job { bytes, .. } => ensure(bytes.len() <= VALUE_BYTES_MAX, "a job is too large"),
+            Self::Publication { history_size, history_ttl_ms, message, ttl_ms, .. } => {
+                ensure(*history_size > 0 && *history_ttl_ms > 0, "a stream has no history")?;
+                let longest_ms = *ttl_ms.max(history_ttl_ms);
+                ensure(longest_ms <= HISTORY_TTL_MS_MAX, "the TTL of a publication is too long")?;
+                ensure(message.size_bytes() <= VALUE_BYTES_MAX, "a publication is too large")?;
+                let infos = message.info.iter().flat_map(|it| [&it.conn_info, &it.chan_info]);
+                let mut parts = infos.chain([&message.data]).filter(|part| !part.is_empty());
+                ensure(parts.all(|part| is_json(part)), "a publication isn't JSON")
+            }
+            Self::Attribute { user, key, value } => {
+                let change = UserChange::Set { key: key.clone(), value: value.clone() };
+                ensure(change.check().is_ok(), "an attribute exceeds a limit")?;
+                ensure(is_json(value), "an attribute isn't JSON")?;
+                check_user(user)
+            }
+            Self::Subscription { user, .. } => check_user(user),
+            Self::Revocation { user, revoked, .. } => {
+                let is_too_long =
+                    matches!(revoked, TokenRevocation::Token(id) if id.len() > TOKEN_ID_BYTES_MAX);
+                ensure(!is_too_long, "the id of a revoked token is too long")?;
+                check_user(user)
+            }
+        }
+    }
+}
+
+fn check_user(user: &Channel) -> Result<(), InvalidEntry> {
+    ensure(user.inbox_user().is_some(), "a user's record belongs to no inbox")
+}
+
+fn is_json(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<&RawValue>(bytes).is_ok()
+}
+
+fn ensure(condition: bool, problem: &'static str) -> Result<(), InvalidEntry> {
+    if condition { Ok(()) } else { Err(InvalidEntry(problem)) }
+}
