@@ -13,6 +13,7 @@ use orbweb_runtime::nonblocking_writer::{LineWriter, NonBlockingWriter};
 use orbweb_runtime::sanitize::SanitizingWriter;
 use orbweb_storage::DataDirError;
 
+mod backup;
 mod config;
 mod data;
 mod demo;
@@ -27,6 +28,7 @@ mod publish;
 mod redis_check;
 mod redis_connection;
 mod redis_copy;
+mod restore;
 mod secret;
 mod serve;
 mod status;
@@ -80,6 +82,10 @@ enum CliCommand {
     Forget(forget::ForgetFlags),
     /// Let slots that wait for missing replicas resume without their latest values
     GiveUpValues(give_up_values::GiveUpFlags),
+    /// Write the streams, users, values and jobs of a running cluster into a file
+    Backup(backup::BackupFlags),
+    /// Load a backup into a running cluster, or verify the file
+    Restore(restore::RestoreFlags),
     /// Show which node owns a user or channel
     Owner(owner::OwnerFlags),
     /// Find problems in the configuration and the cluster, and suggest remedies; exit code 0 = none found
@@ -147,6 +153,8 @@ fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
         Some(CliCommand::Drain(flags)) => drain::drain(&flags, env, out),
         Some(CliCommand::Forget(flags)) => forget::forget(&flags, env, out),
         Some(CliCommand::GiveUpValues(flags)) => give_up_values::give_up_values(&flags, env, out),
+        Some(CliCommand::Backup(flags)) => backup::backup(&flags, env, out),
+        Some(CliCommand::Restore(flags)) => restore::restore(&flags, env, out),
         Some(CliCommand::Owner(flags)) => owner::owner(&flags, env, out),
         Some(CliCommand::Doctor(flags)) => doctor::doctor(&flags, env, out),
         Some(CliCommand::Publish(flags)) => publish::publish(&flags, env, out),

@@ -181,6 +181,19 @@ impl ApiClient {
         self.unwrap_reply(self.parse_response(response)?)
     }
 
+    /// Sends any body to a method, and returns the response whatever its status.
+    pub(super) fn post(
+        &self,
+        method: &str,
+        content_type: &str,
+        body: bytes::Bytes,
+        time_limit: Duration,
+    ) -> anyhow::Result<Response> {
+        let request = Request::post(format!("{}/api/{method}", self.url), body);
+        let request = request.header("content-type", content_type).header("x-api-key", self.key()?);
+        self.send(request, time_limit)
+    }
+
     /// Requests a streaming response, which continues until either side closes it.
     pub(super) fn stream(
         &self,

@@ -13,6 +13,7 @@
 pub mod admin;
 mod admin_session;
 mod auth;
+mod backup;
 mod call;
 pub mod cluster_query;
 mod commands;

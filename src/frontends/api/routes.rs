@@ -11,7 +11,7 @@ use axum::routing::{MethodRouter, get, post};
 use super::drain::DrainStage;
 use super::error::{self, ApiError};
 use super::response::json;
-use super::{Api, commands, demo, health, openapi, tail, trace};
+use super::{Api, backup, commands, demo, health, openapi, tail, trace};
 
 /// The routes for backends and operators: server API, health checks and metrics.
 pub fn admin_router(api: Arc<Api>) -> Router {
@@ -22,6 +22,8 @@ pub fn admin_router(api: Arc<Api>) -> Router {
         .route("/api/status", get_or_post("status"))
         .route("/api/owner", get_or_post("owner"))
         .route("/api/tail", get(tail::get))
+        .route("/api/backup", post(backup::backup))
+        .route("/api/restore", post(backup::restore))
         .route("/api/{method}", post(call_method))
         .route("/healthz", get(health::healthz))
         .route("/readyz", get(health::readyz))

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::admin_session::AdminSessions;
 use super::auth::{self, RefusedCallers};
+use super::backup::Backups;
 use super::login_limiter::LoginLimiter;
 use super::owners::OwnerClient;
 use super::{ApiError, ApiMetrics, DrainState, NodeContext, Requester, welcome};
@@ -40,6 +41,7 @@ pub struct Api {
     /// Sends requests to the owners of channels and users.
     pub(super) owners: OwnerClient,
     pub(super) values: ApiValues,
+    pub(super) backups: Backups,
     /// Maximum size of a publication in bytes.
     pub(super) message_bytes_max: usize,
     /// The backends that handle `rpc` calls.
@@ -82,6 +84,7 @@ impl Api {
                 requester: Arc::new(Requester::new(engine, shard)),
             },
             values: ApiValues(store),
+            backups: Backups::new(config.slots),
             message_bytes_max: config.client_limits.message_bytes(),
             hooks,
             drain_state: context.drain_state(),
@@ -108,6 +111,7 @@ impl Api {
                 requester: self.owners.requester.clone(),
             },
             values: self.values.clone(),
+            backups: self.backups.clone(),
             message_bytes_max: config.client_limits.message_bytes(),
             hooks,
             context: self.context.clone(),
