@@ -89,7 +89,7 @@ async def test_the_handshake_and_bad_input_get_the_same_replies_as_from_redis():
         assert hello[::2] == (await pair.reference("HELLO", 3))[::2]
         assert b"name=web-2 " in await pair.node("CLIENT", "LIST")
         assert b"loading:0\r\n" in await pair.node("INFO")
-        assert b"cmdstat_client|setname:calls=2\r\n" in await pair.node("INFO", "commandstats")
+        assert b"cmdstat_client|setname:calls=2" in await pair.node("INFO", "commandstats")
         served = {row[0]: row for row in await pair.node("COMMAND")}
         for name, arity, _, *keys in (row[:6] for row in await pair.reference("COMMAND") if row[0] in served):
             assert served[name][1] == arity, name

@@ -17,3 +17,13 @@ async def test_info_has_the_fields_of_redis_in_their_sections() -> None:
         assert info["number_of_cached_scripts"] == 1 and info["used_memory_human"].endswith("M")
         assert info["used_cpu_user"] + info["used_cpu_sys"] <= c[0].cpu_seconds() + 0.01
         assert info["cmdstat_eval"] == {"calls": 1, "usec": 0, "usec_per_call": 0}
+
+
+async def test_the_keyspace_section_counts_the_keys_of_the_cluster() -> None:
+    async with redis_cluster(2) as c:
+        writer = redis.Redis("127.0.0.1", c[0].redis_port, db=3)
+        writer.mset({f"k{n}": n for n in range(20)})
+        writer.eval("return redis.call('expire', KEYS[1], 1000)", 1, "k0")
+        assert redis.Redis("127.0.0.1", c[1].redis_port).info("keyspace") == {
+            "db3": {"keys": 20, "expires": 1, "avg_ttl": 0}
+        }

@@ -6,9 +6,9 @@
 pub(crate) mod claim;
 pub mod disk;
 pub(crate) mod eviction;
-mod key_summary;
 pub(crate) mod handover;
 mod inquiries;
+mod key_summary;
 pub(crate) mod learner;
 pub(crate) mod leases;
 pub(crate) mod orphans;

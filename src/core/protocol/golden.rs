@@ -110,9 +110,15 @@ fn to_msgpack(value: &impl Serialize) -> Vec<u8> {
 
 #[test]
 fn peer_frames_match_released_versions() {
-    let frames =
-        [requests(), control_commands(), ownership(), replicas::frames(), transfer::frames(), backup::frames()]
-            .concat();
+    let frames = [
+        requests(),
+        control_commands(),
+        ownership(),
+        replicas::frames(),
+        transfer::frames(),
+        backup::frames(),
+    ]
+    .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
     let encoded: Vec<Vec<u8>> = frames.iter().map(to_msgpack).collect();
     assert_all_covered::<PeerFrame>(&encoded);

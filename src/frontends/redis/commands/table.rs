@@ -2,8 +2,8 @@
 mod describe;
 
 use super::CommandKind::{
-    self, ClusterWide, Container, Local, NoAuth, Publish, Read, Script, Subscribe, Transaction,
-    Unsubscribe, Write,
+    self, ClusterWide, Container, Local, LocalAsync, NoAuth, Publish, Read, Script, Subscribe,
+    Transaction, Unsubscribe, Write,
 };
 use super::{KeyPositions, RedisCommand, unknown_subcommand};
 use crate::cluster_wide::ClusterWideCommand;
@@ -134,7 +134,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     // Client libraries try this on each connection and expect the error, so it isn't reported as an unknown command.
     keyless("client|maint_notifications", -2, Local(|_, args| Err(unknown_subcommand(args)))),
     // Server
-    keyless("info", -1, Local(info::info)),
+    keyless("info", -1, LocalAsync(|session, args| Box::pin(info::info(session, args)))),
     keyless("time", 1, Local(info::time)),
     keyless("role", 1, Local(info::role)),
     keyless("wait", 3, Local(info::wait)),

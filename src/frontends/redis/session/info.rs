@@ -8,12 +8,12 @@ use crate::glob;
 use crate::resp::Resp;
 use crate::values::DATABASES;
 pub(crate) use sections::InfoState;
-use sections::SECTIONS;
+use sections::{SECTIONS, eviction_policy, keyspace};
 
 /// The Redis version that the node reports. Client libraries infer from it which commands they may send.
 pub(super) const REPORTED_VERSION: &str = "7.2.0";
 
-pub(crate) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) async fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let is_requested =
         |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let (default, all) = (
@@ -23,8 +23,11 @@ pub(crate) fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
     let requested = SECTIONS
         .iter()
         .filter(|(name, _)| all || is_requested(name) || (default && *name != "Commandstats"));
-    let sections: Vec<_> =
+    let mut sections: Vec<_> =
         requested.map(|(name, lines)| format!("# {name}\r\n{}", lines(&session.service))).collect();
+    if all || default || is_requested("keyspace") {
+        sections.push(format!("# Keyspace\r\n{}", keyspace(&session.service).await));
+    }
     Ok(Resp::Verbatim(sections.join("\r\n")))
 }
 
@@ -36,7 +39,7 @@ pub(crate) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
         ("appendonly", "no"),
         ("databases", &databases),
         ("maxmemory", &memory),
-        ("maxmemory-policy", "noeviction"),
+        ("maxmemory-policy", eviction_policy(&session.service)),
         ("notify-keyspace-events", ""),
         ("save", ""),
         ("timeout", "0"),

@@ -8,15 +8,17 @@ use rustix::param::clock_ticks_per_second;
 use super::REPORTED_VERSION;
 use crate::commands;
 use crate::service::RedisService;
+use crate::values::DATABASES;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::PortProtocol;
+use orbweb_protocol::value::KeySpace;
 use orbweb_runtime::memory::MemoryCategory;
 use orbweb_runtime::tasks::lock;
 
 /// Returns the lines of a section.
 type Section = fn(&RedisService) -> String;
 
-/// The sections in Redis' order.
+/// The sections that need only this node, in Redis' order.
 pub(super) const SECTIONS: [(&str, Section); 9] = [
     ("Server", server),
     ("Clients", clients),
@@ -105,11 +107,12 @@ fn memory(service: &RedisService) -> String {
     fields! {
         used_memory: used,
         used_memory_human: human_size(used),
+        used_memory_dataset: service.context.store.local_usage().unwrap_or_default().bytes,
         used_memory_scripts: script_bytes,
         number_of_cached_scripts: scripts,
         maxmemory: memory.max(),
         maxmemory_human: human_size(memory.max()),
-        maxmemory_policy: "noeviction",
+        maxmemory_policy: eviction_policy(service),
     }
 }
 
@@ -127,10 +130,13 @@ fn persistence(_: &RedisService) -> String {
 fn stats(service: &RedisService) -> String {
     let (ports, uptime) = (&service.context.ports, service.started_at.elapsed());
     let commands = ports.command_count(PortProtocol::Redis);
+    let values = service.context.store.local_usage().unwrap_or_default();
     fields! {
         total_commands_processed: commands,
         instantaneous_ops_per_sec: service.info.commands_per_second(uptime, commands),
         rejected_connections: ports.refusals(PortProtocol::Redis).get("too_many").unwrap_or(&0),
+        expired_keys: values.expired,
+        evicted_keys: values.evicted,
         pubsub_patterns: service.context.bus.pattern_count(BusSpace::Redis),
     }
 }
@@ -153,6 +159,22 @@ fn command_stats(service: &RedisService) -> String {
             format!("cmdstat_{}:calls={calls},usec=0,usec_per_call=0.00\r\n", it.name)
         })
         .collect()
+}
+
+/// The keys of the whole cluster. Empty if a node doesn't respond, because clients use `INFO` to test a connection.
+pub(super) async fn keyspace(service: &RedisService) -> String {
+    let counts = service.context.store.key_counts().await.unwrap_or_default();
+    let line = |database| {
+        let count = counts.get(&KeySpace::Database(database)).filter(|count| count.keys > 0)?;
+        Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.with_ttl))
+    };
+    (0..DATABASES).filter_map(line).collect()
+}
+
+/// The name of the nearest policy of Redis.
+pub(super) fn eviction_policy(service: &RedisService) -> &'static str {
+    let has_caches = service.context.store.local_usage().is_some_and(|usage| usage.has_caches);
+    if has_caches { "allkeys-lru" } else { "noeviction" }
 }
 
 /// Formats a size as Redis does: `512B`, `1.50K`, `2.00M`.
