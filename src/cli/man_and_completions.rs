@@ -19,7 +19,9 @@ const EXIT_STATUS: [(&str, &str); 5] = [
     ("2", "The arguments or the configuration are invalid."),
     (
         "3",
-        "`config import` wrote a file, but an important setting has no equivalent; \
+        "`backup` wrote a file that may lack data; \
+        `config import` wrote a file, but an important setting has no equivalent; \
+        `drain` ended with the only replica of some data; \
         `redis-check` found commands or settings that Orbweb doesn't support; or `redis-copy` left out keys.",
     ),
     ("130", "A second signal stopped a node before it had shut down cleanly."),

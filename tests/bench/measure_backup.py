@@ -23,7 +23,7 @@ SETTINGS = ("--set", "channels.history_size=100", "--set", "channels.history_ttl
 
 async def fill(node: Node, entries: int, size: int) -> None:
     publications = entries // 10
-    with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+    with contextlib.closing(await RedisClient.connect(vars(node)["redis_port"])) as client:
         for first in range(publications, entries, BATCH):
             left = list(range(first, min(first + BATCH, entries)))
             while left:
@@ -50,17 +50,28 @@ async def measure(entries: int, size: int) -> dict[str, Any]:
         async with redis_cluster(3, one_thread=False, args=(*SETTINGS, "--set", "slots=4096")) as new:
             restore_s, _ = await timed("restore", file, new[0])
         contents = output.rsplit("bytes: ", 1)[1].splitlines()[0]
-        return {"backup_s": backup_s, "restore_s": restore_s, "bytes": file.stat().st_size, "contents": contents}
+        return {
+            "backup_s": backup_s,
+            "restore_s": restore_s,
+            "bytes": file.stat().st_size,
+            "contents": contents,
+        }
 
 
 def main() -> None:
-    arguments = add_int_options(parser(__doc__, "backup"), {"size": (100, "bytes of a value or a publication")})
-    arguments.add_argument("--entries", type=int, nargs="+", default=[100_000, 1_000_000], help="the sizes to measure")
+    arguments = add_int_options(
+        parser(__doc__, "backup"), {"size": (100, "bytes of a value or a publication")}
+    )
+    arguments.add_argument(
+        "--entries", type=int, nargs="+", default=[100_000, 1_000_000], help="the sizes to measure"
+    )
     options = arguments.parse_args()
     found: dict[str, Any] = {"machine": machine()}
     found["cases"] = {entries: asyncio.run(measure(entries, options.size)) for entries in options.entries}
     line = "{megabytes:.1f} MB, backup {backup_s:.1f} s, restore {restore_s:.1f} s ({contents})"
-    rows = [(f"{n:,} entries", line.format(megabytes=it["bytes"] / 1e6, **it)) for n, it in found["cases"].items()]
+    rows = [
+        (f"{n:,} entries", line.format(megabytes=it["bytes"] / 1e6, **it)) for n, it in found["cases"].items()
+    ]
     print_results(found, rows, options.json)
 
 

@@ -5,9 +5,9 @@ import contextlib
 import pathlib
 
 import pytest
-from harness import cluster, eventually
+from harness import Node, cluster, eventually
 from harness.backup import finish, run, start
-from harness.redis import RedisClient, redis_cluster
+from harness.redis import Arg, RedisClient, redis_cluster
 
 FIXTURE = pathlib.Path(__file__).parents[1] / "fixtures" / "backup-1.orbweb"
 FIXTURE_COUNTS = "3 values, 1 job, 2 publications in 1 stream, 1 user"
@@ -17,30 +17,30 @@ LARGE = {f"key:{n}": b"%d" % (n % 10) * 200_000 for n in range(40)}
 PUBLISHED = [n // 3 for n in range(90)]
 
 
-def slots(count):
+def slots(count: int) -> tuple[str, str]:
     return ("--set", f"slots={count}")
 
 
-async def send(node, *commands):
+async def send(node: Node, *commands: tuple[Arg, ...]) -> list[object]:
     with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
         return [await client(*command) for command in commands]
 
 
-async def history(node, channel):
+async def history(node: Node, channel: str) -> list[object]:
     return [it["data"] for it in (await node.call("history", channel=channel, limit=300))["publications"]]
 
 
-async def fill(node):
+async def fill(node: Node) -> None:
     assert set(await send(node, *(("SET", key, value) for key, value in LARGE.items()))) == {"OK"}
     await node.post("batch", commands=[{"publish": {"channel": "long:a", "data": n}} for n in PUBLISHED])
 
 
-async def assert_filled(node):
+async def assert_filled(node: Node) -> None:
     assert await send(node, *(("GET", key) for key in LARGE), ("DBSIZE",)) == [*LARGE.values(), len(LARGE)]
     assert await history(node, "long:a") == PUBLISHED
 
 
-async def test_a_cluster_moves_to_another_size_and_number_of_slots(tmp_path):
+async def test_a_cluster_moves_to_another_size_and_number_of_slots(tmp_path: pathlib.Path) -> None:
     file = tmp_path / "backup.orbweb"
     async with redis_cluster(2, args=slots(200)) as old:
         await fill(old[0])
@@ -51,7 +51,9 @@ async def test_a_cluster_moves_to_another_size_and_number_of_slots(tmp_path):
         await old[0].call("send", users=["bob"], data="hi")
         position = await old[0].call("history", channel="long:a")
         output = await run("backup", file, old[1])
-        assert "41 values, 0 jobs, 91 publications in 2 streams, 1 user" in output and "backup: " in output, output
+        assert "41 values, 0 jobs, 91 publications in 2 streams, 1 user" in output and "backup: " in output, (
+            output
+        )
         assert file.stat().st_mode & 0o777 == 0o600
         assert "it exists" in await run("backup", file, old[1], code=1)
         assert list(tmp_path.iterdir()) == [file]
@@ -70,13 +72,13 @@ async def test_a_cluster_moves_to_another_size_and_number_of_slots(tmp_path):
         assert await history(new[1], "#bob") == ["hi"]
         since = {"offset": 1, "epoch": position["epoch"]}
 
-        async def is_unrecoverable():
+        async def is_unrecoverable() -> bool:
             return (await new[1].post("history", channel="long:a", since=since))["error"]["code"] == 112
 
         await eventually(is_unrecoverable)
 
 
-async def test_both_commands_outlast_a_failure_and_a_restore_can_be_repeated(tmp_path):
+async def test_both_commands_outlast_a_failure_and_a_restore_can_be_repeated(tmp_path: pathlib.Path) -> None:
     file = tmp_path / "backup.orbweb"
     async with redis_cluster(3, args=slots(16)) as old:
         await fill(old[0])
@@ -99,12 +101,15 @@ async def test_both_commands_outlast_a_failure_and_a_restore_can_be_repeated(tmp
         await assert_filled(new[0])
 
 
-async def test_only_an_intact_file_is_restored_and_only_with_all_permissions(tmp_path):
+async def test_only_an_intact_file_is_restored_and_only_with_all_permissions(tmp_path: pathlib.Path) -> None:
     key = "a-key-that-cannot-publish"
     keys = f'api.keys=["k-e2e-7f3a9c52d1", {{name="backup", rights=["read", "manage"], secret="{key}"}}]'
     async with cluster(1, mesh=False, args=(*slots(16), "--set", keys)) as (node,):
         intact, file = FIXTURE.read_bytes(), tmp_path / "damaged"
-        for content, cause in ((intact[:-1], "truncated"), (intact[:-40] + b"?" + intact[-39:], "damaged, at")):
+        for content, cause in (
+            (intact[:-1], "truncated"),
+            (intact[:-40] + b"?" + intact[-39:], "damaged, at"),
+        ):
             file.write_bytes(content)
             output = await run("restore", file, node, "--pause-ttl", code=1)
             assert "nothing was restored" in output and cause in output, output
@@ -119,7 +124,7 @@ async def test_only_an_intact_file_is_restored_and_only_with_all_permissions(tmp
 
 
 @pytest.mark.timing
-async def test_a_cluster_that_is_too_small_is_refused_or_stops_the_restore(tmp_path):
+async def test_a_cluster_that_is_too_small_is_refused_or_stops_the_restore(tmp_path: pathlib.Path) -> None:
     file = tmp_path / "backup.orbweb"
     async with redis_cluster(1, mesh=False, args=slots(16)) as (old,):
         assert set(await send(old, *(("SET", n, b"v" * (1 << 20)) for n in range(140)))) == {"OK"}
@@ -131,7 +136,9 @@ async def test_a_cluster_that_is_too_small_is_refused_or_stops_the_restore(tmp_p
 
 
 @pytest.mark.upgrade
-async def test_a_cluster_with_a_node_of_the_previous_release_is_refused(tmp_path, released):
+async def test_a_cluster_with_a_node_of_the_previous_release_is_refused(
+    tmp_path: pathlib.Path, released: str
+) -> None:
     async with cluster(2, start=False) as c:
         c[1].binary = pathlib.Path(released)
         await asyncio.gather(*(node.start() for node in c))

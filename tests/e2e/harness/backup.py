@@ -10,7 +10,9 @@ from .settings import API_KEY
 
 async def start(command: str, file: pathlib.Path, node: Node, *flags: str, key: str = API_KEY) -> Process:
     args = [command, str(file), "--node", node.http, "--api-key", key, *flags]
-    return await asyncio.create_subprocess_exec(BINARY, *args, stdout=PIPE, stderr=STDOUT, env=clean_environment())
+    return await asyncio.create_subprocess_exec(
+        BINARY, *args, stdout=PIPE, stderr=STDOUT, env=clean_environment()
+    )
 
 
 async def finish(process: Process, code: int = 0) -> str:
@@ -20,5 +22,7 @@ async def finish(process: Process, code: int = 0) -> str:
     return output.decode()
 
 
-async def run(command: str, file: pathlib.Path, node: Node, *flags: str, code: int = 0, key: str = API_KEY) -> str:
+async def run(
+    command: str, file: pathlib.Path, node: Node, *flags: str, code: int = 0, key: str = API_KEY
+) -> str:
     return await finish(await start(command, file, node, *flags, key=key), code)

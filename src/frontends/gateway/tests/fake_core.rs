@@ -346,6 +346,7 @@ impl State {
             | RequestKind::Operation(
                 OperationBody::PublishTransient { .. }
                 | OperationBody::RemoveHistory
+                | OperationBody::Restore(_)
                 | OperationBody::Values(_),
             )
             | RequestKind::AwaitApplied(_)
