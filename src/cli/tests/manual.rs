@@ -117,12 +117,12 @@ fn reloadable_table() -> String {
         "| applies at once |\n| --- |\n| `[channels]`, `[inbox]`, `[namespaces.…]` |\n",
     );
     let all: Vec<_> = settings().collect();
-    for group in all.chunk_by(|one, other| table_of(one) == table_of(other)) {
-        let reloadable = group.iter().filter(|setting| setting.is_reloadable());
+    for settings in all.chunk_by(|one, other| table_of(one) == table_of(other)) {
+        let reloadable = settings.iter().filter(|setting| setting.is_reloadable());
         let keys: Vec<_> = reloadable.map(|setting| format!("`{}`", setting.key)).collect();
-        let cell = match table_of(group[0]) {
+        let cell = match table_of(settings[0]) {
             _ if keys.is_empty() => continue,
-            Some(table) if keys.len() == group.len() => format!("`[{table}]`"),
+            Some(table) if keys.len() == settings.len() => format!("`[{table}]`"),
             _ => keys.join(", "),
         };
         writeln!(text, "| {cell} |").expect("a string");

@@ -25,9 +25,9 @@ pub(super) fn canonical_key(name: &str) -> Cow<'_, str> {
     if let Some(key) = lookup(&SETTINGS, name) {
         return Cow::Borrowed(key);
     }
-    let option = name.rsplit_once('.').filter(|(group, _)| is_channel_table(group));
-    match option.and_then(|(group, option)| Some((group, lookup(&OPTIONS, option)?))) {
-        Some((group, option)) => Cow::Owned(format!("{group}.{option}")),
+    let option = name.rsplit_once('.').filter(|(table, _)| is_channel_table(table));
+    match option.and_then(|(table, option)| Some((table, lookup(&OPTIONS, option)?))) {
+        Some((table, option)) => Cow::Owned(format!("{table}.{option}")),
         None => Cow::Borrowed(name),
     }
 }

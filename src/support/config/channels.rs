@@ -19,7 +19,7 @@ const HISTORY_TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 pub(super) const PRIVATE_PREFIX_DEFAULT: &str = "$";
 
 declare_settings! {
-    /// The options of a group of channels: what clients may do, and what the cluster stores. The defaults allow nothing and
+    /// The options of a namespace: what clients may do, and what the cluster stores. The defaults allow nothing and
     /// store nothing.
     #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
@@ -181,10 +181,10 @@ pub(super) fn is_namespace_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= NAMESPACE_BYTES_MAX && name.bytes().all(allowed)
 }
 
-/// The TOML table header for a group of channels. A namespace name with dots is quoted.
-pub(super) fn table_header(group: &str) -> String {
-    let named = group.strip_prefix("namespaces.").map(|name| Table::Named(name).to_string());
-    named.unwrap_or_else(|| group.to_owned())
+/// The TOML table header for a table of channel options. A namespace name with dots is quoted.
+pub(super) fn table_header(table: &str) -> String {
+    let named = table.strip_prefix("namespaces.").map(|name| Table::Named(name).to_string());
+    named.unwrap_or_else(|| table.to_owned())
 }
 
 impl Default for Channels {

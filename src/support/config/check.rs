@@ -250,22 +250,22 @@ impl GatewayWorkerConfig {
     }
 }
 
-/// Reports contradictory channel options. `group` is the name of their table, such as `namespaces.chat`.
-fn channel_conflicts(group: &str, options: &Namespace, problems: &mut Vec<String>) {
+/// Reports contradictory channel options. `table` is the name of their table, such as `namespaces.chat`.
+fn channel_conflicts(table: &str, options: &Namespace, problems: &mut Vec<String>) {
     let has_size = options.history_size > 0;
     let has_ttl = options.history_ttl > Duration::ZERO;
-    let size_text = format!("`{group}.history_size` ({})", options.history_size);
-    let ttl_text = format!("`{group}.history_ttl` ({})", duration_text(options.history_ttl));
+    let size_text = format!("`{table}.history_size` ({})", options.history_size);
+    let ttl_text = format!("`{table}.history_ttl` ({})", duration_text(options.history_ttl));
     if has_size && !has_ttl {
-        problems.push(format!("{size_text} needs `{group}.history_ttl`"));
+        problems.push(format!("{size_text} needs `{table}.history_ttl`"));
     }
     if has_ttl && !has_size {
         problems
-            .push(format!("{ttl_text} needs `{group}.history_size`; with 0 there is no history"));
+            .push(format!("{ttl_text} needs `{table}.history_size`; with 0 there is no history"));
     }
     if options.delta && options.slow_reader != SlowConsumerPolicy::Disconnect {
         problems.push(format!(
-            "`{group}.delta` needs `{group}.slow_reader = \"disconnect\"`: a client that misses a publication can't apply the next delta"
+            "`{table}.delta` needs `{table}.slow_reader = \"disconnect\"`: a client that misses a publication can't apply the next delta"
         ));
     }
     let (history, presence) = (options.rights.history, options.rights.presence);
@@ -279,13 +279,13 @@ fn channel_conflicts(group: &str, options: &Namespace, problems: &mut Vec<String
         ("allow_presence_for_subscriber", presence.subscribers, "presence", options.presence),
     ] {
         if set && !is_satisfied {
-            problems.push(format!("`{group}.{key}` needs `{group}.{required_key}`"));
+            problems.push(format!("`{table}.{key}` needs `{table}.{required_key}`"));
         }
     }
 }
 
 /// Warnings about permission options without effect, because another option already grants more or is missing.
-fn ineffective_permissions(group: &str, options: &Namespace) -> Vec<String> {
+fn ineffective_permissions(table: &str, options: &Namespace) -> Vec<String> {
     let Permissions { subscribe, publish, presence, history, .. } = options.rights;
     let permissions = [
         ("subscribe", options.allow_subscribe, subscribe, subscribe.clients),
@@ -295,7 +295,7 @@ fn ineffective_permissions(group: &str, options: &Namespace) -> Vec<String> {
     ];
     let mut warnings = Vec::new();
     for (permission, to_all, grantees, overlapping_grant) in permissions {
-        let option = format!("{group}.allow_{permission}");
+        let option = format!("{table}.allow_{permission}");
         if grantees.anonymous && !grantees.clients && !grantees.subscribers {
             warnings.push(format!(
                 "`{option}_for_anonymous` has no effect on its own: it extends `{option}_for_client` to anonymous clients"

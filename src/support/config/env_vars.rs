@@ -141,7 +141,7 @@ fn resolve_namespace_option(rest: &str, namespaces: &BTreeSet<String>) -> Resolv
 
 /// The keys of `[channels]` and `[inbox]`, which always exist.
 fn channel_table_keys() -> impl Iterator<Item = String> {
-    let keys_of = |group| options().map(move |option| format!("{group}.{option}"));
+    let keys_of = |table| options().map(move |option| format!("{table}.{option}"));
     ["channels", "inbox"].into_iter().flat_map(keys_of)
 }
 

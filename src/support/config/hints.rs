@@ -12,8 +12,8 @@ pub(super) fn closest_key(key: &str) -> Option<String> {
     if let Some(known) = match_inexact_key(&key) {
         return Some(known);
     }
-    let group = key.rsplit_once('.').map_or("channels", |(group, _)| group);
-    let channel_keys = CHANNEL_SETTINGS.iter().map(|setting| format!("{group}.{}", setting.key));
+    let table = key.rsplit_once('.').map_or("channels", |(table, _)| table);
+    let channel_keys = CHANNEL_SETTINGS.iter().map(|setting| format!("{table}.{}", setting.key));
     let known = settings().map(|setting| setting.key.to_owned()).chain(channel_keys);
     most_similar(&key, known)
 }
@@ -39,7 +39,7 @@ pub(super) fn match_inexact_key(name: &str) -> Option<String> {
 /// Whether a key is a channel option that only Centrifugo has. No similar name is suggested for it, because that could
 /// grant unintended permissions.
 pub(super) fn is_centrifugo_only_option(key: &str) -> bool {
-    let option = key.rsplit_once('.').filter(|(group, _)| is_channel_table(group));
+    let option = key.rsplit_once('.').filter(|(table, _)| is_channel_table(table));
     option.is_some_and(|(_, option)| is_channel_option(option))
 }
 

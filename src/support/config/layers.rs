@@ -217,8 +217,8 @@ impl Loader {
         }
         let (accepted, allowed, secret) = if let Some(setting) = find_setting(key) {
             (setting.set(&mut self.config, raw), setting.allowed, setting.has_secrets())
-        } else if let Some((setting, group)) = self.channel_setting(key) {
-            (setting.set(group, raw), setting.allowed, false)
+        } else if let Some((setting, namespace)) = self.channel_setting(key) {
+            (setting.set(namespace, raw), setting.allowed, false)
         } else if key.starts_with("namespaces.") && matches!(raw, Raw::Toml(Value::Table(_))) {
             self.problems.push(Problem::Conflict(format!(
                 "[{key}] ({origin}) is a nested table: a namespace name with dots needs quotes, as in [{}]",
@@ -295,18 +295,18 @@ impl Loader {
         &mut self,
         key: &str,
     ) -> Option<(&'static Setting<Namespace>, &mut Namespace)> {
-        let (group, name) = key.rsplit_once('.')?;
+        let (table, name) = key.rsplit_once('.')?;
         let setting = CHANNEL_SETTINGS.iter().find(|setting| setting.key == name)?;
         let channels = &mut self.config.channels;
-        let group = match group {
+        let options = match table {
             "channels" => &mut channels.without_namespace,
             "inbox" => &mut channels.inbox,
             _ => {
-                let namespace = group.strip_prefix("namespaces.")?;
+                let namespace = table.strip_prefix("namespaces.")?;
                 channels.namespaces.entry(namespace.to_owned()).or_default()
             }
         };
-        Some((setting, group))
+        Some((setting, options))
     }
 
     fn finish(mut self, host: &str) -> Result<Config, ConfigError> {

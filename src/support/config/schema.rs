@@ -58,6 +58,6 @@ impl Schema for SettingsSchema {
 
 /// The channel option that the last segment of a key names.
 fn find_channel_option(key: &str) -> Option<&'static Setting<Namespace>> {
-    let (group, option) = key.rsplit_once('.')?;
-    CHANNEL_SETTINGS.iter().find(|setting| is_channel_table(group) && setting.key == option)
+    let (table, option) = key.rsplit_once('.')?;
+    CHANNEL_SETTINGS.iter().find(|setting| is_channel_table(table) && setting.key == option)
 }

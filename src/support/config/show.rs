@@ -27,10 +27,10 @@ impl Config {
         file.text
     }
 
-    fn write_channel_options(&self, file: &mut TomlWriter, table: &str, group: &Namespace) {
+    fn write_channel_options(&self, file: &mut TomlWriter, table: &str, namespace: &Namespace) {
         file.table(table);
         for setting in CHANNEL_SETTINGS.iter() {
-            let value = setting.get(group).expect("channel options always have a value");
+            let value = setting.get(namespace).expect("channel options always have a value");
             let origin = self.origins.get(&format!("{table}.{}", setting.key));
             file.value(setting.key, &masked(&value), origin);
         }

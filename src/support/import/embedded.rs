@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::env_vars::{Variables, from_flags, is_centrifugo_variable, parse_env_file, parse_value};
 use super::known_keys::is_top_level_key;
-use super::old_file::OldFile;
+use super::source_file::SourceFile;
 use super::tree::Tree;
 use super::values::EnvVars;
 use orbweb_runtime::files::text::read_text;
@@ -128,7 +128,8 @@ impl EmbeddedConfig {
         }
         let is_secret = text("kind") == Some("Secret");
         for (name, inner) in table {
-            let helm_secret = HELM_SECRETS.iter().find(|(own, _)| key == "secrets" && own == name);
+            let helm_secret =
+                HELM_SECRETS.iter().find(|(helm_key, _)| key == "secrets" && helm_key == name);
             match inner {
                 _ if is_centrifugo_variable(name) => self.add_variable(name, Some(inner)),
                 _ if is_container && ["command", "args"].contains(&&**name) => {
@@ -177,7 +178,7 @@ impl EmbeddedConfig {
 
     /// Reads a file that Centrifugo would read.
     fn read_file(&mut self, path: &Path) {
-        match OldFile::read(path).and_then(|file| file.tree(self.version)) {
+        match SourceFile::read(path).and_then(|file| file.tree(self.version)) {
             Ok(tree) => self.add_tree(tree),
             Err(error) => self.unreadable_files.push(format!("{}: {error}", path.display())),
         }
@@ -188,7 +189,7 @@ impl EmbeddedConfig {
         if !text.contains('\n') && !text.trim_start().starts_with('{') {
             return;
         }
-        match OldFile::new(Path::new(name), text.to_owned()).tree(self.version) {
+        match SourceFile::new(Path::new(name), text.to_owned()).tree(self.version) {
             Ok(tree) => self.add_tree(tree),
             Err(error) if name.ends_with(".json") => {
                 self.error = Some(format!("embedded {name}: {error}"));

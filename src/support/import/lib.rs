@@ -3,7 +3,7 @@
 //! the new file. `pusher` does the same for Pusher-compatible servers.
 //!
 //! The steps, in order:
-//! 1. `old_file` parses the file into a `tree`.
+//! 1. `source_file` parses the file into a `tree`.
 //! 2. `embedded` finds the configuration inside a deployment file.
 //! 3. `env_vars` adds environment variables.
 //! 4. `normalize` renames the keys to their version 6 names (see `v5_keys`), which yields an `old_config`.
@@ -21,7 +21,7 @@ use thiserror::Error;
 
 use self::env_vars::is_centrifugo_variable;
 use self::old_config::{OldConfig, OldSetting, UNKNOWN_KEY};
-use self::old_file::OldFile;
+use self::source_file::SourceFile;
 use self::values::is_disabled;
 
 mod addresses;
@@ -40,11 +40,11 @@ mod legacy;
 mod missing_keys;
 mod normalize;
 mod old_config;
-mod old_file;
 mod pro;
 mod pusher;
 mod schema;
 mod settings;
+mod source_file;
 mod tokens;
 mod tree;
 mod v5_keys;
@@ -83,7 +83,8 @@ pub fn import(
     if let Some(draft) = pusher::import(path, schema) {
         return Ok(draft);
     }
-    let source = OldFile::read(path).and_then(|file| OldConfig::read(&file, environment, schema));
+    let source =
+        SourceFile::read(path).and_then(|file| OldConfig::read(&file, environment, schema));
     let source = source.map_err(|reason| ImportError { path: path.to_owned(), reason })?;
     let mut draft = Draft::new(format!("Centrifugo {}", source.version), schema);
     for setting in &source.settings {
@@ -108,7 +109,7 @@ pub fn import(
 /// Whether a file contains settings that Centrifugo has and Orbweb doesn't.
 pub fn has_centrifugo_keys(path: &Path, schema: &dyn Schema) -> bool {
     let source =
-        OldFile::read(path).and_then(|file| OldConfig::read(&file, &BTreeMap::new(), schema));
+        SourceFile::read(path).and_then(|file| OldConfig::read(&file, &BTreeMap::new(), schema));
     let centrifugo_only = |setting: &OldSetting| {
         !schema.has_setting(&setting.name) && settings::is_known(&setting.key)
     };

@@ -4,8 +4,8 @@ use serde_json::Value;
 use super::env_vars::{self, Variables, v6_key_of_variable};
 use super::known_keys::is_option;
 use super::old_config::{OldConfig, OldSetting, is_essential};
-use super::old_file::OldFile;
 use super::schema::Schema;
+use super::source_file::SourceFile;
 use super::tree::Tree;
 use super::v5_keys::{is_section, v6_key, v6_option};
 use super::values::{EnvVars, expand_variables, is_disabled};
@@ -15,7 +15,7 @@ impl OldConfig {
     /// Reads a file and the environment variables. Files often contain leftovers from the other version, so the version
     /// that understands most of the file wins. The error says why the file isn't a Centrifugo configuration.
     pub(super) fn read(
-        file: &OldFile,
+        file: &SourceFile,
         environment: &EnvVars,
         schema: &dyn Schema,
     ) -> Result<Self, String> {
@@ -31,7 +31,11 @@ impl OldConfig {
         Ok(source)
     }
 
-    fn read_as_version(version: u8, file: &OldFile, environment: &EnvVars) -> Result<Self, String> {
+    fn read_as_version(
+        version: u8,
+        file: &SourceFile,
+        environment: &EnvVars,
+    ) -> Result<Self, String> {
         let mut tree = file.tree(version)?;
         let mut variables = env_vars::from_process(environment);
         let (mut missing, mut environment) = (Vec::new(), environment.clone());

@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// Maximum number of events in a batch.
 const BATCH_MAX: usize = 256;
 
-/// A local event, encoded in its backend's format.
+/// A webhook event that isn't replicated, because it happened on this node alone. It is encoded in its backend's format.
 #[derive(Debug)]
 pub struct LocalEvent {
     /// The kind of event, for the log.

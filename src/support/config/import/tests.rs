@@ -358,7 +358,7 @@ fn a_proxied_channel_does_not_become_open_to_clients() {
 
 #[test]
 fn dependent_options_are_imported_only_with_their_prerequisites() {
-    let group = |options: Value| {
+    let namespace_with = |options: Value| {
         let (config, notes) = import_json(&options);
         (config.channels.without_namespace, notes.len())
     };
@@ -369,19 +369,20 @@ fn dependent_options_are_imported_only_with_their_prerequisites() {
         "force_recovery": true,
     });
     assert_eq!(
-        group(permissions),
+        namespace_with(permissions),
         (Namespace::default(), 1),
         "no client could request `join_leave`"
     );
-    let (plain, notes) = group(json!({"presence": "yes", "allow_subscribe_for_client": "maybe"}));
+    let (plain, notes) =
+        namespace_with(json!({"presence": "yes", "allow_subscribe_for_client": "maybe"}));
     assert_eq!((plain, notes), (Namespace::default(), 1), "the same reason is reported once");
-    let (plain, notes) = group(json!({"history_size": 1_000_000, "history_ttl": "1h"}));
+    let (plain, notes) = namespace_with(json!({"history_size": 1_000_000, "history_ttl": "1h"}));
     assert_eq!((plain.history_size, plain.recovery, notes), (100_000, false, 1));
-    let (plain, notes) = group(json!({"history_size": 10}));
+    let (plain, notes) = namespace_with(json!({"history_size": 10}));
     assert_eq!((plain.history_size, notes), (0, 1));
     let on_request =
         json!({"presence": true, "join_leave": true, "allow_presence_for_client": true});
-    let (plain, notes) = group(on_request);
+    let (plain, notes) = namespace_with(on_request);
     assert!(plain.join_leave && notes == 1, "all subscribers are notified");
 }
 

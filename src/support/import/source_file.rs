@@ -10,15 +10,15 @@ use orbweb_runtime::files::text::{describe_position, read_text};
 /// The key that holds the documents of a multi-document YAML file.
 const DOCUMENTS: &str = "---";
 
-/// The contents of a file, and its extension, which determines the format.
-pub(super) struct OldFile {
+/// The file to import: its contents, and its extension, which determines the format.
+pub(super) struct SourceFile {
     text: String,
     extension: String,
     /// The directory that contains the file.
     pub(super) dir: PathBuf,
 }
 
-impl OldFile {
+impl SourceFile {
     /// Reads a file. The error says what is wrong with it.
     pub(super) fn read(path: &Path) -> Result<Self, String> {
         Ok(Self::new(path, read_text(path)?))
