@@ -64,6 +64,7 @@ fn value_frames() -> Vec<PeerFrame> {
     let changes = [Change::Values { change, lowest_pending: 1, link }].map(Arc::new).into();
     let version = ValueVersion { stamp: None, exists: false, absent_at: Some(STAMP) };
     let state = ValueState { value: None, version, omitted_bytes: Some(3) };
+    let length = ValueStep::new(key.clone(), ValueEdit::Length);
     let query = Query::Values(ValueQuery::Metadata(key));
     let summary = KeySummary {
         served: [Slot(3)].into_iter().collect(),
@@ -71,7 +72,17 @@ fn value_frames() -> Vec<PeerFrame> {
         counts: [(KeySpace::Database(0), KeyCount { keys: 2, with_ttl: 1 })].into(),
     };
     let options = ChannelOptions::default();
+    let body = OperationBody::Values(ValueRequest::Run(Transaction::from(length)));
     vec![
+        PeerFrame::Operation(Operation {
+            slot: SLOT,
+            epoch: EPOCH,
+            number: 1,
+            lowest_pending: 1,
+            channel: channel(),
+            options,
+            body,
+        }),
         PeerFrame::Replicate { tails: vec![SlotTail { changes, ..tail() }] },
         PeerFrame::Query {
             number: 1,
