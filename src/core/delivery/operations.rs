@@ -138,7 +138,8 @@ impl Operations {
         let queue = self.queues.get_or_insert(slot);
         if self.len >= OPERATIONS_MAX
             || queue.pending.len() >= SLOT_OPERATIONS_MAX
-            || self.bytes + bytes > self.bytes_max
+            // A single operation may exceed the limit: retrying it would never help.
+            || (self.len > 0 && self.bytes + bytes > self.bytes_max)
         {
             return None;
         }
