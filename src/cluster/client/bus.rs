@@ -169,13 +169,19 @@ impl Bus {
     }
 
     /// The sorted names that have subscribers on responsive nodes, optionally filtered by a pattern.
-    pub fn names(&self, space: BusSpace, pattern: Option<&[u8]>) -> Vec<Bytes> {
-        let state = self.state();
-        let (mut names, matches) =
-            (state.router.topics(space, TopicKind::Name), state.router.syntax(space).matches);
-        drop(state);
-        names.retain(|name| pattern.is_none_or(|pattern| matches(pattern, name)));
-        names
+    pub async fn names(&self, space: BusSpace, pattern: Option<&[u8]>) -> Vec<Bytes> {
+        let matches = self.state().router.syntax(space).matches;
+        let (mut names, mut cursor) = (Vec::new(), None);
+        loop {
+            let (page, next) = self.state().router.names_after(space, cursor.as_deref());
+            names
+                .extend(page.into_iter().filter(|name| pattern.is_none_or(|it| matches(it, name))));
+            cursor = next;
+            if cursor.is_none() {
+                return names;
+            }
+            tokio::task::yield_now().await;
+        }
     }
 
     /// The number of distinct patterns that have subscribers on responsive nodes.

@@ -6,6 +6,7 @@ use super::resp::Resp;
 use super::values::DATABASES;
 use orbweb_client::bus::BusSpace;
 use orbweb_client::store::{ClearError, Store};
+use orbweb_ports::yield_if_due;
 use orbweb_protocol::value::{KeySpace, ValueKey};
 
 /// Minimum number of keys that `SCAN` examines. Smaller pages cost the cluster just as much.
@@ -60,13 +61,18 @@ impl ClusterWideCommand {
             ))),
             Self::Channels(space) => {
                 let pattern = args.get(2).map(|pattern| glob::check_length(pattern)).transpose()?;
-                Ok(Resp::Array(bus.names(space, pattern).into_iter().map(Resp::Bulk).collect()))
+                Ok(Resp::Array(
+                    bus.names(space, pattern).await.into_iter().map(Resp::Bulk).collect(),
+                ))
             }
             Self::NumSub(space) => {
-                let count = |name: &&[u8]| {
-                    [Resp::bulk(name), Resp::count(bus.subscriber_count(space, name))]
-                };
-                Ok(Resp::Array(args[2..].iter().flat_map(count).collect()))
+                let mut counts = Vec::new();
+                for name in &args[2..] {
+                    counts
+                        .extend([Resp::bulk(name), Resp::count(bus.subscriber_count(space, name))]);
+                    yield_if_due().await;
+                }
+                Ok(Resp::Array(counts))
             }
             Self::NumPat => Ok(Resp::count(bus.pattern_count(BusSpace::Redis))),
         }
@@ -85,12 +91,13 @@ impl<'a> MatchingKeys<'a> {
         Self { pattern, names: Vec::new(), bytes: 0 }
     }
 
-    fn add_matching(&mut self, keys: Vec<ValueKey>) -> Result<(), Resp> {
+    async fn add_matching(&mut self, keys: Vec<ValueKey>) -> Result<(), Resp> {
         for key in keys {
             if self.pattern == b"*" || glob::matches(self.pattern, key.name()) {
                 self.bytes += key.name().len() + NAME_OVERHEAD_BYTES;
                 self.names.push(Resp::Bulk(key.name().clone()));
             }
+            yield_if_due().await;
         }
         (self.bytes <= REPLY_BYTES_MAX).then_some(()).ok_or_else(reply_too_large)
     }
@@ -116,7 +123,7 @@ async fn scan(store: &Store, space: KeySpace, args: &[&[u8]]) -> Result<Resp, Re
     if wants_strings {
         let page = store.keys(space, cursor, count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)).await?;
         next = page.next;
-        found.add_matching(page.keys)?;
+        found.add_matching(page.keys).await?;
     }
     Ok(Resp::Array(vec![Resp::bulk(next.to_string()), Resp::Array(found.names)]))
 }
@@ -126,7 +133,7 @@ async fn keys(store: &Store, space: KeySpace, pattern: &[u8]) -> Result<Resp, Re
     loop {
         let page = store.keys(space, cursor, PAGE_KEYS_MAX).await?;
         cursor = page.next;
-        found.add_matching(page.keys)?;
+        found.add_matching(page.keys).await?;
         if cursor == 0 {
             return Ok(Resp::Array(found.names));
         }

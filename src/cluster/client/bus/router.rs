@@ -15,6 +15,7 @@ mod tests;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -32,6 +33,8 @@ use subscriptions::SubscriptionTable;
 pub use wire::BusPacket;
 use wire::PeerMessage;
 
+/// The number of names that a listing examines in one step.
+const PAGE_NAMES: usize = 256;
 /// How often a message for one subscriber may be forwarded by nodes whose last subscriber has just left.
 const HOPS_MAX: u8 = 3;
 
@@ -211,6 +214,21 @@ impl Router {
         let all = self.table.by_name(space, kind).iter();
         let active = all.filter(|(_, it)| it.count(|node| is_responsive(&self.peers, node)) > 0);
         active.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// A page of the sorted names that have subscribers on responsive nodes, and the cursor of the next page.
+    pub(super) fn names_after(
+        &self,
+        space: BusSpace,
+        cursor: Option<&[u8]>,
+    ) -> (Vec<Bytes>, Option<Bytes>) {
+        let range = (cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let all = self.table.by_name(space, TopicKind::Name).range::<[u8], _>(range);
+        let next = all.clone().nth(PAGE_NAMES - 1).map(|(name, _)| name.clone());
+        let active = all
+            .take(PAGE_NAMES)
+            .filter(|(_, it)| it.count(|node| is_responsive(&self.peers, node)) > 0);
+        (active.map(|(name, _)| name.clone()).collect(), next)
     }
 
     /// The number of subscriptions on this node.

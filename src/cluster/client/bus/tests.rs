@@ -95,7 +95,7 @@ fn subscriptions_are_limited_by_memory_and_release_it() {
     assert_eq!(refused, Some(BusError::Full));
     assert!(subscriber.count(SPACE, TopicKind::Name) > 1_000);
     drop(subscriber);
-    assert_eq!(bus.names(SPACE, None), Vec::<Bytes>::new());
+    assert_eq!(bus.names(SPACE, None).await, Vec::<Bytes>::new());
     assert!(memory.used_by(MemoryCategory::Clients) < 64 << 10);
 }
 
@@ -140,7 +140,7 @@ async fn all_nodes_count_and_reach_a_subscriber_after_a_sync() {
     tokio::join!(a.sync(), b.sync(), c.wait_for_capacity());
     assert_eq!((c.subscriber_count(SPACE, b"news"), c.pattern_count(SPACE)), (2, 1));
     assert_eq!(
-        (c.names(SPACE, Some(b"n")), c.names(SPACE, Some(b"x"))),
+        (c.names(SPACE, Some(b"n")).await, c.names(SPACE, Some(b"x")).await),
         (vec!["news".into()], vec![])
     );
     let packets = *lock(&mesh.packet_count);

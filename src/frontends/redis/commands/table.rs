@@ -140,7 +140,11 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("wait", 3, Local(info::wait)),
     keyless("cluster", -2, Local(info::cluster)),
     keyless("config", -2, Container),
-    keyless("config|get", -3, Local(info::config_get)),
+    keyless(
+        "config|get",
+        -3,
+        LocalAsync(|session, args| Box::pin(info::config_get(session, args))),
+    ),
     keyless("command", -1, Local(describe::info)),
     keyless("command|info", -2, Local(describe::info)),
     keyless("command|count", 2, Local(describe::count)),

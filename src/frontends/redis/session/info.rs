@@ -2,11 +2,14 @@
 //! without replicas, because clients may write to any node.
 mod sections;
 
+use std::collections::BTreeMap;
+
 use super::RedisSession;
 use crate::errors::integer_arg;
 use crate::glob;
 use crate::resp::Resp;
 use crate::values::DATABASES;
+use orbweb_ports::yield_if_due;
 pub(crate) use sections::InfoState;
 use sections::{SECTIONS, eviction_policy, keyspace};
 
@@ -32,7 +35,7 @@ pub(crate) async fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
 }
 
 /// Returns the Redis settings that client libraries query, with values that describe this node.
-pub(crate) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
+pub(crate) async fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     let (databases, memory) =
         (DATABASES.to_string(), session.service.context.memory.max().to_string());
     let settings = [
@@ -44,12 +47,17 @@ pub(crate) fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
         ("save", ""),
         ("timeout", "0"),
     ];
-    let patterns =
-        args[2..].iter().map(|arg| glob::check_length(arg).map(<[u8]>::to_ascii_lowercase));
-    let patterns = patterns.collect::<Result<Vec<_>, _>>()?;
-    let matching = (settings.into_iter())
-        .filter(|(name, _)| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
-    Ok(Resp::Map(matching.flat_map(|(name, value)| [name, value].map(Resp::bulk)).collect()))
+    let mut matching = BTreeMap::new();
+    for pattern in &args[2..] {
+        let pattern = glob::check_length(pattern)?.to_ascii_lowercase();
+        matching.extend(
+            settings.into_iter().filter(|(name, _)| glob::matches(&pattern, name.as_bytes())),
+        );
+        yield_if_due().await;
+    }
+    Ok(Resp::Map(
+        matching.into_iter().flat_map(|(name, value)| [name, value].map(Resp::bulk)).collect(),
+    ))
 }
 
 pub(crate) fn time(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {

@@ -168,9 +168,12 @@ impl OpGroup<'_> {
             if !watched.iter().all(|guard| values.satisfies(guard)) {
                 return Ok(None);
             }
-            let op_results = (self.ops.iter())
-                .map(|op| values.check_size().map(|()| op.run_on(&mut values)))
-                .collect::<Result<_, _>>()?;
+            let mut op_results = Vec::with_capacity(self.ops.len());
+            for op in &self.ops {
+                values.check_size()?;
+                op_results.push(op.run_on(&mut values));
+                yield_if_due().await;
+            }
             if values.commit(store).await? {
                 return Ok(Some(op_results));
             }

@@ -8,6 +8,9 @@ use crate::errors::{SYNTAX, wrong_arity};
 use crate::resp::Resp;
 use orbweb_protocol::value::{Condition, Ttl, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueStep};
 
+/// `MSETNX` checks and writes all its keys in one step, so their number is limited.
+const MSETNX_KEYS_MAX: usize = 20_000;
+
 type PlanResult = Result<ValuePlan, Resp>;
 
 fn read_step(key: ValueKey) -> ValueStep {
@@ -148,6 +151,9 @@ pub(crate) fn mset(call: &ValueCall<'_>) -> PlanResult {
 }
 
 pub(crate) fn msetnx(call: &ValueCall<'_>) -> PlanResult {
+    if call.args.len() / 2 > MSETNX_KEYS_MAX {
+        return Err(Resp::error(format!("ERR MSETNX may have at most {MSETNX_KEYS_MAX} keys")));
+    }
     let steps = set_steps(call, "msetnx")?;
     Ok(ValuePlan::read_modify_write(
         steps.iter().map(|step| step.key.clone()).collect(),
