@@ -18,8 +18,10 @@ const ACK_THRESHOLD_BYTES: usize = 1 << 20;
 /// How long an ack may wait to be piggybacked on outgoing messages. A packet with only an ack costs as much as one with
 /// a message.
 const ACK_DELAY: Duration = Duration::from_millis(100);
-/// After this long without an ack, all messages in flight are retransmitted.
+/// How long after a packet should have arrived it counts as lost.
 pub const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(300);
+/// The throughput of the slowest supported link, 8 Mbit/s. A retransmission would only queue behind the original.
+const LINK_BYTES_PER_MS: usize = 1_000;
 
 /// A message that a channel carries.
 pub trait ChannelMessage: Clone {
@@ -152,6 +154,21 @@ impl<W: ChannelMessage> ReliableChannel<W> {
     pub fn is_stalled(&self, now: Instant, timeout: Duration) -> bool {
         self.in_flight > 0
             && self.last_progress.is_some_and(|last_progress| now - last_progress >= timeout)
+    }
+
+    /// Whether the oldest packet in flight is unacknowledged `timeout` after it would have crossed the slowest link.
+    pub fn is_lost(&self, now: Instant, timeout: Duration) -> bool {
+        if !self.is_stalled(now, timeout) {
+            return false;
+        }
+        let mut bytes = 0;
+        for message in self.unacked.iter().take(self.in_flight) {
+            bytes += message.bytes();
+            if bytes >= PACKET_BYTES {
+                break;
+            }
+        }
+        self.is_stalled(now, timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64))
     }
 
     /// Schedules all unacknowledged messages for the next packets.
@@ -348,6 +365,16 @@ mod tests {
         assert_eq!((local.acked(), local.processed(), local.is_synced()), (1, 0, false));
         local.handle_packet(remote.next_packet(now).expect("the response"), now);
         assert_eq!((local.processed(), local.is_synced()), (1, true));
+    }
+
+    #[test]
+    fn a_large_message_is_not_lost_while_a_slow_link_may_still_carry_it() {
+        let (mut channel, now) = (ReliableChannel::new(1), Instant::now());
+        channel.push(Message::from(vec![0; 4_000_000]));
+        channel.push(Message::from(vec![0; 4_000_000]));
+        while channel.next_packet(now).is_some() {}
+        let is_lost_after = |s| channel.is_lost(now + Duration::from_secs(s), RETRANSMIT_TIMEOUT);
+        assert_eq!([4, 5].map(is_lost_after), [false, true]);
     }
 
     #[test]

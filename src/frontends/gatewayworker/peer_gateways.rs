@@ -285,7 +285,7 @@ impl PeerGateways {
     ) -> Vec<(Incarnation, PeerPacket)> {
         let mut packets = Vec::new();
         for (node, peer) in &mut self.peers {
-            if peer.channel.is_stalled(now, RETRANSMIT_TIMEOUT) && !is_reliable(*node) {
+            if peer.channel.is_lost(now, RETRANSMIT_TIMEOUT) && !is_reliable(*node) {
                 peer.channel.retransmit();
             }
             packets.extend(std::iter::from_fn(|| Some((*node, peer.channel.next_packet(now)?))));

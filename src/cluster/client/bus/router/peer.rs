@@ -20,8 +20,6 @@ const STALLED_BACKLOG_BYTES_MAX: usize = 64 << 20;
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// Replaces `BACKPRESSURE_BYTES` and `STALLED_BACKLOG_BYTES_MAX` while the node is low on memory.
 const LOW_MEMORY_BACKLOG_BYTES: usize = 1 << 20;
-/// Assumed throughput of a link. Messages aren't retransmitted while they may still be in transit.
-const BYTES_PER_MS: usize = 8 << 10;
 /// How often the retransmission timeout doubles. The backoff keeps duplicates from filling the queue of a slow link.
 const BACKOFF_EXPONENT_MAX: u32 = 2;
 
@@ -214,10 +212,8 @@ impl BusPeer {
             self.backoff_exponent = 0;
         }
         self.is_stalled = self.last_progress.is_some_and(|(since, _)| !is_within_timeout(since));
-        let transfer_time =
-            Duration::from_millis((self.channel.in_flight_bytes() / BYTES_PER_MS) as u64);
-        let retransmit_timeout = RETRANSMIT_TIMEOUT * (1 << self.backoff_exponent) + transfer_time;
-        if self.channel.is_stalled(now, retransmit_timeout) && !is_disabled(Rule::BusRetransmits) {
+        let retransmit_timeout = RETRANSMIT_TIMEOUT * (1 << self.backoff_exponent);
+        if self.channel.is_lost(now, retransmit_timeout) && !is_disabled(Rule::BusRetransmits) {
             self.backoff_exponent = BACKOFF_EXPONENT_MAX.min(self.backoff_exponent + 1);
             self.channel.retransmit();
         }
