@@ -19,6 +19,7 @@ use crate::node::maintenance::persistence::LoadedData;
 use crate::node::maintenance::rebalance::RebalanceTask;
 use crate::node::maintenance::recovery::sync_cluster_time;
 use orbweb_config::Config;
+use orbweb_config::CongestionControl;
 use orbweb_delivery::event::Event;
 use orbweb_gateway::socket::Listener;
 use orbweb_membership::{ClusterStateBuilder, Membership, MembershipConfig};
@@ -77,6 +78,7 @@ pub(super) fn join(
         url: Some(client_url.clone()),
         credentials: load_credentials(config)?,
         idle_timeout: (IDLE_ROUNDS * config.gossip_interval).clamp(IDLE_MIN, IDLE_MAX),
+        uses_bbr: config.congestion_control == CongestionControl::Bbr,
     };
     let bound = mesh.socket.local_addr()?;
     let (peers, GossipQueues { outgoing, incoming }) =

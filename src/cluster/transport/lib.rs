@@ -87,6 +87,8 @@ pub struct PeersConfig {
     pub credentials: NodeCredentials,
     /// A link that receives nothing for this long is closed. If the peer's timeout is shorter, that one applies.
     pub idle_timeout: Duration,
+    /// Whether links use BBR as their congestion control, instead of CUBIC.
+    pub uses_bbr: bool,
 }
 
 /// Why the peer layer failed to start.

@@ -64,6 +64,7 @@ impl NodeBuilder {
             url: Some(format!("ws://{name}")),
             credentials: NodeCredentials::new(secret.clone()),
             idle_timeout: Duration::from_secs(1),
+            uses_bbr: false,
         };
         Self { config, socket, event_capacity: 1024 }
     }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use quinn::congestion::BbrConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, Runtime,
@@ -78,7 +79,7 @@ pub(super) fn endpoint(
     runtime: Arc<dyn Runtime>,
 ) -> Result<(Endpoint, Dialler, Tls), PeersError> {
     let tls = Tls::new(&config.credentials, &config.node)?;
-    let transport = Arc::new(transport_config(config.idle_timeout));
+    let transport = Arc::new(transport_config(config));
     let crypto = QuicServerConfig::try_from(tls.server.clone())?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
     server
@@ -131,7 +132,7 @@ fn endpoint_config(secret: &Secret, names: &[&[u8]]) -> EndpointConfig {
     settings
 }
 
-fn transport_config(idle_timeout: Duration) -> TransportConfig {
+fn transport_config(&PeersConfig { idle_timeout, uses_bbr, .. }: &PeersConfig) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY)).ack_eliciting_threshold(2u32.into());
     let idle = VarInt::from_u32(idle_timeout.as_millis() as u32);
@@ -147,5 +148,8 @@ fn transport_config(idle_timeout: Duration) -> TransportConfig {
         .receive_window(LINK_WINDOW.into())
         .send_window(LINK_WINDOW.into())
         .ack_frequency_config(Some(acks));
+    if uses_bbr {
+        transport.congestion_controller_factory(Arc::new(BbrConfig::default()));
+    }
     transport
 }

@@ -68,6 +68,7 @@ fn start() -> Fixture {
         advertise: socket.local_addr().expect("a bound socket"),
         url: None,
         idle_timeout: std::time::Duration::from_secs(1),
+        uses_bbr: false,
         credentials: load_credentials(&config).expect("readable files"),
     };
     let (socket, runtime) = udp(socket, |_| ()).expect("a socket");

@@ -67,7 +67,8 @@ pub use limits::ClientLimits;
 pub use log_level::LogLevel;
 pub use network::Network;
 pub use node::{
-    COPIES_MAX, Config, DegradedMode, LinkTls, LogConfig, Partition, WEIGHT_MAX, ZONE_BYTES_MAX,
+    COPIES_MAX, Config, CongestionControl, DegradedMode, LinkTls, LogConfig, Partition, WEIGHT_MAX,
+    ZONE_BYTES_MAX,
 };
 pub use outbox::OutboxConfig;
 pub use ports::{PortAddress, PortLimits, PortProtocol, PortsConfig, RedisConfig, WorkermanConfig};

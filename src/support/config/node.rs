@@ -125,6 +125,9 @@ declare_settings! {
             check(|duration| {
                 (Duration::from_millis(20)..=Duration::from_secs(5)).contains(duration)
             });
+        /// The congestion control of what this node sends to its peers. cubic: slows down at each lost packet. bbr:
+        /// follows the measured bandwidth, so it suits long links that lose packets. Nodes may differ.
+        pub congestion_control: CongestionControl;
         /// How long a busy client thread waits for more messages, to process them as a batch. With 700us, a message
         /// costs up to a third less CPU, but each node on its path may delay it by this time. 0s = no waiting.
         pub linger: Duration = Duration::ZERO =>
@@ -258,7 +261,18 @@ pub enum Partition {
     Majority,
 }
 
+/// The congestion control of the links between nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum CongestionControl {
+    /// Treats packet loss as congestion.
+    #[default]
+    Cubic,
+    /// Estimates the link's bandwidth and round trip.
+    Bbr,
+}
+
 keywords! {
+    CongestionControl: "cubic or bbr" { "cubic" = Cubic, "bbr" = Bbr }
     DegradedMode: "half, refuse or accept" { "half" = Half, "refuse" = Refuse, "accept" = Accept }
     Partition: "serve or majority" { "serve" = Serve, "majority" = Majority }
 }

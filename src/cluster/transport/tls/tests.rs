@@ -60,6 +60,7 @@ fn start(name: &str, secret: &Secret, files: Option<&OperatorPem>) -> Node {
         advertise: address,
         url: None,
         idle_timeout: std::time::Duration::from_secs(1),
+        uses_bbr: false,
         credentials: NodeCredentials {
             operator: files.cloned(),
             keyring: Keyring::new(clock),
