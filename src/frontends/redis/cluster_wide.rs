@@ -95,7 +95,7 @@ impl<'a> MatchingKeys<'a> {
         for key in keys {
             if self.pattern == b"*" || glob::matches(self.pattern, key.name()) {
                 self.bytes += key.name().len() + NAME_OVERHEAD_BYTES;
-                self.names.push(Resp::Bulk(key.name().clone()));
+                self.names.push(Resp::bulk(key.name()));
             }
             yield_if_due().await;
         }

@@ -1,8 +1,9 @@
 //! The keys of values, and how they map to slots.
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -47,23 +48,28 @@ pub enum KeySpace {
 
 /// The key of a value: arbitrary bytes. If they contain a hash tag, `{tag}`, only the tag determines the slot. So keys
 /// with the same tag can be changed in one transaction.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "(KeySpace, Bytes)", into = "(KeySpace, Bytes)")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(try_from = "(KeySpace, Bytes)")]
 pub struct ValueKey {
     space: KeySpace,
     cursor: u32,
-    name: Bytes,
+    /// Half the size of `Bytes`, with one allocation instead of two. A table stores each key up to twice.
+    name: Arc<[u8]>,
 }
 
 impl ValueKey {
     /// Validates an untrusted name, and copies it.
     pub fn new(space: KeySpace, name: &[u8]) -> Result<Self, ValueLimitError> {
-        Self::try_from((space, Bytes::copy_from_slice(name)))
+        let key = Self::unchecked(space, name);
+        match key.queue_name().unwrap_or(&key.name).len() {
+            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimitError::Key(bytes)),
+            _ => Ok(key),
+        }
     }
 
     /// The smallest possible key at a cursor.
     pub fn first_at_cursor(space: KeySpace, cursor: u32) -> Self {
-        Self { space, cursor, name: Bytes::new() }
+        Self { space, cursor, name: Arc::default() }
     }
 
     /// The key space.
@@ -72,7 +78,7 @@ impl ValueKey {
     }
 
     /// The bytes of the key.
-    pub fn name(&self) -> &Bytes {
+    pub fn name(&self) -> &[u8] {
         &self.name
     }
 
@@ -93,7 +99,7 @@ impl ValueKey {
 
     /// The queue, if this is the key of a job.
     pub fn queue(&self) -> Option<QueueName> {
-        self.queue_name().map(|name| QueueName(self.name.slice_ref(name)))
+        self.queue_name().map(|name| QueueName(Bytes::copy_from_slice(name)))
     }
 
     fn queue_name(&self) -> Option<&[u8]> {
@@ -101,8 +107,8 @@ impl ValueKey {
         self.name.get(LENGTH_BYTES..end).filter(|_| self.space == KeySpace::Jobs)
     }
 
-    fn unchecked(space: KeySpace, name: Bytes) -> Self {
-        let mut key = Self { space, cursor: 0, name };
+    fn unchecked(space: KeySpace, name: &[u8]) -> Self {
+        let mut key = Self { space, cursor: 0, name: name.into() };
         // The low bits of the hash determine the slot, so many keys of one slot share them.
         key.cursor = (xxh3_64(key.queue_name().unwrap_or(&key.name)) >> 32) as u32;
         key
@@ -113,17 +119,21 @@ impl TryFrom<(KeySpace, Bytes)> for ValueKey {
     type Error = ValueLimitError;
 
     fn try_from((space, name): (KeySpace, Bytes)) -> Result<Self, ValueLimitError> {
-        let key = Self::unchecked(space, name);
-        match key.queue_name().unwrap_or(&key.name).len() {
-            bytes if bytes > VALUE_KEY_BYTES_MAX => Err(ValueLimitError::Key(bytes)),
-            _ => Ok(key),
-        }
+        Self::new(space, &name)
     }
 }
 
-impl From<ValueKey> for (KeySpace, Bytes) {
-    fn from(key: ValueKey) -> Self {
-        (key.space, key.name)
+impl Serialize for ValueKey {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        /// Serializes as a byte string, where a slice would be a sequence of numbers.
+        struct Name<'a>(&'a [u8]);
+
+        impl Serialize for Name<'_> {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_bytes(self.0)
+            }
+        }
+        (self.space, Name(&self.name)).serialize(serializer)
     }
 }
 
@@ -168,7 +178,7 @@ impl QueueName {
         let length = (self.0.len() as u16).to_be_bytes();
         let (term, owner) = (epoch.term.to_be_bytes(), { epoch.owner.0 }.to_be_bytes());
         let name = [&length[..], &self.0, &term, &owner, &index.to_be_bytes()].concat();
-        ValueKey::unchecked(KeySpace::Jobs, name.into())
+        ValueKey::unchecked(KeySpace::Jobs, &name)
     }
 
     /// Whether a key belongs to a job of this queue.

@@ -11,7 +11,7 @@ impl FakeStore {
     pub(super) fn reply(&mut self, kind: &RequestKind) -> Option<Reply> {
         match kind {
             RequestKind::Read(Query::Values(ValueQuery::Read(key))) => {
-                let value = match &key.name()[..] {
+                let value = match key.name() {
                     b"full" => return Some(Reply::Failed(ErrorCode::NoMemory)),
                     b"silent" => return Some(Reply::Failed(ErrorCode::Internal)),
                     b"long" => {

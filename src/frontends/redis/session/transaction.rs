@@ -166,7 +166,7 @@ async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> 
     let keys = names.iter().map(|name| ValueKey::new(KeySpace::Database(*database), name));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.retain(|key| !transaction.watched.contains_key(key));
-    let new_names: Vec<_> = keys.iter().map(|key| &key.name()[..]).collect();
+    let new_names: Vec<_> = keys.iter().map(ValueKey::name).collect();
     transaction.reserve_memory(&new_names, &service.context.memory)?;
     read_keys(&service.context.store, keys, false, |key, state| {
         transaction.watched.entry(key).or_insert(state.version);
