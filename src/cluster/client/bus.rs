@@ -186,7 +186,7 @@ impl Bus {
 
     /// The number of distinct patterns that have subscribers on responsive nodes.
     pub fn pattern_count(&self, space: BusSpace) -> u64 {
-        self.state().router.topics(space, TopicKind::Pattern).len() as u64
+        self.state().router.pattern_count(space) as u64
     }
 
     fn state(&self) -> MutexGuard<'_, BusState> {

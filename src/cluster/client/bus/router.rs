@@ -209,11 +209,10 @@ impl Router {
         subscribers.into_iter().flat_map(|subscribers| subscribers.local.iter().copied())
     }
 
-    /// The sorted names or patterns that have subscribers on responsive nodes.
-    pub fn topics(&self, space: BusSpace, kind: TopicKind) -> Vec<Bytes> {
-        let all = self.table.by_name(space, kind).iter();
-        let active = all.filter(|(_, it)| it.count(|node| is_responsive(&self.peers, node)) > 0);
-        active.map(|(name, _)| name.clone()).collect()
+    /// The number of distinct patterns that have subscribers on responsive nodes.
+    pub(super) fn pattern_count(&self, space: BusSpace) -> usize {
+        let all = self.table.by_name(space, TopicKind::Pattern).values();
+        all.filter(|it| it.count(|node| is_responsive(&self.peers, node)) > 0).count()
     }
 
     /// A page of the sorted names that have subscribers on responsive nodes, and the cursor of the next page.

@@ -78,7 +78,7 @@ fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> 
     let (attempt, line) = (RefCell::new(attempt), Cell::new(None));
     let xpcall: Function = lua.globals().raw_get("xpcall")?;
     let host = host_functions(lua, budget)?;
-    host.raw_set("keys", string_table(lua, budget, call.keys.iter().map(ValueKey::name))?)?;
+    host.raw_set("keys", string_table(lua, budget, call.keys.iter().map(|key| key.name()))?)?;
     host.raw_set("arguments", string_table(lua, budget, call.argv.iter().map(|it| &it[..]))?)?;
     let (succeeded, result) = lua.scope(|scope| {
         let redis_call = |lua: &Lua, args| match call_command(lua, &attempt, budget, args)? {
