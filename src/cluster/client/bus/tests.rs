@@ -86,8 +86,8 @@ fn oversized_names_and_payloads_are_rejected() {
     assert_eq!(refused, Err(BusError::NameTooLong(name.len())));
 }
 
-#[test]
-fn subscriptions_are_limited_by_memory_and_release_it() {
+#[tokio::test]
+async fn subscriptions_are_limited_by_memory_and_release_it() {
     let memory = MemoryBudget::new(1 << 20);
     let bus = Bus::standalone(memory.clone());
     let mut subscriber = bus.subscriber(Arc::new(QUEUED_BYTES_MAX.into()));

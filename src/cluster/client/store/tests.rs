@@ -54,13 +54,13 @@ fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pend
     let store = Store::new(sender.clone(), Some(local), Arc::default(), ShardId(0), SLOTS);
     let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key");
     let first = store.read(key.clone());
-    let _second = store.read_after(Some(&first), key.clone());
+    let _second = store.read_after(Some(&first), key.clone(), true);
     assert_eq!(sender.queued(), 0);
     let guard = lock(&machine);
     let third = store.read(key.clone());
     drop(guard);
     assert_eq!(sender.queued(), 1);
-    let _fourth = store.read_after(Some(&third), key);
+    let _fourth = store.read_after(Some(&third), key, true);
     assert_eq!(sender.queued(), 2);
 }
 

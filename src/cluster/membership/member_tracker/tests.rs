@@ -6,6 +6,7 @@ use crate::rejoin_barrier::WAIT_ROUNDS_MAX;
 use crate::stall::TICK_MS;
 use orbweb_ownership::serving::{DegradedPolicy, Serving, ServingGate};
 use orbweb_ownership::view::NameHash;
+use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::reachability::PortStatus;
 
 /// The member tracker of node `a`, with its inputs from gossip and links.

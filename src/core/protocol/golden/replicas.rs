@@ -72,7 +72,8 @@ fn value_frames() -> Vec<PeerFrame> {
         counts: [(KeySpace::Database(0), KeyCount { keys: 2, with_ttl: 1 })].into(),
     };
     let options = ChannelOptions::default();
-    let body = OperationBody::Values(ValueRequest::Run(Transaction::from(length)));
+    let request = Arc::new(ValueRequest::Run(length.into()));
+    let body = OperationBody::Values(ValueOperation { request, reserved: true });
     vec![
         PeerFrame::Operation(Operation {
             slot: SLOT,
