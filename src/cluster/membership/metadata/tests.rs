@@ -8,7 +8,7 @@ fn sample_metadata() -> MemberMetadata {
         incarnation: Incarnation(5 << 100),
         client_url: "ws://a:8000".to_owned(),
         state: MemberState::Up,
-        zone: Some("rack 1".into()),
+        zone: None,
         impairment: None,
         links: vec![NameHash(3), NameHash(0xffff_fff0)],
         unlinked: None,
