@@ -9,9 +9,9 @@ use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 /// How long clients fill the histories before the links become narrow.
-const FILL_DURATION: Duration = Duration::from_secs(90);
-/// The bandwidth of each link: 1 Mbit/s.
-const BYTES_PER_MS: u64 = 125;
+const FILL_DURATION: Duration = Duration::from_secs(180);
+/// The bandwidth of each link: 4 Mbit/s.
+const BYTES_PER_MS: u64 = 500;
 /// How much longer than usual the new node may take to become ready.
 const JOIN_DURATION: Duration = Duration::from_secs(20);
 
