@@ -1,12 +1,13 @@
 //! The values of a slot: a replicated key-value table. Each key stores its last change, and the table's history records
 //! which changes it has applied. A deleted value leaves a tombstone for a few seconds. An expired value stays until the
-//! owner logs its removal, so all replicas have the same values (`values/expiry.rs`). A job is a value that never expires: its expiry time is the end of its
-//! reservation by a worker.
+//! owner logs its removal, so all replicas have the same values (`values/expiry.rs`). A job is a value that never
+//! expires: its expiry time is the end of its reservation by a worker.
 //!
 //! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
 //! tombstones prevent deleted values from reappearing.
 mod changes;
 mod deltas;
+mod entry;
 mod eviction;
 mod expiry;
 mod export;
@@ -15,14 +16,11 @@ mod replies;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
-
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::data::lazy_box::HasEmpty;
-use crate::data::memory_size::ALLOC_OVERHEAD;
 use changes::BufferedChanges;
+use entry::LastChange;
 use eviction::UsedAt;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 use orbweb_protocol::ids::Epoch;
@@ -37,62 +35,8 @@ use orbweb_protocol::value::{
 };
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 
-/// Size of a map entry, excluding the key's name and the value. B-tree nodes are one third empty.
-const KEY_OVERHEAD_BYTES: usize = size_of::<(ValueKey, LastChange)>() / 2 * 3 + 4 * ALLOC_OVERHEAD;
-/// Size of an entry in a [`DeadlineIndex`]. It shares the key's name.
-const INDEX_ENTRY_BYTES: usize = size_of::<(Millis, ValueKey)>() / 2 * 3;
-
 /// Keys in the order of a time.
 type DeadlineIndex = SmallMap<(Millis, ValueKey), ()>;
-
-/// The last change of a key.
-#[derive(Clone, Debug)]
-struct LastChange {
-    stamp: Stamp,
-    /// Empty in a tombstone.
-    bytes: Bytes,
-    /// When the value expires or expired. For a queued job, when its reservation expires.
-    expires_at: Option<Millis>,
-    /// See [`ValueSnapshot::in_transaction`].
-    in_transaction: bool,
-    /// When the value was last written, or read on this node.
-    used_at: Cell<UsedAt>,
-}
-
-impl LastChange {
-    fn memory_size(&self, key: &ValueKey) -> usize {
-        let index_bytes = if self.expires_at.is_some() { INDEX_ENTRY_BYTES } else { 0 };
-        KEY_OVERHEAD_BYTES + index_bytes + key.name().len() + self.bytes.len()
-    }
-
-    /// When a value expires. A job never does.
-    fn deadline(&self, key: &ValueKey) -> Option<Millis> {
-        self.expires_at.filter(|_| key.space() != KeySpace::Jobs)
-    }
-
-    /// Like [`Self::value`], but counts as a use of the key.
-    fn read(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
-        self.used_at.set(UsedAt::new(now));
-        self.value(key, now)
-    }
-
-    fn fingerprint(&self, key: &ValueKey) -> u64 {
-        let Stamp { epoch, index } = self.stamp;
-        let seed = epoch.term.rotate_left(40) ^ epoch.owner.0 as u64 ^ index;
-        xxh3_64_with_seed(key.name(), seed)
-    }
-
-    /// The current value, assuming that this isn't a tombstone.
-    fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
-        let ttl_ms = self.expires_at.map(|expires_at| expires_at.since(now));
-        let ttl_ms = match (ttl_ms, key.space()) {
-            (Some(0), KeySpace::Jobs) => None,
-            (Some(0), _) => return None,
-            (ttl_ms, _) => ttl_ms,
-        };
-        Some(StoredValue { bytes: self.bytes.clone(), ttl_ms })
-    }
-}
 
 /// The values and jobs of one slot, with the cached replies that depend on them.
 #[derive(Clone, Debug)]
@@ -296,7 +240,7 @@ impl ValueTable {
         let lower_bound = queue.job_key(Stamp { epoch: Epoch::NONE, index: 0 });
         let mut jobs =
             self.live.iter_after(&lower_bound).take_while(|(key, _)| queue.contains(key));
-        jobs.find(|(_, last)| last.expires_at.is_none_or(|reserved_until| reserved_until <= now))
+        jobs.find(|(_, last)| last.expires_at().is_none_or(|reserved_until| reserved_until <= now))
             .map(|(key, _)| key)
     }
 
@@ -323,13 +267,13 @@ impl ValueTable {
             key: key.clone(),
             stamp: last.stamp,
             value,
-            deleted_ago_ms: last.expires_at.map_or(0, |expires_at| now.since(expires_at)),
+            deleted_ago_ms: last.expires_at().map_or(0, |expires_at| now.since(expires_at)),
             committed: last.stamp <= self.committed,
             in_transaction: last.in_transaction,
         };
         // The owner's clock may be behind, and its next delta needs the bytes of a value that has expired here.
         let expired = |last: &LastChange| {
-            self.has_history().then(|| StoredValue { bytes: last.bytes.clone(), ttl_ms: Some(0) })
+            self.has_history().then(|| StoredValue { bytes: last.bytes(), ttl_ms: Some(0) })
         };
         let live = self.live.iter().map(move |(key, last)| {
             to_snapshot(key, last, last.value(key, now).or_else(|| expired(last)))
@@ -377,13 +321,7 @@ impl ValueTable {
             Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
             None => (Bytes::new(), Some(now - *deleted_ms)),
         };
-        let last = LastChange {
-            stamp: *stamp,
-            bytes,
-            expires_at,
-            in_transaction: *in_transaction,
-            used_at: Cell::new(UsedAt::new(now)),
-        };
+        let last = LastChange::new(*stamp, bytes, expires_at, *in_transaction, now);
         self.insert(key.clone(), last, value.is_some());
     }
 
@@ -399,7 +337,7 @@ impl ValueTable {
             }
             self.live.insert(key, last);
         } else {
-            self.tombstone_index.insert((last.expires_at.unwrap_or(Millis(0)), key.clone()), ());
+            self.tombstone_index.insert((last.expires_at().unwrap_or(Millis(0)), key.clone()), ());
             self.tombstones.insert(key, last);
         }
     }
@@ -417,7 +355,7 @@ impl ValueTable {
             last
         } else {
             let last = self.tombstones.remove(key)?;
-            self.tombstone_index.remove(&(last.expires_at.unwrap_or(Millis(0)), key.clone()));
+            self.tombstone_index.remove(&(last.expires_at().unwrap_or(Millis(0)), key.clone()));
             last
         };
         self.bytes -= last.memory_size(key);

@@ -1,9 +1,7 @@
 //! Applies deltas: changes that don't carry the bytes that the table already has.
-use std::cell::Cell;
-
 use bytes::Bytes;
 
-use super::{LastChange, UsedAt, ValueTable};
+use super::{LastChange, ValueTable};
 use orbweb_protocol::peer::ValueDelta;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -13,22 +11,17 @@ impl ValueTable {
     /// Whether the table has the value that a delta refers to.
     pub(super) fn can_apply(&self, delta: &ValueDelta) -> bool {
         let ValueDelta::Update { key, appended, .. } = delta else { return true };
-        self.live.get(key).is_some_and(|last| last.bytes.len() + appended.len() <= VALUE_BYTES_MAX)
+        self.live.get(key).is_some_and(|last| last.value_len() + appended.len() <= VALUE_BYTES_MAX)
     }
 
     /// Applies a delta of the change with this stamp.
     pub(super) fn apply_delta(&mut self, delta: &ValueDelta, stamp: Stamp, now: Millis) {
         match delta {
             ValueDelta::Update { key, appended, ttl_ms, in_transaction } => {
-                let Some(LastChange { mut bytes, .. }) = self.remove(key) else { return };
+                let Some(mut bytes) = self.remove(key).map(LastChange::into_bytes) else { return };
                 append_bytes(&mut bytes, appended);
-                let last = LastChange {
-                    stamp,
-                    bytes,
-                    expires_at: ttl_ms.map(|ms| now + ms),
-                    in_transaction: *in_transaction,
-                    used_at: Cell::new(UsedAt::new(now)),
-                };
+                let last =
+                    LastChange::new(stamp, bytes, ttl_ms.map(|ms| now + ms), *in_transaction, now);
                 self.insert(key.clone(), last, true);
             }
             ValueDelta::Remove { key, needs_tombstone } => {
@@ -36,8 +29,13 @@ impl ValueTable {
                 if !needs_tombstone {
                     self.forget(key);
                 } else if let Some(last) = self.remove(key) {
-                    let tombstone =
-                        LastChange { bytes: Bytes::new(), expires_at: Some(now), ..last };
+                    let tombstone = LastChange::new(
+                        last.stamp,
+                        Bytes::new(),
+                        Some(now),
+                        last.in_transaction,
+                        now,
+                    );
                     self.insert(key.clone(), tombstone, false);
                 }
             }
