@@ -14,7 +14,9 @@ impl Ownership {
     pub fn key_summary(&self, space: KeySpace, now: Millis) -> KeySummary {
         let is_serving = self.node.cluster.required_replicas() > 0;
         let served = self.slots.iter().filter(|slot| {
-            slot.owner().is_some_and(|owned| is_serving && !owned.may_miss_values(now))
+            slot.owner().is_some_and(|owned| {
+                is_serving && !owned.may_miss_values(now) && !owned.awaits_replicas(&self.node)
+            })
         });
         let mut summary =
             KeySummary { served: served.map(|slot| slot.id).collect(), ..KeySummary::default() };
