@@ -136,8 +136,13 @@ impl Setup {
 
     /// Makes a few clients publish so rarely and so much that the histories take far longer to copy than the traffic.
     pub(crate) fn with_large_histories(self) -> Self {
-        let setup =
-            Self { padding: LARGE_PAYLOAD_BYTES, publish_interval_ms: 1_000, copies: 2, ..self };
+        let setup = Self {
+            padding: LARGE_PAYLOAD_BYTES,
+            publish_interval_ms: 1_000,
+            channels: 6,
+            copies: 2,
+            ..self
+        };
         setup.resized(Some(4), Some(8))
     }
 

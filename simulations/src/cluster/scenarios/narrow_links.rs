@@ -9,7 +9,7 @@ use super::kill_owner::check_positions_recovered;
 use crate::cluster::Cluster;
 
 /// How long clients fill the histories before the links become narrow.
-const FILL_DURATION: Duration = Duration::from_secs(180);
+const FILL_DURATION: Duration = Duration::from_secs(120);
 /// The bandwidth of each link: 4 Mbit/s.
 const BYTES_PER_MS: u64 = 500;
 /// How much longer than usual the new node may take to become ready.

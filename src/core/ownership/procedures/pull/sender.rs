@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, has_expired};
+use crate::data::slot_data::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, snapshot_bytes};
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
@@ -23,6 +24,8 @@ const PULLS_MAX: usize = 1_024;
 #[derive(Debug)]
 struct ServedPull {
     claim: u64,
+    /// The lane of all its parts.
+    lane: Lane,
     all_slots: Vec<Slot>,
     remaining_slots: VecDeque<SlotPositions>,
     parts: VecDeque<SlotSnapshot>,
@@ -37,6 +40,25 @@ struct ServedPull {
 impl ServedPull {
     fn in_flight(&self) -> u64 {
         self.sent - self.acknowledged
+    }
+
+    /// Takes the snapshot of the next slot. Returns the size of its parts, or `None` if no slot is left.
+    fn load_next_slot(&mut self, slot_table: &Slots, now: Millis) -> Option<usize> {
+        let SlotPositions { slot, streams } = self.remaining_slots.pop_front()?;
+        let parts = slot_table.data(slot).map(|data| data.snapshot_parts(slot, &streams, now));
+        let bytes = parts.iter().flatten().map(snapshot_bytes).sum();
+        self.parts.extend(parts.into_iter().flatten());
+        Some(bytes)
+    }
+
+    /// Whether all its snapshots together are smaller than a full part. Takes them until that is known.
+    fn fits_one_part(&mut self, slot_table: &Slots, now: Millis) -> bool {
+        let mut total = 0;
+        while total < SNAPSHOT_PART_BYTES {
+            let Some(bytes) = self.load_next_slot(slot_table, now) else { return true };
+            total += bytes + ENTRY_OVERHEAD_BYTES;
+        }
+        false
     }
 
     fn is_progressing(&self, now: Millis) -> bool {
@@ -64,8 +86,9 @@ impl ServedPulls {
         let all_slots = slots.iter().map(|positions| positions.slot).collect();
         let (slots, parts) = (slots.into(), VecDeque::new());
         let (sent, acknowledged, all_sent) = (0, 0, false);
-        let new = ServedPull {
+        let mut new = ServedPull {
             claim,
+            lane: Lane::Bulk,
             all_slots,
             remaining_slots: slots,
             parts,
@@ -74,6 +97,10 @@ impl ServedPulls {
             all_sent,
             timer: ResponseTimer::start(now),
         };
+        // A claim often lacks only the last few changes. They must not wait behind the copies of other slots.
+        if claim != NO_CLAIM && new.fits_one_part(slot_table, now) {
+            new.lane = Lane::Data;
+        }
         self.0.insert((to, pull), new);
         self.send_parts(to, (slot_table, now), out);
     }
@@ -140,19 +167,13 @@ impl ServedPulls {
         let before = served.sent;
         let limit = before + limit;
         while served.sent < limit && !served.all_sent {
-            while served.parts.is_empty()
-                && let Some(SlotPositions { slot, streams }) = served.remaining_slots.pop_front()
-            {
-                let snapshots =
-                    slot_table.data(slot).map(|data| data.snapshot_parts(slot, &streams, now));
-                served.parts.extend(snapshots.into_iter().flatten());
-            }
+            while served.parts.is_empty() && served.load_next_slot(slot_table, now).is_some() {}
             // There is no snapshot if this node has no data left for the last requested slots.
             let snapshots: Vec<SlotSnapshot> = served.parts.pop_front().into_iter().collect();
             served.sent += 1;
             served.all_sent = served.parts.is_empty() && served.remaining_slots.is_empty();
             let (claim, number, last) = (served.claim, served.sent, served.all_sent);
-            out.send(to, Lane::Bulk, PeerFrame::Pulled { claim, pull, number, snapshots, last });
+            out.send(to, served.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
         }
         if served.sent > before {
             served.timer = ResponseTimer::start(now);
