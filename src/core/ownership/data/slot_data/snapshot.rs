@@ -69,8 +69,11 @@ impl SlotData {
         }
         for (channel, stream) in self.streams.iter() {
             let after = match known_positions.get(channel) {
-                // Only the commit state can be new to the node.
-                Some(position) if *position == stream.position() => {
+                // An epoch has one sequence of publications, so only the commit state can be new to the node.
+                Some(position)
+                    if position.epoch == stream.position().epoch
+                        && position.offset >= stream.position().offset =>
+                {
                     let snapshot = stream.metadata_snapshot(channel, now);
                     builder.part_for(stream_snapshot_bytes(&snapshot)).streams.push(snapshot);
                     continue;

@@ -131,6 +131,16 @@ fn a_snapshot_contains_only_missing_entries() {
     assert!(parts.iter().flat_map(|p| &p.streams).all(|stream| stream.entries.is_empty()));
 }
 
+#[test]
+fn a_replica_that_lags_sends_no_publications() {
+    let (lagging, mut ahead) = (with_publications(99, 10), with_publications(100, 10));
+    for part in lagging.snapshot_parts(Slot(1), &ahead.last_positions(), NOW) {
+        assert!(part.streams.iter().all(|stream| stream.entries.is_empty()));
+        assert!(ahead.merge(part, NOW));
+    }
+    assert_eq!(ahead, with_publications(100, 10));
+}
+
 fn append_idempotent(slot_data: &mut SlotData, number: u64, now: Millis) -> OperationId {
     let channel = Channel::parse("keyed").expect("a name");
     let operation = OperationId { gateway: Incarnation(2), number };
