@@ -139,7 +139,7 @@ fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> 
     for node in nodes.iter().filter(|node| !node.ports.is_empty()) {
         let counts = node.ports.iter().map(|(protocol, count)| format!("{count} {protocol}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
-        writeln!(out, "processes at {}: {}", node.name, single_line(&counts))?;
+        writeln!(out, "backend processes at {}: {}", node.name, single_line(&counts))?;
     }
     for warning in warnings(nodes, Severity::Warning) {
         writeln!(out, "warning: {}", single_line(&warning.text))?;

@@ -45,7 +45,7 @@ fn document() -> Value {
         "/api/batch".to_owned(),
         json!({"post": {
             "operationId": "batch",
-            "summary": "Calls several methods. The key needs the right for each.",
+            "summary": "Calls several methods. The API key needs the permission for each.",
             "requestBody": body(object(BATCH.iter())),
             "responses": responses(json!({
                 "type": "object", "properties": batch_reply,
@@ -79,7 +79,7 @@ fn path(method: &ApiMethod) -> (String, Value) {
     let operation = json!({
         "operationId": name,
         "summary": summary,
-        "description": format!("The key needs the right `{}`.", right.name()),
+        "description": format!("The API key needs `{}` in its `rights`.", right.name()),
         "requestBody": body(object(params.iter().copied().flatten())),
         "responses": responses(reply.clone()),
     });

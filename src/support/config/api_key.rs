@@ -19,7 +19,7 @@ pub(super) const API_KEY_ALLOWED: &str = "a key of at least 16 printable charact
 pub(super) const API_KEYS_ALLOWED: &str = "a list of strings of at least 16 printable characters each, none of them a comma, a quote or a bracket, or of tables with `name`, `rights`, and `secret` or `sha256`";
 
 orbweb_protocol::named_enum! {
-    /// A right that an API key can grant.
+    /// A permission that an API key can have: an entry of its `rights`.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum ApiRight,
     /// The right's name in the configuration.
