@@ -110,7 +110,9 @@ impl Cluster {
         for round in 1.. {
             self.history.borrow_mut().clear_query_results();
             self.set_client_activity(Activity::Query(round));
-            sleep(QUERY_DELAY).await;
+            // A client notices a new round only when it would publish.
+            let publish_interval = Duration::from_millis(self.setup.publish_interval_ms);
+            sleep(QUERY_DELAY.max(2 * publish_interval)).await;
             let history = self.history.borrow();
             let presence = presence_queries::check(&history, &self.setup);
             match presence.and_then(|()| attributes::check(&history)) {
