@@ -1,6 +1,7 @@
 """`INFO`: the fields that exporters and admin pages read."""
 
 import redis
+from harness import eventually
 from harness.redis import redis_cluster, redis_server
 
 
@@ -24,6 +25,7 @@ async def test_the_keyspace_section_counts_the_keys_of_the_cluster() -> None:
         writer = redis.Redis("127.0.0.1", c[0].redis_port, db=3)
         writer.mset({f"k{n}": n for n in range(20)})
         writer.eval("return redis.call('expire', KEYS[1], 1000)", 1, "k0")
-        assert redis.Redis("127.0.0.1", c[1].redis_port).info("keyspace") == {
-            "db3": {"keys": 20, "expires": 1, "avg_ttl": 0}
-        }
+        reader = redis.Redis("127.0.0.1", c[1].redis_port)
+        # The section is empty until all slots have registered their replicas, which the first write starts.
+        await eventually(lambda: bool(reader.info("keyspace")), what="the keyspace section has lines")
+        assert reader.info("keyspace") == {"db3": {"keys": 20, "expires": 1, "avg_ttl": 0}}
