@@ -18,7 +18,7 @@ use orbweb_runtime::sanitize::single_line;
 
 /// The exit code if unsupported commands or settings are in use.
 const EXIT_UNSUPPORTED: u8 = 3;
-/// What no statistics of Redis show.
+/// The uses of Redis that its statistics don't show.
 const UNSEEN: &str = "\
 unseen   commands that haven't run since this Redis started or reset its statistics
          whether transactions and scripts need atomicity for keys without a common {tag}

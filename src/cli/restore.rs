@@ -45,7 +45,7 @@ pub(super) struct RestoreFlags {
     cluster: ClusterFlags,
 }
 
-/// What a restore has done.
+/// The counts of a restore.
 #[derive(Default)]
 struct Restored {
     /// The entries that hadn't expired.

@@ -4,7 +4,7 @@ use orbweb_redis::resp::Resp;
 use orbweb_redis::values::DATABASES;
 use orbweb_runtime::sanitize::single_line;
 
-/// What a finding means for a migration.
+/// The effect of a finding on a migration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Severity {
     /// Applications break unless the operator changes something.
@@ -15,7 +15,7 @@ pub(super) enum Severity {
     Note,
 }
 
-/// What `INFO` doesn't show. Hosted servers refuse `CONFIG`, so a setting may be unknown.
+/// The settings that `INFO` omits. Hosted servers refuse `CONFIG`, so a setting may be unknown.
 #[derive(Debug, Default)]
 pub(super) struct ServerSettings {
     notifications: Option<String>,

@@ -12,7 +12,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A key is listed with at most this many bytes.
 const NAME_BYTES_MAX: usize = 200;
 
-/// What has happened to the keys so far.
+/// The progress of a copy.
 pub(super) struct Report<'a> {
     out: &'a mut dyn Write,
     /// The source's database that is being copied.

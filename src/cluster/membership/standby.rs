@@ -52,7 +52,7 @@ impl Impairment {
     }
 }
 
-/// What membership can't observe about its own node.
+/// The health of this node, which membership can't observe itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalHealth {
     /// Whether acknowledgements wait for a disk whose writes hang or fail.

@@ -41,7 +41,7 @@ pub enum ClusterQuery {
     },
 }
 
-/// What a node knew about the node that it was asked to forget.
+/// A node's response to the request to forget another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ForgetResponse {

@@ -112,7 +112,7 @@ declare_settings! {
             allowed("a whole number from 1 to 64"),
             check(|weight| (1..=WEIGHT_MAX).contains(weight));
         /// The group of nodes that may fail together with this one, such as its availability zone, rack or host.
-        /// What is acknowledged is stored in two zones, as long as the cluster has two. Default: a zone of its own.
+        /// Acknowledged data is stored in two zones, as long as the cluster has two. Default: a zone of its own.
         pub zone: Option<String> =>
             allowed("a text of 1 to 255 bytes, without control characters"),
             check(|zone| zone.as_ref().is_none_or(|zone| {

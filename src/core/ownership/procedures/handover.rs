@@ -1,6 +1,6 @@
 //! Handover: a slot moves after its copy. A claim stops the slot's owner, so a claimant that still had to pull the slot
 //! would serve nothing meanwhile. So a leaving owner *holds* each slot until the preferred owner is a full replica. It
-//! tells all nodes which slots it holds. They keep sending it their requests for these, and no node claims them.
+//! announces these slots to all nodes. They keep sending it their requests for these, and no node claims them.
 use std::collections::BTreeMap;
 
 use crate::cluster::ranges::ranges;

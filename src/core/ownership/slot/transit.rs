@@ -1,4 +1,4 @@
-//! Tells frames that are still in transit from frames that are lost. A timeout alone can't: a large frame may take
+//! Distinguishes frames that are still in transit from lost frames. A timeout alone can't: a large frame may take
 //! seconds on a narrow link, and a retry would only queue behind it.
 //!
 //! A node that waits for a peer sends it *probes*, and the peer replies on the same lane. Lanes are ordered, so the
@@ -75,7 +75,7 @@ impl LaneProbes {
     }
 }
 
-/// What probes have shown about one peer.
+/// The probe results for one peer.
 #[derive(Debug, Default)]
 struct Peer {
     /// Indexed by [`Lane`].

@@ -1,4 +1,4 @@
-//! What values cost: memory after they expire, eviction in a full node, and bytes on the links.
+//! The cost of values: memory after they expire, eviction in a full node, and bytes on the links.
 use bytes::Bytes;
 
 use super::*;

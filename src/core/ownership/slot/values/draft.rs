@@ -22,7 +22,7 @@ pub(super) struct Draft {
     is_replaced: bool,
 }
 
-/// What a request does to a key.
+/// A request's change to one key.
 pub(super) enum Write {
     /// Sets or deletes the value.
     Replace(Option<StoredValue>),

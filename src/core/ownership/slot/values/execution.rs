@@ -14,7 +14,7 @@ use orbweb_protocol::value::{
     ValueRequest, ValueStep,
 };
 
-/// What the changes of a slot must take into account.
+/// The conditions that determine how a slot's changes are written.
 #[derive(Clone, Copy)]
 pub(super) struct WriteMode {
     /// Whether all replicas understand deltas.
