@@ -162,3 +162,14 @@ async def test_an_orm_style_table_works_in_a_latin1_database_over_tls() -> None:
                 database.sql("""TRUNCATE "ShopOutbox" RESTART IDENTITY""", "old")
             assert await published(c[0], "long:a") == [1, 1]
             assert c[0].running
+
+
+async def test_a_prisma_url_selects_the_schema_of_the_table() -> None:
+    async with postgres() as database, pooled(database, "transaction") as url:
+        database.sql('CREATE SCHEMA "Shop"; SET search_path = "Shop";' + make_table(database))
+        for schema in ("public", '"Shop"'):
+            payload = f"""jsonb_build_object('channel', 'long:a', 'data', '{schema}')"""
+            database.sql(f"INSERT INTO {schema}.orbweb_outbox (payload) VALUES ({payload})")
+        prisma = f"outbox.database={url}?schema=Shop&pgbouncer=true&connection_limit=1"
+        async with cluster(1, args=("--set", prisma)) as c:
+            assert await eventually(lambda: published(c[0], "long:a"), what="the row is published") == ['"Shop"']

@@ -82,8 +82,10 @@ impl DatabaseSession {
             notifier.notify_one();
         });
         let table = settings.table().to_owned();
-        let statements = with_timeout(Statements::for_table(&client, &table)).await?;
-        let statements = statements.ok_or_else(|| SessionError::NoTable(table.clone()))?;
+        let statements =
+            with_timeout(Statements::for_table(&client, settings.schema(), &table)).await?;
+        let qualified = || settings.schema().map_or(table.clone(), |it| format!("{it}.{table}"));
+        let statements = statements.ok_or_else(|| SessionError::NoTable(qualified()))?;
         with_timeout(client.batch_execute(&statements.listen)).await?;
         Ok(Self { client, new_rows, table, statements, lease: ReaderLease::expired() })
     }

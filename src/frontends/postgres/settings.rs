@@ -24,6 +24,19 @@ const CA_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum length of a PostgreSQL identifier.
 const NAME_BYTES_MAX: usize = 63;
 
+/// Parameters that only concern Prisma's connection pool. A node has one connection, which works through PgBouncer,
+/// and always verifies certificates.
+const PRISMA_PARAMETERS: [&str; 8] = [
+    "connection_limit",
+    "max_connection_lifetime",
+    "max_idle_connection_lifetime",
+    "pgbouncer",
+    "pool_timeout",
+    "socket_timeout",
+    "sslaccept",
+    "statement_cache_size",
+];
+
 /// An invalid outbox setting.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SettingsError {
@@ -45,6 +58,8 @@ pub enum SettingsError {
 pub struct OutboxSettings {
     database: Config,
     table: String,
+    /// The schema that the URL names, for a table name without one.
+    schema: Option<String>,
     tls: MakeRustlsConnect,
 }
 
@@ -57,13 +72,13 @@ impl OutboxSettings {
             return Err(SettingsError::Table(table.to_owned()));
         }
         let mut database = database.to_owned();
-        let (mode, root_cert_file) = (
-            take_parameter(&mut database, "sslmode"),
-            take_parameter(&mut database, "sslrootcert"),
-        );
-        take_parameter(&mut database, "target_session_attrs");
-        let mut config: Config =
-            database.parse().map_err(|error| SettingsError::Database(error_chain(&error)))?;
+        let [mode, root_cert_file, schema, _] =
+            ["sslmode", "sslrootcert", "schema", "target_session_attrs"]
+                .map(|name| take_parameter(&mut database, name));
+        for name in PRISMA_PARAMETERS {
+            take_parameter(&mut database, name);
+        }
+        let mut config = parse_database(&database)?;
         if config.get_hosts().is_empty() {
             return Err(SettingsError::Database("the URL has no host".to_owned()));
         }
@@ -99,12 +114,16 @@ impl OutboxSettings {
         };
         let verify_host = mode.as_deref() != Some("verify-ca");
         let tls = MakeRustlsConnect::new(DatabaseVerifier::config(roots, pinned, verify_host));
-        Ok(Self { database: config, table: table.to_owned(), tls })
+        Ok(Self { database: config, table: table.to_owned(), schema, tls })
     }
 
     /// The name of the table.
     pub fn table(&self) -> &str {
         &self.table
+    }
+
+    pub(super) fn schema(&self) -> Option<&str> {
+        self.schema.as_deref().filter(|schema| !schema.is_empty() && !self.table.contains('.'))
     }
 
     pub(super) fn database(&self) -> &Config {
@@ -121,6 +140,27 @@ impl fmt::Debug for OutboxSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OutboxSettings").field("table", &self.table).finish_non_exhaustive()
     }
+}
+
+/// Parses a URL or a connection string. The error says what to write instead.
+fn parse_database(database: &str) -> Result<Config, SettingsError> {
+    if database.starts_with("prisma:") || database.starts_with("prisma+") {
+        return Err(SettingsError::Database(
+            "only Prisma Client can use this URL: write the database's direct URL, which begins with postgres://".to_owned(),
+        ));
+    }
+    database.parse().map_err(|error| {
+        let cause = error_chain(&error);
+        let option = cause.split_once("unknown option `").map(|(_, it)| it.trim_end_matches('`'));
+        let remedy = match option {
+            // In Prisma's URLs, `sslcert` is the CA. In those of libpq, it is a client certificate.
+            Some("sslcert") => ": if it names the CA, as for Prisma, write `sslrootcert`; nodes present no client certificate",
+            Some("sslidentity" | "sslkey" | "sslpassword") => ": nodes present no client certificate, so remove it, and give the database user a password",
+            Some(_) => ": remove it from the URL",
+            None => "",
+        };
+        SettingsError::Database(format!("{cause}{remedy}"))
+    })
 }
 
 /// Whether PostgreSQL accepts this name as an unquoted identifier.

@@ -34,14 +34,20 @@ pub struct Statements {
 }
 
 impl Statements {
-    /// Builds the statements for the table with this name. Returns `None` if the table doesn't exist.
-    pub async fn for_table(client: &Client, name: &str) -> Result<Option<Self>, Error> {
+    /// Builds the statements for the table with this name, in `schema` if that is given. Returns `None` if the table doesn't exist.
+    pub async fn for_table(
+        client: &Client,
+        schema: Option<&str>,
+        name: &str,
+    ) -> Result<Option<Self>, Error> {
         // PostgreSQL folds unquoted names to lower case, but libraries quote names.
-        let quoted_name = quoted(name);
+        let schema =
+            schema.map(|it| format!("\"{}\".", it.replace('"', "\"\""))).unwrap_or_default();
+        let (plain_name, quoted_name) = (format!("{schema}{name}"), schema + &quoted(name));
         let lookup = "SELECT coalesce(to_regclass($1), to_regclass($2))::text, \
              current_setting('server_version_num')::int, current_setting('server_encoding') = 'UTF8'";
         let lookup = client
-            .query_typed_one(lookup, &[(&name, Type::TEXT), (&quoted_name, Type::TEXT)])
+            .query_typed_one(lookup, &[(&plain_name, Type::TEXT), (&quoted_name, Type::TEXT)])
             .await?;
         let Some(table) = lookup.try_get::<_, Option<String>>(0)? else { return Ok(None) };
         let timeout_ms = LEASE_DURATION.as_millis();

@@ -157,3 +157,23 @@ fn a_quoted_parameter_may_contain_separators() {
         assert!(error.to_string().starts_with("`outbox.ca`: /no such/a&b.pem: "), "{error}");
     }
 }
+
+#[test]
+fn prisma_urls_work_or_the_error_says_what_to_write() {
+    let url = "postgresql://orbweb:hunter22@localhost/shop";
+    let pool =
+        "pgbouncer=true&schema=my%20shop&connection_limit=1&pool_timeout=0&connect_timeout=9";
+    for (table, schema) in [("outbox", Some("my shop")), ("other.outbox", None)] {
+        let settings = OutboxSettings::new(&format!("{url}?{pool}"), table, None).expect("valid");
+        assert_eq!((settings.schema(), settings.database().get_dbname()), (schema, Some("shop")));
+    }
+    for (database, expected) in [
+        (format!("{url}?sslcert=ca.pem"), "write `sslrootcert`"),
+        (format!("{url}?sslidentity=me.p12&sslpassword=hunter22"), "no client certificate"),
+        (format!("{url}?supa=base"), "`supa`: remove it"),
+        ("prisma+postgres://db.example/?api_key=hunter22".to_owned(), "direct URL"),
+    ] {
+        let error = OutboxSettings::new(&database, "outbox", None).expect_err(expected).to_string();
+        assert!(error.contains(expected) && !error.contains("hunter22"), "{error}");
+    }
+}
