@@ -92,6 +92,20 @@ async def test_a_sites_session_cookie_authenticates_without_tokens() -> None:
         assert hmac.compare_digest(signed["v1"], expected) and abs(time.time() - int(signed["t"])) < 60
 
 
+async def test_an_emulated_header_never_passes_for_one_of_the_handshake() -> None:
+    every = {"http_headers": ["X-User", "Authorization"], "emulated_headers": ["Authorization", "X-Theme"]}
+    claimed = {"x-user": "root", "Authorization": "claimed", "x-theme": "claimed"}
+    async with served("connect", every=every) as (backend, c):
+        for real, expected in (
+            ({}, [[], ["claimed"], ["claimed"]]),
+            (dict.fromkeys(claimed, "real"), [["real"], ["real"], ["claimed"]]),
+        ):
+            async with await Raw.dial(c[0].ws, additional_headers=real) as client:
+                await client.connect(headers=claimed)
+            headers = backend.requests[-1][0].headers
+            assert [headers.getall(name, []) for name in claimed] == expected
+
+
 def create_certificate(directory: pathlib.Path) -> tuple[str, ssl.SSLContext]:
     """Generates a certificate for localhost. Returns its path and a server TLS context that uses it."""
     key, certificate = str(directory / "key.pem"), str(directory / "cert.pem")
