@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import json
 import os
 import ssl
 from collections.abc import AsyncIterator
@@ -19,6 +20,7 @@ from harness.hosts import hosts
 from harness.listeners import running
 from harness.node import free_port
 from harness.proxies import HOST, PROXIES, Proxy, proxied
+from harness.pusher import APP, CONFIG, signed
 
 # Clients of each proxy.
 CLIENTS = int(os.environ.get("ORBWEB_CLIENTS", "30"))
@@ -158,6 +160,23 @@ async def test_nodes_get_origin_and_client_address_and_only_client_paths_are_pub
                     assert response.status == 404, path
             async with session.post(f"{own}/emulation", data="{}", ssl=tls_context) as response:
                 assert response.status == 400, "the request should reach the node"
+
+
+@pytest.mark.parametrize("name", PROXIES)
+async def test_pusher_clients_and_backends_pass(name: str) -> None:
+    async with cluster(1, more=CONFIG) as c, proxied(name, c) as proxy, aiohttp.ClientSession() as session:
+        tls_context = ssl.create_default_context(cafile=proxy.ca_file)
+        url = f"wss://localhost:{proxy.port}/app/{APP['key']}"
+        async with await Raw.dial(url, ssl=tls_context, host=HOST) as page:
+            assert (await page.receive())["event"] == "pusher:connection_established"
+            await page.send({"event": "pusher:subscribe", "data": {"channel": "news"}})
+            assert (await page.receive())["event"] == "pusher_internal:subscription_succeeded"
+            for base in [f"https://localhost:{proxy.port}", *([proxy.http] if proxy.api_port else [])]:
+                body = json.dumps({"name": "made", "channel": "news", "data": base}).encode()
+                path = signed("POST", "/apps/1/events", body)
+                async with session.post(base + path, data=body, ssl=tls_context) as response:
+                    assert response.status == 200, base
+                assert (await page.receive())["data"] == base
 
 
 async def test_haproxy_runs_its_health_checks_on_the_admin_port() -> None:
