@@ -53,7 +53,7 @@ use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gatewayworker::GatewayWorker;
 use orbweb_hooks::HookStats;
-use orbweb_hooks::webhooks::LocalEvents;
+use orbweb_hooks::webhooks::{LocalEvents, WebhookEndpoint};
 use orbweb_membership::{MemberState, Membership};
 use orbweb_ports::Ports;
 use orbweb_protocol::peer::SlotRange;
@@ -178,6 +178,8 @@ pub struct Node<L: Listener = TcpListener> {
     hook_stats: HookStats,
     /// Webhook events that originate on this node, outside the state machines.
     local_events: LocalEvents,
+    /// The receivers of webhooks, which a reload replaces.
+    webhook_endpoints: watch::Sender<Vec<WebhookEndpoint>>,
     self_check: Arc<SelfCheck>,
     tasks: TaskSet,
 }

@@ -1,17 +1,19 @@
 //! Reloads the configuration while the node runs, and applies the settings that can change without a restart. The node
 //! calls this on SIGHUP. An invalid configuration changes nothing.
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
 use anyhow::ensure;
 
 use super::config_changes::changes;
 use super::routes::routes;
-use super::settings::{BackendHandles, reloadable_gateway_config};
+use super::settings::{BackendHandles, reloadable_gateway_config, webhook_recipients};
 use super::{Node, certificates};
 use orbweb_config::settings::{Setting, find_setting};
-use orbweb_config::{Config, HookName, SettingOrigin};
+use orbweb_config::{Config, SettingOrigin};
 use orbweb_gateway::socket::Listener;
+use orbweb_hooks::Hooks;
+use orbweb_hooks::webhooks::WebhookEndpoint;
 use orbweb_ports::PortSettings;
 use orbweb_runtime::log::SetLevel;
 
@@ -118,7 +120,11 @@ impl Reloader {
             BackendHandles { hooks: &node.hook_stats, local_events: &node.local_events };
         let gateway_config = reloadable_gateway_config(next, name, keys, backend_handles)?;
         let hooks = gateway_config.hooks.clone();
+        let webhooks = self.changed_webhooks(next, node)?;
         node.gateway.reload(gateway_config).await?;
+        if let Some(endpoints) = webhooks {
+            node.webhook_endpoints.send_replace(endpoints);
+        }
         node.jwks.set(jwks);
         if let Some((gatewayworker, bridge_settings)) =
             node.gatewayworker.as_ref().zip(super::gatewayworker::bridge_config(next))
@@ -131,6 +137,24 @@ impl Reloader {
         node.gateway.set_routes(routes(next, &api));
         node.api.store(api);
         Ok(())
+    }
+
+    /// The new receivers of webhooks; `None` if they are unchanged, because replacing them repeats requests in flight.
+    fn changed_webhooks<L: Listener>(
+        &self,
+        next: &Config,
+        node: &Node<L>,
+    ) -> anyhow::Result<Option<Vec<WebhookEndpoint>>> {
+        if (&next.hooks, &next.pusher.apps) == (&self.applied.hooks, &self.applied.pusher.apps) {
+            return Ok(None);
+        }
+        // `[events]` needs a restart. Until then its hook gets the events, even if it was removed.
+        let mut config = next.clone();
+        config.events = self.initial.events.clone();
+        if config.hook(&config.events.hook).is_none() {
+            config.hooks.0.extend(self.initial.hook(&config.events.hook).cloned());
+        }
+        Ok(Some(webhook_recipients(&config, &Hooks::new(&config, &node.hook_stats)?)))
     }
 }
 
@@ -176,17 +200,23 @@ impl ChangedSettings {
         {
             append_setting(&mut changed_settings.needs_restart, &key, &value);
         }
-        if webhooks(initial) != webhooks(next) {
-            append_setting(&mut changed_settings.needs_restart, "pusher.apps", "changed webhooks");
+        if !webhook_namespaces(next).is_subset(&webhook_namespaces(initial)) {
+            append_setting(&mut changed_settings.needs_restart, "pusher.apps", "new webhooks");
         }
         changed_settings
     }
 }
 
-/// Returns the webhook settings by app id.
-fn webhooks(config: &Config) -> BTreeMap<&str, (&HookName, &HookName, bool)> {
-    let apps = config.pusher.apps.0.iter().filter(|app| app.has_webhooks());
-    apps.map(|app| (&*app.id, (&app.webhooks, &app.user_webhooks, app.webman_names))).collect()
+/// The namespaces of the apps with webhooks. The state machines record their events only from startup.
+fn webhook_namespaces(config: &Config) -> BTreeSet<&str> {
+    config
+        .pusher
+        .apps
+        .0
+        .iter()
+        .filter(|app| app.has_webhooks())
+        .map(|app| &*app.namespace)
+        .collect()
 }
 
 /// Whether a changed key applies without a restart. A key that isn't a setting belongs to the channel options.

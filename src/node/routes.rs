@@ -17,7 +17,7 @@ pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
     let admin_ui = page_router(api.clone()).layer(map_request(set_caller_address));
     let admin = admin_router(api.clone()).merge(admin_ui);
     let clients = client_router(api.clone());
-    let apps = Apps::new(pusher_apps(config, &LocalEvents::default()));
+    let apps = Apps::new(pusher_apps(config, &LocalEvents::default()), &config.pusher.path_prefix);
     let pusher_routes = apps.map(|apps| pusher::routes(apps, api.clone()));
     Routes { clients: clients.merge(pusher_routes.unwrap_or_default()), admin }
 }

@@ -10,12 +10,12 @@ use orbweb_config::{self as config, Config};
 use orbweb_delivery::state_machine::Settings;
 use orbweb_gateway::token::KeySet;
 use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quotas, Timeouts};
-use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint, WebhookFormat};
+use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_ownership::presence::SessionTimeouts;
 use orbweb_ownership::serving::DegradedPolicy;
 use orbweb_protocol::ids::{NodeId, NodeName};
-use orbweb_pusher::{App, Apps, PusherFormat, WebhookKinds};
+use orbweb_pusher::{App, Apps, PusherFormat};
 
 pub(super) fn state_machine_settings(config: &Config) -> Settings {
     let sessions = SessionTimeouts {
@@ -70,7 +70,9 @@ pub(super) fn reloadable_gateway_config(
     gateway.permissions.anonymous = config.client.allow_anonymous;
     gateway.permissions.sessions = config.client.allow_sessions;
     gateway.origins = origins(&config.client.allowed_origins);
-    gateway.dialect_acceptor = Apps::new(pusher_apps(config, local_events)).map(|apps| apps as _);
+    gateway.dialect_acceptor =
+        Apps::new(pusher_apps(config, local_events), &config.pusher.path_prefix)
+            .map(|apps| apps as _);
     gateway.hosts = match (config.dev, config.dev_anywhere) {
         (false, _) => AllowedHosts::Any,
         (true, false) => AllowedHosts::Loopback,
@@ -86,6 +88,7 @@ pub(super) fn reloadable_gateway_config(
     };
     gateway.client_limits = config.client_limits;
     gateway.rebalance = config.client.even_out;
+    gateway.rebalance_all = config.client.even_out_all;
     gateway.hooks = Hooks::new(config, hooks)?;
     Ok(gateway)
 }
@@ -117,45 +120,31 @@ pub(super) fn pusher_apps(
     local_events: &LocalEvents,
 ) -> impl Iterator<Item = App> {
     config.pusher.apps.0.iter().map(|app| {
-        let allowed = [&app.allowed_origins, &config.client.allowed_origins];
+        let own = app.origins();
+        let allowed = [&own, &config.client.allowed_origins];
         let allowed = allowed.into_iter().find(|allowed| !allowed.is_empty());
         // These channels are protected by signatures, not by browser cookies.
         let origins = allowed.map_or(Origins::Any, |allowed| origins(allowed));
-        let pusher_app = App::new(app, &config.channels, origins);
-        if app.webhooks.get().is_some() {
-            pusher_app.with_local_events(local_events)
-        } else {
-            pusher_app
-        }
+        App::new(app, &config.channels, origins).with_local_events(local_events)
     })
 }
 
 /// Returns the backends that receive webhook events, each with its payload format.
 pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookEndpoint> {
     let native = NativeFormat(config.events.wanted(&config.channels.private_prefix));
-    let format: Arc<dyn WebhookFormat> = Arc::new(native);
-    let events_hook = (&config.events.hook, format, None);
+    let native = hooks.get(&config.events.hook).map(|backend| WebhookEndpoint {
+        backend: backend.clone(),
+        format: Arc::new(native),
+        local_queue: None,
+    });
     let no_events = LocalEvents::default();
-    let apps = config.pusher.apps.0.iter().zip(pusher_apps(config, &no_events));
-    let webhooks = apps.flat_map(|(app, pusher_app)| {
-        let pusher_app = Arc::new(pusher_app);
-        let format =
-            |kinds| Arc::new(PusherFormat::new(pusher_app.clone(), kinds, app.webman_names)) as _;
-        let id = Some(Arc::from(&*app.id));
-        let has_user_webhooks = app.user_webhooks.get().is_some();
-        let kinds = if has_user_webhooks { WebhookKinds::Channels } else { WebhookKinds::All };
-        let users = (&app.user_webhooks, format(WebhookKinds::Users), None);
-        [(&app.webhooks, format(kinds), id), users]
-    });
-    let all = [events_hook].into_iter().chain(webhooks);
-    let configured = all.filter_map(|(hook, format, local_events)| {
-        Some(WebhookEndpoint {
-            backend: hooks.get(hook)?.clone(),
-            format,
-            local_queue: local_events,
-        })
-    });
-    configured.collect()
+    let webhooks =
+        pusher_apps(config, &no_events).flat_map(PusherFormat::all_of).filter_map(|format| {
+            let (backend, local_queue) =
+                (hooks.get(format.hook())?.clone(), Some(format.local_queue()));
+            Some(WebhookEndpoint { backend, format: Arc::new(format), local_queue })
+        });
+    native.into_iter().chain(webhooks).collect()
 }
 
 pub(super) fn degraded_policy(config: &Config) -> DegradedPolicy {

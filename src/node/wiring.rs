@@ -40,7 +40,7 @@ use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig};
 use orbweb_gatewayworker::GatewayWorker;
-use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents};
+use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_membership::Membership;
 use orbweb_ports::{PortSettings, Ports};
@@ -192,6 +192,7 @@ pub(super) async fn start<L: Listener>(
         api_replies,
     );
     let local_events = LocalEvents::default();
+    let webhook_endpoints = watch::Sender::default();
     let backend_handles = BackendHandles { hooks: &hook_stats, local_events: &local_events };
     let api = serve_backends(
         &shared,
@@ -199,7 +200,7 @@ pub(super) async fn start<L: Listener>(
         metrics,
         backend_handles,
         api_access,
-        events,
+        (events, &webhook_endpoints),
         &mut tasks,
     )?;
     super::bus::share_namespace(&shared, api.clone(), shared_namespace_shard, &mut tasks);
@@ -250,6 +251,7 @@ pub(super) async fn start<L: Listener>(
         data: persistence,
         hook_stats,
         local_events,
+        webhook_endpoints,
         self_check,
         tasks,
     };
@@ -352,17 +354,17 @@ fn serve_backends(
     metrics: ApiMetrics,
     BackendHandles { hooks: hook_stats, local_events }: BackendHandles<'_>,
     (api_handles, api_replies): (EngineAccess, ShardReceiver),
-    events: mpsc::Receiver<EventBatch>,
+    (events, endpoints): (mpsc::Receiver<EventBatch>, &watch::Sender<Vec<WebhookEndpoint>>),
     tasks: &mut TaskSet,
 ) -> anyhow::Result<Arc<ArcSwap<Api>>> {
     let SharedHandles { config, id, engine, clocks, .. } = shared;
     let hooks = Hooks::new(config, hook_stats)?;
-    let recipients = webhook_recipients(config, &hooks);
-    if !recipients.is_empty() {
+    endpoints.send_replace(webhook_recipients(config, &hooks));
+    if config.has_webhooks() {
         let (local_events, engine) = (local_events.clone(), engine.clone());
         tasks.spawn_critical(
             "events",
-            webhooks::dispatch(events, recipients, local_events, engine, clocks.wall),
+            webhooks::dispatch(events, endpoints.subscribe(), local_events, engine, clocks.wall),
         );
     }
     let memory = shared.memory.clone();

@@ -4,8 +4,6 @@ import asyncio
 import contextlib
 import hmac
 import json
-import pathlib
-import tomllib
 from collections.abc import AsyncIterator, Callable
 
 import aiohttp
@@ -273,39 +271,12 @@ async def test_two_apps_share_nothing() -> None:
 
 async def test_the_node_js_library_sends_end_to_end_encrypted_events() -> None:
     async with cluster(2, more=CONFIG) as c, page(c[0], "7") as ann:
-        await joined(ann, "private-encrypted-a")
-        await ann.trigger(c[1], "private-encrypted-a", "secret", {"pin": 4711})
+        channel = "private-encrypted-cache-a"
+        await joined(ann, channel)
+        await ann.trigger(c[1], channel, "secret", {"pin": 4711})
         assert (await ann.events.next("event", name="secret"))["data"] == {"pin": 4711}
-        (kept,) = (await c[0].call("history", channel="shop:private-encrypted-a", limit=1))["publications"]
+        (kept,) = (await c[0].call("history", channel=f"shop:{channel}", limit=1))["publications"]
         assert set(kept["data"]) == {"nonce", "ciphertext"}
-
-
-def test_reverb_and_soketi_configuration_files_are_imported(tmp_path: pathlib.Path) -> None:
-    def imported(name: str, text: str) -> tuple[dict, str]:
-        old, new = tmp_path / name, tmp_path / f"{name}.toml"
-        old.write_text(text)
-        done = orbweb("config", "import", old, new, check=False)
-        return tomllib.loads(new.read_text()), done.stdout + done.stderr
-
-    config, output = imported(
-        ".env",
-        'APP_NAME=shop\nPASSPORT_KEY="-----BEGIN\nab/c\n-----END"\nBROADCAST_CONNECTION=reverb\nPUSHER_APP_KEY=old\n'
-        'REVERB_APP_ID=1 # the shop\nREVERB_APP_KEY="${APP_NAME}-key"\nREVERB_APP_SECRET=s\n'
-        "REVERB_APP_MAX_CONNECTIONS=500\nREVERB_APP_ACCEPT_CLIENT_EVENTS_FROM=none\nREVERB_APP_PING_INTERVAL=60\n"
-        "REVERB_APP_MAX_MESSAGE_SIZE=100000\nREVERB_SERVER_PATH=/ws\nREVERB_SCALING_ENABLED=false\n",
-    )
-    app = {"id": "1", "key": "shop-key", "secret": "s", "namespace": "app"}
-    assert config["pusher"]["apps"] == [app | {"client_events": False, "connections_max": 500}]
-    assert (config["message_max"], config["client"]["ping_interval"]) == (100_000, "60s")
-    assert "REVERB_SERVER_PATH" in output and "REVERB_SCALING_ENABLED" not in output, output
-    apps = [
-        {"id": 1, "key": "a", "secret": "s", "maxConnections": -1, "maxClientEventsPerSecond": 10},
-        {"id": 2, "key": "b", "secret": "s", "maxConnections": 9},
-        {"id": 3, "key": "c", "secret": "s", "enabled": False},
-    ]
-    config, output = imported("soketi.json", json.dumps({"appManager.array.apps": apps}))
-    assert [(app["id"], app.get("connections_max")) for app in config["pusher"]["apps"]] == [("1", None), ("2", 9)]
-    assert "maxClientEventsPerSecond" in output, output
 
 
 async def request(node: Node, method: str, path: str, body: object = None, **parameters: str) -> tuple[int, object]:

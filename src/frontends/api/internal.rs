@@ -41,6 +41,11 @@ impl Api {
         self.record_unauthorized(&ApiError::Unauthorized(reason));
     }
 
+    /// Whether clients should be sent to this node, as `/readyz` reports it.
+    pub async fn is_ready(&self) -> bool {
+        self.context.ready().await.is_ok()
+    }
+
     /// Reads the body of an unauthenticated request.
     pub async fn read_body(&self, body: Body) -> Result<Bytes, ApiError> {
         Ok(request_body::read(body, BODY_BYTES_MAX, self.memory.incoming_tracker()).await?)

@@ -171,6 +171,14 @@ impl<S> Connection<S> {
         self.session.is_connected() && !is_busy && self.last_command_at < tick
     }
 
+    /// Whether the client would receive, after a reconnect, everything that was published meanwhile.
+    pub(super) fn can_recover(&self, rules: &Rules) -> bool {
+        let Session { dialect, sse_cursor, subscriptions, .. } = &self.session;
+        let keeps_positions =
+            dialect.is_none() && (!self.wire.is_unidirectional() || sse_cursor.is_some());
+        keeps_positions && subscriptions.are_recoverable(rules)
+    }
+
     /// Whether requests for large replies are delayed until the client has read earlier ones.
     pub(super) fn has_delayed_reads(&self) -> bool {
         self.large_reads.as_ref().is_some_and(|reads| reads.has_queued())

@@ -21,7 +21,7 @@ use orbweb_protocol::message::{ClientInfo, Message, Publication};
 /// Accepts the clients that use a dialect.
 pub trait DialectAcceptor: fmt::Debug + Send + Sync {
     /// The path to which they connect, in route syntax.
-    fn path(&self) -> &'static str;
+    fn path(&self) -> String;
 
     /// Identifies a client by the URI of its handshake.
     fn accept(&self, uri: &Uri) -> DialectHandshake;
@@ -74,6 +74,9 @@ pub trait Dialect: fmt::Debug + Send + Sync {
 
     /// The id by which a [`DialectAcceptor`] looks it up.
     fn id(&self) -> &str;
+
+    /// The prefixes of its channels and of its users in the cluster. If a reload changes them, clients must reconnect.
+    fn prefixes(&self) -> (&str, &str);
 
     /// Encodes the confirmation of a connection.
     fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8>;
@@ -128,6 +131,8 @@ pub enum ClientAction {
     SignIn {
         /// The user.
         user: Arc<str>,
+        /// JSON about the user that other clients see; empty = none.
+        info: Bytes,
         /// The reply.
         reply: Vec<u8>,
     },

@@ -81,6 +81,8 @@ pub struct GatewayConfig {
     pub timeouts: Timeouts,
     /// Whether clients may be rebalanced to other nodes if this one has too many. Default true.
     pub rebalance: bool,
+    /// Whether that includes clients that can't recover what they miss meanwhile. Default false.
+    pub rebalance_all: bool,
     /// The clock for checking credentials and for the timestamps of publications.
     pub wall_clock: WallClock,
     /// How clients are distributed over threads.
@@ -151,6 +153,7 @@ impl GatewayConfig {
             quotas: Quotas::default(),
             timeouts: Timeouts::default(),
             rebalance: true,
+            rebalance_all: false,
             wall_clock: time::wall_time,
             threading: Threading { clients_per_shard: CLIENTS_PER_SHARD, linger: Duration::ZERO },
             memory: MemoryBudget::default(),

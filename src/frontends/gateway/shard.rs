@@ -202,7 +202,11 @@ impl<S: Socket> Shard<S> {
     /// rules.
     fn apply_rules(&mut self, rules: Arc<Rules>) {
         self.subscriptions.apply_config(&rules.channels);
-        self.connections.reload_dialects(rules.dialect_acceptor.as_deref());
+        for (key, code, reason) in
+            self.connections.reload_dialects(rules.dialect_acceptor.as_deref())
+        {
+            self.close(key, code, reason);
+        }
         rules.compression_threshold.into_iter().for_each(deflate::set_compression_threshold);
         let (now, old, new) = (self.wheel.now(), &self.rules.client_limits, &rules.client_limits);
         if old.commands_per_second != new.commands_per_second {
@@ -211,6 +215,7 @@ impl<S: Socket> Shard<S> {
             }
         }
         self.rules = rules;
+        self.write_batch();
     }
 
     /// Handles messages up to and including the first large recovery. The caller should yield before it passes the

@@ -107,7 +107,7 @@ async fn read_request(stream: &mut TcpStream) -> Option<String> {
         request.extend_from_slice(&buffer[..count]);
         let text = String::from_utf8_lossy(&request);
         let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
+        let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "))?;
         if body.len() >= length.parse().expect("a number") {
             return Some(text.into_owned());
         }
@@ -141,9 +141,9 @@ async fn connections_are_reused_and_requests_are_signed() {
     assert_eq!((received.connections, received.requests.len()), (1, 3));
     for part in [
         "POST /hook ",
-        "x-key: k\r\n",
-        "x-orbweb-signature: t=",
-        "content-type: application/json\r\n",
+        "X-Key: k\r\n",
+        "X-Orbweb-Signature: t=",
+        "Content-Type: application/json\r\n",
     ] {
         assert!(received.requests[0].contains(part), "{part}: {}", received.requests[0]);
     }
@@ -269,7 +269,13 @@ async fn refused_events_are_resent_in_smaller_requests() {
     }
     let (engine, mut engine_rx) = EngineSender::channel();
     let endpoints = vec![endpoint(backend(address, ""))];
-    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), engine, wall_time);
+    let dispatcher = dispatch(
+        batch_rx,
+        tokio::sync::watch::channel(endpoints).1,
+        LocalEvents::default(),
+        engine,
+        wall_time,
+    );
     let acknowledged = async {
         for _ in 0..32 {
             engine_rx.recv().await.expect("the backend accepts all batches");
@@ -301,7 +307,13 @@ async fn a_refused_event_does_not_block_the_others() {
     }
     let (engine, mut engine_rx) = EngineSender::channel();
     let endpoints = vec![endpoint(backend(address, ""))];
-    let dispatcher = dispatch(batch_rx, endpoints, LocalEvents::default(), engine, wall_time);
+    let dispatcher = dispatch(
+        batch_rx,
+        tokio::sync::watch::channel(endpoints).1,
+        LocalEvents::default(),
+        engine,
+        wall_time,
+    );
     let acknowledged = async {
         for _ in 0..63 {
             engine_rx.recv().await.expect("the backend accepts the other batches");

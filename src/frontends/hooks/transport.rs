@@ -44,6 +44,8 @@ impl HookTransport {
         connections: usize,
     ) -> Self {
         let client = Client::builder(TokioExecutor::new())
+            // Some receivers look headers up as Pusher and Centrifugo spell them.
+            .http1_title_case_headers(true)
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(connections)

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::Backend;
 use orbweb_client::mailbox::EngineSender;
@@ -47,7 +47,7 @@ pub trait WebhookFormat: fmt::Debug + Send + Sync {
 }
 
 /// A backend that receives webhooks.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct WebhookEndpoint {
     /// The backend.
     pub backend: Arc<Backend>,
@@ -57,9 +57,27 @@ pub struct WebhookEndpoint {
     pub local_queue: Option<Arc<str>>,
 }
 
-/// Sends each backend its events, one request at a time. Runs until the state machines stop.
+/// Sends each backend its events, one request at a time. Runs until the state machines stop. When the endpoints change,
+/// it starts over, and the state machines resend what wasn't acknowledged.
 pub async fn dispatch(
-    batches: mpsc::Receiver<EventBatch>,
+    mut batches: mpsc::Receiver<EventBatch>,
+    mut endpoints: watch::Receiver<Vec<WebhookEndpoint>>,
+    local_events: LocalEvents,
+    engine: EngineSender,
+    wall_clock: WallClock,
+) {
+    loop {
+        let current = endpoints.borrow_and_update().clone();
+        tokio::select! {
+            biased;
+            Ok(()) = endpoints.changed() => {}
+            () = dispatch_to(&mut batches, current, local_events.clone(), engine.clone(), wall_clock) => return,
+        }
+    }
+}
+
+async fn dispatch_to(
+    batches: &mut mpsc::Receiver<EventBatch>,
     endpoints: Vec<WebhookEndpoint>,
     local_events: LocalEvents,
     engine: EngineSender,
@@ -76,11 +94,12 @@ pub async fn dispatch(
             WebhookSender::new(index, batch_rx, backend, format, ack_tx.clone(), wall_clock).run(),
         );
     }
+    let has_senders = !senders.is_empty();
     tokio::select! {
         // Poll the dispatcher first, so that a sender has all available events before its first request.
         biased;
         () = Dispatcher::new(batches, handles, ack_rx, local_events, engine, wall_clock).run() => {}
-        _ = join_all(senders) => {}
+        _ = join_all(senders), if has_senders => {}
     }
 }
 

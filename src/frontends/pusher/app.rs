@@ -2,16 +2,17 @@
 //! and user IDs to the cluster's.
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ring::hmac;
 
-use orbweb_config::{Channels, PusherApp};
+use orbweb_config::{Channels, PusherApp, PusherLimits, is_cache_channel};
 use orbweb_gateway::Origins;
-use orbweb_hooks::webhooks::{LocalEvent, LocalEvents};
-use orbweb_protocol::channel::Channel;
+use orbweb_hooks::webhooks::LocalEvents;
+use orbweb_protocol::channel::{CHANNEL_BYTES_MAX, Channel};
 
-/// Maximum length of a channel name, as in soketi, a Pusher-compatible server. Pusher allows 164.
-pub(super) const NAME_BYTES_MAX: usize = 200;
+use super::webhooks::Webhook;
+
 /// The prefix of the channel that reaches all clients of a user. The user's ID follows it.
 pub(super) const USER_CHANNEL_PREFIX: &str = "#server-to-user-";
 
@@ -22,11 +23,16 @@ pub struct App {
     pub(super) key: String,
     secret: hmac::Key,
     /// The namespace of its channels, including the colon.
-    prefix: String,
+    pub(super) prefix: String,
     /// The prefix of its users' IDs in the cluster.
-    user_prefix: String,
+    pub(super) user_prefix: String,
     /// Whether clients may send events to the other subscribers of a channel.
     pub(super) client_events: bool,
+    /// Whether they may also do so in public and encrypted channels.
+    pub(super) public_client_events: bool,
+    /// How long a client waits for a message before it sends a ping, if the app sets that.
+    pub(super) activity_timeout: Option<Duration>,
+    pub(super) limits: PusherLimits,
     /// Whether its namespace supports presence channels.
     pub(super) has_presence: bool,
     /// Whether its namespace keeps a history.
@@ -34,23 +40,29 @@ pub struct App {
     pub(super) origins: Origins,
     /// Maximum number of its connections on this node; 0 = no limit.
     pub(super) connections_max: u32,
-    /// The queues for webhook events that only this node knows, if the app has webhooks.
-    local_events: Option<LocalEvents>,
+    pub(super) webhooks: Vec<Webhook>,
+    /// The queues for webhook events that only this node knows.
+    pub(super) local_events: LocalEvents,
 }
 
 /// All apps of this node.
 #[derive(Debug)]
-pub struct Apps(pub(super) Vec<Arc<App>>);
+pub struct Apps {
+    pub(super) all: Vec<Arc<App>>,
+    /// The prefix of all paths, without a trailing slash.
+    pub(super) path_prefix: String,
+}
 
 impl Apps {
     /// Collects the apps; `None` if there are none.
-    pub fn new(apps: impl Iterator<Item = App>) -> Option<Arc<Self>> {
-        let apps: Vec<_> = apps.map(Arc::new).collect();
-        (!apps.is_empty()).then(|| Arc::new(Self(apps)))
+    pub fn new(apps: impl IntoIterator<Item = App>, path_prefix: &str) -> Option<Arc<Self>> {
+        let all: Vec<_> = apps.into_iter().map(Arc::new).collect();
+        let path_prefix = path_prefix.trim_end_matches('/').to_owned();
+        (!all.is_empty()).then(|| Arc::new(Self { all, path_prefix }))
     }
 
     pub(super) fn by_key(&self, key: &str) -> Option<&Arc<App>> {
-        self.0.iter().find(|app| app.key == key)
+        self.all.iter().find(|app| app.key == key)
     }
 }
 
@@ -67,15 +79,9 @@ pub(super) struct ChannelKind {
 
 impl ChannelKind {
     pub(super) fn from_name(name: &str) -> Self {
-        let strip = |prefix| name.strip_prefix(prefix);
-        let (private, presence) = (strip("private-"), strip("presence-"));
-        let rest = private.map(|rest| rest.strip_prefix("encrypted-").unwrap_or(rest));
-        let rest = rest.or(presence).unwrap_or(name);
-        Self {
-            needs_auth: private.is_some() || presence.is_some(),
-            is_presence: presence.is_some(),
-            is_cache: rest.starts_with("cache-"),
-        }
+        let is_presence = name.starts_with("presence-");
+        let needs_auth = is_presence || name.starts_with("private-");
+        Self { needs_auth, is_presence, is_cache: is_cache_channel(name) }
     }
 }
 
@@ -90,36 +96,33 @@ impl App {
             prefix: format!("{}:", app.namespace),
             user_prefix: app.user_prefix.clone(),
             client_events: app.client_events,
+            public_client_events: app.public_client_events,
+            activity_timeout: app.activity_timeout,
+            limits: app.limits,
             has_presence: options.is_some_and(|it| it.presence && it.join_leave),
             has_history: options.is_some_and(|it| it.options().is_stream()),
             origins,
             connections_max: app.connections_max,
-            local_events: None,
+            webhooks: Webhook::all_of(app),
+            local_events: LocalEvents::default(),
         }
     }
 
     /// Makes the app's webhooks also report the events that only this node knows.
     pub fn with_local_events(self, local_events: &LocalEvents) -> Self {
-        Self { local_events: Some(local_events.clone()), ..self }
-    }
-
-    /// Queues a local event for the app's webhooks, if it has any.
-    pub(super) fn emit(&self, event: impl FnOnce() -> LocalEvent) {
-        if let Some(local_events) = &self.local_events {
-            local_events.push(&self.id, event());
-        }
+        Self { local_events: local_events.clone(), ..self }
     }
 
     /// Maps a Pusher channel name to the cluster's channel.
     pub(super) fn channel(&self, name: &str) -> Result<Channel, String> {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-=@,.;".contains(&byte);
-        let invalid = || {
-            format!(
-                "a channel name must have 1 to {NAME_BYTES_MAX} characters: letters, digits or _ - = @ , . ;"
-            )
-        };
-        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-            return Err(invalid());
+        let max = CHANNEL_BYTES_MAX - self.prefix.len();
+        if !(1..=max).contains(&name.len())
+            || name.starts_with('#')
+            || name.contains(char::is_control)
+        {
+            return Err(format!(
+                "a channel name must have 1 to {max} bytes, no control characters and no leading #"
+            ));
         }
         Channel::parse(&format!("{}{name}", self.prefix)).map_err(|error| error.to_string())
     }
@@ -178,32 +181,25 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use orbweb_config::{HookName, Namespace, SecretString};
+    use orbweb_config::value::{Raw, SettingValue as _};
+    use orbweb_config::{Namespace, PusherApps};
 
     /// An app with the key and secret of the test vectors.
     pub(crate) fn app() -> App {
-        app_with("secret-1")
+        app_with("secret-1", "")
     }
 
-    pub(crate) fn app_with(secret: &str) -> App {
-        let app = PusherApp {
-            id: "1".to_owned(),
-            key: "key-1".to_owned(),
-            secret: SecretString::new(secret),
-            namespace: "app".to_owned(),
-            client_events: true,
-            allowed_origins: Vec::new(),
-            connections_max: 0,
-            user_prefix: "u-".to_owned(),
-            webhooks: HookName::default(),
-            user_webhooks: HookName::default(),
-            webman_names: false,
-        };
+    /// `fields` are further fields of the app's inline table, each after a comma.
+    pub(crate) fn app_with(secret: &str, fields: &str) -> App {
+        let table = format!(
+            r#"[{{ id = 1, key = "key-1", secret = "{secret}", namespace = "app", client_events = true, user_prefix = "u-"{fields} }}]"#
+        );
+        let app = PusherApps::read(Raw::Text(&table)).expect("an app").0.remove(0);
         let namespace = Namespace {
             presence: true,
             join_leave: true,
             history_size: 1,
-            history_ttl: std::time::Duration::from_secs(60),
+            history_ttl: Duration::from_secs(60),
             ..Namespace::default()
         };
         let namespaces = [("app".to_owned(), namespace)].into();
@@ -249,8 +245,11 @@ pub(super) mod tests {
         let inbox = Channel::inbox("u-a,b").expect("a user");
         assert_eq!(app.pusher_name(inbox.as_str()).as_deref(), Some("#server-to-user-a,b"));
         assert_eq!(app.pusher_name("chat:lobby"), None);
-        let long = "a".repeat(NAME_BYTES_MAX + 1);
-        for invalid in ["", "a b", "a:b", "#a", "é", &long] {
+        let long = "a".repeat(252);
+        for valid in ["a b", "a:b", "房间1", "1001", &long[1..]] {
+            assert!(app.channel(valid).is_ok(), "{valid}");
+        }
+        for invalid in ["", "a\nb", "#a", &long] {
             assert!(app.channel(invalid).is_err(), "{invalid}");
         }
     }

@@ -61,8 +61,15 @@ impl SignedRequest<'_> {
         }
         let signed = parameters.iter().filter(|(name, _)| *name != "auth_signature");
         let signed: Vec<_> = signed.map(|(name, value)| format!("{name}={value}")).collect();
-        let string_to_sign = format!("{}\n{}\n{}", self.method, self.uri.path(), signed.join("&"));
-        match app.verify_signature(&string_to_sign, parameter("auth_signature")) {
+        let is_signed = |path: &str| {
+            let string_to_sign = format!("{}\n{path}\n{}", self.method, signed.join("&"));
+            app.verify_signature(&string_to_sign, parameter("auth_signature"))
+        };
+        // Libraries differ: some sign the path without its prefix, or before they percent-encode it.
+        let path = self.uri.path();
+        let paths = [path, path.strip_prefix(&*apps.path_prefix).unwrap_or(path)];
+        let decoded = |path| percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+        match paths.into_iter().any(|path| is_signed(path) || is_signed(&decoded(path))) {
             true => Ok(app.clone()),
             false => unauthorized(
                 "auth_signature is invalid: the backend and this node need the same secret",
@@ -85,7 +92,7 @@ mod tests {
     const SIGNATURE: &str = "0e107319c4411dcc282427ac89a4e54a511e8f1a4d135cf1939981e900775b58";
 
     fn status(id: &str, query: &str, body: &[u8], now: u64) -> Option<StatusCode> {
-        let apps = Apps(vec![Arc::new(app())]);
+        let apps = Apps::new([app()], "").expect("an app");
         let uri: Uri = format!("/apps/{id}/events?{query}").parse().expect("a URI");
         let request = SignedRequest { method: &Method::POST, uri: &uri, body };
         request.verify(&apps, Some(id), now).err().map(|error| error.status)

@@ -11,6 +11,8 @@ use super::encode::{
     UNAUTHORIZED, command_error, pong, signin_success, subscription_error, truncate,
 };
 use super::event_data::{CLIENT_EVENT_PREFIX, TaggedData, socket_id};
+use super::schema::name_or_number;
+use super::user_id::{self, USER_ID_BYTES_MAX};
 use orbweb_gateway::Cause;
 use orbweb_gateway::dialect::{
     ClientAction, ClientPublication, CloseReason, GrantedChannel, Rejection,
@@ -18,13 +20,6 @@ use orbweb_gateway::dialect::{
 use orbweb_gateway::token::Grant;
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::payload::{self, NESTING_MAX};
-
-/// Maximum size of `user_info` in bytes. Every member of a channel receives that of all others.
-const USER_INFO_BYTES_MAX: usize = 4096;
-/// Maximum length of `user_id` in bytes.
-const USER_ID_BYTES_MAX: usize = 255;
-/// Maximum length of an event name in bytes, as in soketi, a Pusher-compatible server.
-pub(super) const EVENT_NAME_BYTES_MAX: usize = 200;
 
 /// A message from a client.
 #[derive(Deserialize)]
@@ -39,6 +34,7 @@ struct ClientMessage<'a> {
 
 #[derive(Deserialize)]
 struct SubscribeData {
+    #[serde(deserialize_with = "name_or_number")]
     channel: String,
     #[serde(default)]
     auth: Option<String>,
@@ -48,6 +44,7 @@ struct SubscribeData {
 
 #[derive(Deserialize)]
 struct UnsubscribeData {
+    #[serde(deserialize_with = "name_or_number")]
     channel: String,
 }
 
@@ -71,6 +68,8 @@ struct ChannelData<'a> {
 struct UserData<'a> {
     #[serde(borrow)]
     id: &'a RawValue,
+    #[serde(borrow, default)]
+    user_info: Option<&'a RawValue>,
 }
 
 /// Why a subscription is refused.
@@ -130,14 +129,6 @@ fn parse_data<T: DeserializeOwned>(data: Option<&RawValue>) -> Option<T> {
     serde_json::from_str(unquoted.as_deref().unwrap_or(data)).ok()
 }
 
-/// Parses a user ID, which may be a number: 7 and "7" are the same user.
-fn parse_user_id(raw: &RawValue) -> Option<String> {
-    let id = serde_json::from_str::<String>(raw.get()).ok();
-    let is_number = raw.get().bytes().all(|byte| byte.is_ascii_digit());
-    let id = id.or_else(|| is_number.then(|| raw.get().to_owned()));
-    id.filter(|id| (1..=USER_ID_BYTES_MAX).contains(&id.len()))
-}
-
 fn subscribe(app: &App, data: &SubscribeData, client: &ClientInfo) -> ClientAction {
     let name = &*data.channel;
     if let Some(user) = name.strip_prefix(USER_CHANNEL_PREFIX) {
@@ -181,25 +172,23 @@ fn authorize(
     if kind.is_presence && !app.has_presence {
         return missing("presence channels need presence and join_leave in the app's namespace");
     }
-    let member = channel_data.as_deref().filter(|_| kind.is_presence);
-    if kind.needs_auth {
-        let data = member.map(|data| format!(":{data}")).unwrap_or_default();
-        let string_to_sign = format!("{}:{name}{data}", socket_id(client.client));
-        if !app.verify_auth(&string_to_sign, auth.as_deref().unwrap_or_default()) {
-            let reason = "the signature is missing or invalid: the application and this server need the same key and secret";
-            return Err(SubscribeError::new(Cause::App, reason));
+    let channel_data = channel_data.as_deref().filter(|data| !data.is_empty());
+    let auth = auth.as_deref().unwrap_or_default();
+    if kind.needs_auth && !is_signed(app, client, name, channel_data, auth) {
+        let reason = "the signature is missing or invalid: the application and this server need the same key and secret";
+        return Err(SubscribeError::new(Cause::App, reason));
+    }
+    let grant = match channel_data {
+        _ if !kind.is_presence => Ok(Grant { hidden: true, ..Grant::default() }),
+        Some(data) => member_grant(app, data, client),
+        // The member is the user who has signed in.
+        None if !client.user.is_empty() => Ok(Grant::default()),
+        None => {
+            Err("a presence channel needs channel_data, or a client that has signed in".to_owned())
         }
-    }
-    let mut grant = Grant { hidden: true, recovery: Some(kind.is_cache), ..Grant::default() };
-    if kind.is_presence {
-        let (user, info) = member.and_then(parse_member).ok_or_else(|| {
-            let reason = format!(
-                "channel_data must be JSON with a user_id of at most {USER_ID_BYTES_MAX} bytes and a user_info of at most {USER_INFO_BYTES_MAX} bytes and {NESTING_MAX} levels"
-            );
-            SubscribeError::new(Cause::Command, reason)
-        })?;
-        grant = Grant { user: Some(app.cluster_user(&user).into()), info, hidden: false, ..grant };
-    }
+    };
+    let grant = grant.map_err(|reason| SubscribeError::new(Cause::Command, reason))?;
+    let grant = Grant { recovery: Some(kind.is_cache), ..grant };
     Ok(GrantedChannel {
         channel,
         grant,
@@ -208,15 +197,52 @@ fn authorize(
     })
 }
 
-/// Parses a member's ID and the JSON that other members see.
-fn parse_member(channel_data: &str) -> Option<(String, Bytes)> {
-    let data: ChannelData<'_> = serde_json::from_str(channel_data).ok()?;
-    let info = data.user_info.map(RawValue::get).filter(|info| *info != "null").unwrap_or_default();
+/// Whether the application has signed a subscription. In a private channel, the signature may cover `channel_data`.
+fn is_signed(
+    app: &App,
+    client: &ClientInfo,
+    name: &str,
+    channel_data: Option<&str>,
+    auth: &str,
+) -> bool {
+    let signed = format!("{}:{name}", socket_id(client.client));
+    // Names may contain colons. The data is an object and no name continues like one, so a signature fits only one
+    // channel.
+    let is_object = |text: &str| text.trim_start().starts_with('{');
+    let covers = |data: &str| is_object(data) && app.verify_auth(&format!("{signed}:{data}"), auth);
+    let may_omit_data = channel_data.is_none() || !ChannelKind::from_name(name).is_presence;
+    !name.split(':').any(is_object)
+        && (channel_data.is_some_and(covers) || (may_omit_data && app.verify_auth(&signed, auth)))
+}
+
+/// The identity of a member, from the `channel_data` that the application signed.
+fn member_grant(app: &App, channel_data: &str, client: &ClientInfo) -> Result<Grant, String> {
+    let data = serde_json::from_str::<ChannelData<'_>>(channel_data).ok();
+    let member = data.and_then(|data| Some((user_id::parse(data.user_id)?, data.user_info)));
+    let ((id, is_number), info) = member.ok_or_else(|| {
+        format!("channel_data must be JSON with a user_id of at most {USER_ID_BYTES_MAX} bytes")
+    })?;
+    let conn_info = if is_number { user_id::number_marker(&id).into() } else { Bytes::new() };
+    let mut info = parse_user_info(app, info)?;
+    if info.is_empty() && (is_number || !client.conn_info.is_empty()) {
+        // Otherwise other members would get the connection's info instead.
+        info = Bytes::from_static(b"{}");
+    }
+    Ok(Grant { user: Some(app.cluster_user(&id).into()), info, conn_info, ..Grant::default() })
+}
+
+/// Validates the JSON about a user that other members see.
+fn parse_user_info(app: &App, info: Option<&RawValue>) -> Result<Bytes, String> {
     // A newline would terminate the message.
-    let info = info.replace(['\n', '\r'], " ");
+    let info = info.map(RawValue::get).unwrap_or_default().replace(['\n', '\r'], " ");
+    let max = app.limits.user_info_max.0;
     // Clients with other SDKs parse it, too.
-    let is_valid = info.len() <= USER_INFO_BYTES_MAX && payload::check(&info).is_ok();
-    Some((parse_user_id(data.user_id)?, Bytes::from(info))).filter(|_| is_valid)
+    if info.len() as u64 > max || payload::check(&info).is_err() {
+        return Err(format!(
+            "user_info may have at most {max} bytes (user_info_max) and {NESTING_MAX} levels"
+        ));
+    }
+    Ok(info.into())
 }
 
 fn sign_in(
@@ -233,12 +259,17 @@ fn sign_in(
     if !app.verify_auth(&string_to_sign, auth) {
         return reject(Cause::App, "the signature of the user is wrong");
     }
-    match user.and_then(|user| parse_user_id(user.id)) {
-        Some(id) => ClientAction::SignIn {
-            user: app.cluster_user(&id).into(),
-            reply: signin_success(user_data),
-        },
-        None => reject(Cause::Command, "user_data must be JSON with the id of the user"),
+    let Some(((id, _), info)) =
+        user.and_then(|user| Some((user_id::parse(user.id)?, user.user_info)))
+    else {
+        return reject(Cause::Command, "user_data must be JSON with the id of the user");
+    };
+    match parse_user_info(app, info) {
+        Ok(info) => {
+            let (user, reply) = (app.cluster_user(&id).into(), signin_success(user_data));
+            ClientAction::SignIn { user, info, reply }
+        }
+        Err(reason) => reject(Cause::Command, &reason),
     }
 }
 
@@ -256,16 +287,23 @@ fn client_event(
     if !app.client_events {
         return denied("client events are disabled: client_events isn't set for this app");
     }
-    if !ChannelKind::from_name(name).needs_auth || name.starts_with("private-encrypted-") {
-        return denied("clients can send events to private and presence channels only");
+    let is_private =
+        ChannelKind::from_name(name).needs_auth && !name.starts_with("private-encrypted-");
+    if !is_private && !app.public_client_events {
+        return denied(
+            "clients can send events to private and presence channels only: public_client_events isn't set for this app",
+        );
     }
-    if event.len() > EVENT_NAME_BYTES_MAX {
-        return invalid(format!("an event name may have at most {EVENT_NAME_BYTES_MAX} bytes"));
+    let max = app.limits.event_name_max;
+    if event.len() > max {
+        return invalid(format!("an event name may have at most {max} bytes (event_name_max)"));
     }
     let data = data.map_or("null", RawValue::get);
-    // A string is passed on unchanged. Any other value is sent as a JSON-encoded string.
-    let text = serde_json::from_str::<String>(data);
-    let TaggedData { data, tags } = TaggedData::new(event, text.as_deref().unwrap_or(data));
+    // Receivers parse the data, so a text keeps its quotes. But some libraries encode an object as a string themselves.
+    let encoded = serde_json::from_str::<String>(data).ok().filter(|text| {
+        text.starts_with(['{', '[']) && serde_json::from_str::<&RawValue>(text).is_ok()
+    });
+    let TaggedData { data, tags } = TaggedData::new(event, encoded.as_deref().unwrap_or(data));
     match app.channel(name) {
         Ok(channel) => {
             ClientAction::Publish(ClientPublication { channel, data: data.into(), tags })

@@ -28,8 +28,8 @@ struct LibraryInfo {
 }
 
 impl DialectAcceptor for Apps {
-    fn path(&self) -> &'static str {
-        "/app/{key}"
+    fn path(&self) -> String {
+        format!("{}/app/{{key}}", self.path_prefix)
     }
 
     fn accept(&self, uri: &Uri) -> DialectHandshake {
@@ -43,7 +43,7 @@ impl DialectAcceptor for Apps {
         });
         DialectHandshake {
             // All apps encode a close in the same way, so any app can refuse an unknown key.
-            dialect: app.unwrap_or(&self.0[0]).clone(),
+            dialect: app.unwrap_or(&self.all[0]).clone(),
             app_name: format!("pusher {}", library.client).trim_end().into(),
             app_version: library.version.into(),
             origins: app.map_or(Origins::Any, |app| app.origins.clone()),
@@ -66,8 +66,12 @@ impl Dialect for App {
         &self.key
     }
 
+    fn prefixes(&self) -> (&str, &str) {
+        (&self.prefix, &self.user_prefix)
+    }
+
     fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8> {
-        encode::connection_established(client, ping_interval)
+        encode::connection_established(self, client, ping_interval)
     }
 
     fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction {
@@ -79,7 +83,7 @@ impl Dialect for App {
         let name = self.pusher_name(channel).filter(|name| !name.starts_with('#'));
         let Some(name) = name else { return Vec::new() };
         if ChannelKind::from_name(&name).is_cache && last.is_some_and(<[_]>::is_empty) {
-            self.emit(|| webhooks::cache_miss(&name));
+            webhooks::report_cache_miss(self, &name);
         }
         encode::subscription_succeeded(&name, last)
     }
@@ -98,7 +102,7 @@ impl Dialect for App {
 
     fn on_publish(&self, channel: &Channel, message: &Message) {
         if let Some(name) = self.pusher_name(channel.as_str()) {
-            self.emit(|| webhooks::client_event(self, &name, message));
+            webhooks::report_client_event(self, &name, message);
         }
     }
 

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::app::{App, ChannelKind};
 use super::event_data;
+use super::user_id::UserId;
 use orbweb_centrifuge::{PublicationFields, Push};
 use orbweb_gateway::dialect::CloseReason;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
@@ -35,7 +36,7 @@ struct PusherEvent<'a> {
     channel: Option<&'a str>,
     data: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    user_id: Option<&'a str>,
+    user_id: Option<UserId<'a>>,
 }
 
 impl PusherEvent<'_> {
@@ -48,8 +49,13 @@ fn channel_event<'a>(event: &'a str, channel: &'a str, data: &'a str) -> PusherE
     PusherEvent { event, channel: Some(channel), data, user_id: None }
 }
 
-pub(super) fn connection_established(client: ClientId, ping_interval: Duration) -> Vec<u8> {
-    let activity_timeout = (ping_interval + ACTIVITY_MARGIN).as_secs().max(1);
+pub(super) fn connection_established(
+    app: &App,
+    client: ClientId,
+    ping_interval: Duration,
+) -> Vec<u8> {
+    let activity_timeout =
+        app.activity_timeout.unwrap_or(ping_interval + ACTIVITY_MARGIN).as_secs().max(1);
     let data =
         json!({ "socket_id": event_data::socket_id(client), "activity_timeout": activity_timeout });
     let data = data.to_string();
@@ -133,7 +139,7 @@ struct PresenceData<'a> {
 #[derive(Serialize)]
 struct MemberHash<'a> {
     count: usize,
-    ids: Vec<&'a str>,
+    ids: Vec<UserId<'a>>,
     hash: BTreeMap<&'a str, &'a RawValue>,
 }
 
@@ -143,9 +149,10 @@ pub(super) fn presence_subscription_succeeded(
     channel: &str,
     users: &mut dyn Iterator<Item = &ClientInfo>,
 ) -> Vec<u8> {
-    let members = users.filter_map(|info| Some((app.user_id(&info.user)?, user_info(info))));
-    let hash: BTreeMap<&str, &RawValue> = members.collect();
-    let presence = MemberHash { count: hash.len(), ids: hash.keys().copied().collect(), hash };
+    let members = users.filter_map(|info| Some((UserId::of(app, info)?, user_info(info))));
+    let (ids, hash): (Vec<_>, BTreeMap<_, _>) =
+        members.map(|(id, info)| (id, (id.text, info))).unzip();
+    let presence = MemberHash { count: hash.len(), ids, hash };
     let data = serde_json::to_string(&PresenceData { presence }).unwrap_or_default();
     let name = app.pusher_name(channel).unwrap_or_default();
     channel_event("pusher_internal:subscription_succeeded", &name, &data).to_json()
@@ -164,7 +171,7 @@ pub(super) fn push(app: &App, push: &Push<'_>) -> Vec<u8> {
 /// `user_info` is passed through verbatim, because not all JSON survives parsing and serializing.
 #[derive(Serialize)]
 struct MemberData<'a> {
-    user_id: &'a str,
+    user_id: UserId<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     user_info: Option<&'a RawValue>,
 }
@@ -172,7 +179,7 @@ struct MemberData<'a> {
 /// The event for a member who joined or left.
 fn member_event(app: &App, channel: &str, info: &ClientInfo, joined: bool) -> Vec<u8> {
     let name = app.pusher_name(channel).filter(|name| ChannelKind::from_name(name).is_presence);
-    let Some((name, user_id)) = name.zip(app.user_id(&info.user)) else { return Vec::new() };
+    let Some((name, user_id)) = name.zip(UserId::of(app, info)) else { return Vec::new() };
     let event =
         if joined { "pusher_internal:member_added" } else { "pusher_internal:member_removed" };
     let data = MemberData { user_id, user_info: joined.then(|| user_info(info)) };
@@ -188,9 +195,9 @@ fn publication_event(app: &App, channel: &str, publication: &PublicationFields<'
 }
 
 /// The user ID of an event's sender, as the members of a presence channel see it.
-pub(super) fn sender_id<'a>(app: &App, name: &str, message: &'a Message) -> Option<&'a str> {
+pub(super) fn sender_id<'a>(app: &App, name: &str, message: &'a Message) -> Option<UserId<'a>> {
     let info = message.info.as_ref().filter(|_| ChannelKind::from_name(name).is_presence)?;
-    app.user_id(&info.user)
+    UserId::of(app, info)
 }
 
 /// Maps a close reason to a Pusher close code. Also returns an error message if the client won't reconnect.

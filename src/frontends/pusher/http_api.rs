@@ -1,40 +1,38 @@
 //! Pusher's HTTP API for backends: trigger events, query channels and their members, and terminate connections. Each
 //! request becomes calls to the server API.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, Request, State};
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::app::{App, Apps, ChannelKind, NAME_BYTES_MAX, USER_CHANNEL_PREFIX};
+use super::app::{App, Apps, ChannelKind, USER_CHANNEL_PREFIX};
 use super::auth::{AuthError, SignedRequest};
-use super::decode::EVENT_NAME_BYTES_MAX;
-use super::event_data::{TaggedData, parse_socket_id};
+use super::health;
 use super::schema::{
-    BatchBody, BroadcastError, BroadcastParams, BroadcastResult, ChannelsResult, ClientCount,
-    EventBody, HistoryResult, PresenceResult, PresenceStatsResult,
+    BatchBody, ChannelsResult, ClientCount, EventBody, HistoryResult, ListedUser, PresenceEntry,
+    PresenceResult, PresenceStatsResult,
 };
+use super::user_id::UserId;
 use orbweb_api::{Api, ApiError};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::pattern::escape;
 use orbweb_protocol::time;
 
+mod publish;
+
 /// The label of these callers in metrics.
 const CALLER: &str = "pusher";
-/// Maximum number of channels per event, and of events per batch.
-const CHANNELS_MAX: usize = 100;
-const BATCH_MAX: usize = 10;
 /// How many channels are queried concurrently, and the timeout for all queries of a request.
 const QUERY_CONCURRENCY: usize = 32;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -48,16 +46,21 @@ struct ApiState {
 
 /// The routes of Pusher's HTTP API.
 pub fn routes(apps: Arc<Apps>, api: Arc<Api>) -> Router {
-    Router::new()
-        .route("/apps/{id}/events", post(events))
-        .route("/apps/{id}/batch_events", post(batch))
-        .route("/apps/{id}/channels", get(channels))
-        .route("/apps/{id}/channels/{name}", get(channel))
-        .route("/apps/{id}/channels/{name}/users", get(users))
-        .route("/apps/{id}/users/{user}/terminate_connections", post(terminate))
+    let prefix = apps.path_prefix.clone();
+    let routes = [
+        ("/apps/{id}/events", post(events)),
+        ("/apps/{id}/batch_events", post(batch)),
+        ("/apps/{id}/channels", get(channels)),
+        ("/apps/{id}/channels/{name}", get(channel)),
+        ("/apps/{id}/channels/{name}/users", get(users)),
+        ("/apps/{id}/users/{user}/terminate_connections", post(terminate)),
         // The Python library omits the app.
-        .route("/users/{user}/terminate_connections", post(terminate))
-        .with_state(ApiState { apps, api })
+        ("/users/{user}/terminate_connections", post(terminate)),
+    ];
+    let add =
+        |router: Router<ApiState>, (path, route)| router.route(&format!("{prefix}{path}"), route);
+    let router = routes.into_iter().fold(Router::new(), add);
+    router.with_state(ApiState { apps, api: api.clone() }).merge(health::routes(&prefix, api))
 }
 
 /// An error response: its status and message.
@@ -87,8 +90,9 @@ fn bad_request(reason: impl Into<String>) -> HttpError {
 
 type HttpResult = Result<Response, HttpError>;
 
-fn json_response(body: &Value) -> HttpResult {
-    Ok(([(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response())
+fn json_response(body: &impl Serialize) -> HttpResult {
+    let body = serde_json::to_string(body).unwrap_or_default();
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 /// A request with a valid signature.
@@ -102,6 +106,7 @@ struct AuthenticatedRequest {
 /// The channel attributes that a request asks for in `info`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct InfoFields {
+    occupied: bool,
     user_count: bool,
     subscription_count: bool,
     cache: bool,
@@ -113,31 +118,16 @@ struct ChannelQuery<'a> {
     fields: InfoFields,
 }
 
-impl ChannelQuery<'_> {
-    /// The same query without the attributes that this kind of channel doesn't have.
-    fn applicable(&self) -> Self {
-        let users = self.fields.user_count && ChannelKind::from_name(self.name).is_presence;
-        Self { fields: InfoFields { user_count: users, ..self.fields }, ..*self }
-    }
-}
-
 impl InfoFields {
-    fn parse(info: Option<&str>) -> Result<Self, HttpError> {
-        let mut fields = Self::default();
-        for name in info.unwrap_or_default().split(',').map(str::trim) {
-            match name {
-                "" => {}
-                "user_count" => fields.user_count = true,
-                "subscription_count" => fields.subscription_count = true,
-                "cache" => fields.cache = true,
-                _ => {
-                    return Err(bad_request(
-                        "info may only contain user_count, subscription_count and cache",
-                    ));
-                }
-            }
+    /// Parses a list of attributes. Unknown ones are ignored, as by other servers.
+    fn parse(info: Option<&str>) -> Self {
+        let has = |name| info.unwrap_or_default().split(',').any(|it| it.trim() == name);
+        Self {
+            occupied: has("occupied"),
+            user_count: has("user_count"),
+            subscription_count: has("subscription_count"),
+            cache: has("cache"),
         }
-        Ok(fields)
     }
 }
 
@@ -181,7 +171,7 @@ impl AuthenticatedRequest {
     }
 
     /// Maps a Pusher channel name, which may be a user channel, to the cluster's channel.
-    fn channel(&self, name: &str) -> Result<String, HttpError> {
+    fn channel(&self, name: &str) -> Result<Channel, HttpError> {
         let channel = match name.strip_prefix(USER_CHANNEL_PREFIX) {
             Some("") => return Err(bad_request("the user ID is missing")),
             Some(user) => {
@@ -189,49 +179,7 @@ impl AuthenticatedRequest {
             }
             None => self.app.channel(name),
         };
-        channel.map(|channel| channel.to_string()).map_err(bad_request)
-    }
-
-    /// Validates an event and builds the call that publishes it. Nothing is published yet, so after an error the
-    /// backend can correct its request and resend all of it.
-    fn prepare_broadcast(&self, event: &EventBody) -> Result<BroadcastParams, HttpError> {
-        let names: Vec<&String> = event.channels.iter().chain(&event.channel).collect();
-        if names.is_empty() || names.len() > CHANNELS_MAX {
-            return Err(bad_request(format!("an event needs 1 to {CHANNELS_MAX} channels")));
-        }
-        let (name, length) = (&*event.name, event.name.len());
-        let is_reserved = name.starts_with("pusher:") || name.starts_with("pusher_internal:");
-        if !(1..=EVENT_NAME_BYTES_MAX).contains(&length) || is_reserved {
-            return Err(bad_request(format!(
-                "an event name must have 1 to {EVENT_NAME_BYTES_MAX} bytes and must not start with pusher:"
-            )));
-        }
-        let socket_id = event.socket_id.as_deref().filter(|id| !id.is_empty());
-        if socket_id.is_some_and(|id| parse_socket_id(id).is_none()) {
-            return Err(bad_request("socket_id must be two numbers with a dot between them"));
-        }
-        let channels = names.into_iter().map(|name| self.channel(name));
-        let channels = channels.collect::<Result<Vec<_>, _>>()?;
-        let text = match &event.data {
-            Value::String(text) => text.clone(),
-            json => json.to_string(),
-        };
-        let TaggedData { data, tags } = TaggedData::new(name, &text).excluding(socket_id);
-        let data = RawValue::from_string(data).map_err(|error| bad_request(error.to_string()))?;
-        Ok(BroadcastParams { channels, data, tags })
-    }
-
-    async fn publish(&self, params: &BroadcastParams) -> Result<(), HttpError> {
-        let BroadcastResult { responses } = self.call("broadcast", params).await?;
-        match responses.into_iter().find_map(|response| response.error) {
-            None => Ok(()),
-            Some(BroadcastError { code, message }) if code < 110 && code != 100 => {
-                Err(HttpError(StatusCode::BAD_REQUEST, message))
-            }
-            Some(BroadcastError { message, .. }) => {
-                Err(HttpError(StatusCode::SERVICE_UNAVAILABLE, message))
-            }
-        }
+        channel.map_err(bad_request)
     }
 
     /// The channels that have subscribers and match a pattern, with their numbers of subscribers.
@@ -245,25 +193,28 @@ impl AuthenticatedRequest {
     }
 
     async fn user_count(&self, name: &str) -> Result<u64, HttpError> {
-        if !ChannelKind::from_name(name).is_presence {
-            return Err(bad_request("user_count is only available for presence channels"));
-        }
         let params = json!({ "channel": self.channel(name)? });
         let PresenceStatsResult { num_users } = self.call("presence_stats", &params).await?;
         Ok(num_users)
     }
 
-    /// Queries the requested attributes of a channel.
+    /// Queries the requested attributes of a channel, except those that its kind doesn't have.
     async fn channel_info(&self, name: &str, fields: InfoFields) -> Result<Value, HttpError> {
         let mut info = json!({});
-        if fields.user_count {
+        if fields.user_count && ChannelKind::from_name(name).is_presence {
             info["user_count"] = self.user_count(name).await?.into();
         }
-        if fields.subscription_count {
-            let all = self.occupied_channels(escape(&self.channel(name)?)).await?;
-            info["subscription_count"] = all.get(name).copied().unwrap_or(0).into();
+        if fields.subscription_count || fields.occupied {
+            let all = self.occupied_channels(escape(self.channel(name)?.as_str())).await?;
+            let clients = all.get(name).copied().unwrap_or(0);
+            if fields.subscription_count {
+                info["subscription_count"] = clients.into();
+            }
+            if fields.occupied {
+                info["occupied"] = (clients > 0).into();
+            }
         }
-        if fields.cache && ChannelKind::from_name(name).is_cache {
+        if fields.cache && self.app.has_history && ChannelKind::from_name(name).is_cache {
             let params = json!({ "channel": self.channel(name)?, "limit": 1, "reverse": true });
             let HistoryResult { publications } = self.call("history", &params).await?;
             let last = publications.first().map(|last| json!({ "data": last.data.get() }));
@@ -293,8 +244,7 @@ impl AuthenticatedRequest {
     /// The same after events were published. On failure the attributes are empty, because an error would make the
     /// backend send its events again.
     async fn channel_infos_after_publish(&self, queries: &[ChannelQuery<'_>]) -> Vec<Value> {
-        let queries: Vec<_> = queries.iter().map(ChannelQuery::applicable).collect();
-        self.channel_infos(&queries).await.unwrap_or_else(|_| vec![json!({}); queries.len()])
+        self.channel_infos(queries).await.unwrap_or_else(|_| vec![json!({}); queries.len()])
     }
 }
 
@@ -305,13 +255,12 @@ async fn events(
 ) -> HttpResult {
     let caller = state.authenticate(Some(&id), request).await?;
     let event: EventBody = caller.parse_body()?;
-    let fields = InfoFields::parse(event.info.as_deref())?;
-    caller.publish(&caller.prepare_broadcast(&event)?).await?;
+    let fields = InfoFields::parse(event.info.as_deref());
+    caller.publish(caller.prepare_broadcast(&event)?).await?;
     if fields == InfoFields::default() {
         return json_response(&json!({}));
     }
-    let names: Vec<&str> =
-        event.channels.iter().chain(&event.channel).map(String::as_str).collect();
+    let names: Vec<&str> = event.channels().collect();
     let queries: Vec<_> = names.iter().map(|name| ChannelQuery { name, fields }).collect();
     let infos = caller.channel_infos_after_publish(&queries).await;
     let channels = names.into_iter().map(str::to_owned).zip(infos);
@@ -325,16 +274,16 @@ async fn batch(
 ) -> HttpResult {
     let caller = state.authenticate(Some(&id), request).await?;
     let BatchBody { batch } = caller.parse_body()?;
-    if batch.len() > BATCH_MAX {
-        return Err(bad_request(format!("a batch may have at most {BATCH_MAX} events")));
+    let max = caller.app.limits.batch_max;
+    if batch.len() > max {
+        return Err(bad_request(format!("a batch may have at most {max} events (batch_max)")));
     }
-    let prepare = |event: &EventBody| {
-        Ok((caller.prepare_broadcast(event)?, InfoFields::parse(event.info.as_deref())?))
-    };
-    let prepared = batch.iter().map(prepare).collect::<Result<Vec<_>, HttpError>>()?;
+    let prepared = batch.iter().map(|event| caller.prepare_broadcast(event));
+    let prepared = prepared.collect::<Result<Vec<_>, HttpError>>()?;
     let mut queries = Vec::new();
-    for (event, (params, fields)) in batch.iter().zip(prepared) {
-        caller.publish(&params).await?;
+    for (event, params) in batch.iter().zip(prepared) {
+        caller.publish(params).await?;
+        let fields = InfoFields::parse(event.info.as_deref());
         queries.push(ChannelQuery { name: event.info_channel(), fields });
     }
     if queries.iter().all(|it| it.fields == InfoFields::default()) {
@@ -351,24 +300,19 @@ async fn channels(
     let caller = state.authenticate(Some(&id), request).await?;
     let parameter = |name: &str| caller.parameters.get(name).map(String::as_str);
     let prefix = parameter("filter_by_prefix").unwrap_or_default();
-    let fields = InfoFields::parse(parameter("info"))?;
-    if fields.user_count && !prefix.starts_with("presence-") {
-        return Err(bad_request("user_count needs filter_by_prefix=presence-"));
-    }
-    if prefix.len() > NAME_BYTES_MAX {
-        return Err(bad_request(format!(
-            "filter_by_prefix may have at most {NAME_BYTES_MAX} bytes"
-        )));
-    }
+    let fields = InfoFields::parse(parameter("info"));
     let pattern = format!("{}*", escape(&caller.app.prefixed(prefix)));
     let occupied = caller.occupied_channels(pattern).await?;
     let user_fields = InfoFields { user_count: fields.user_count, ..InfoFields::default() };
     let queries = occupied.keys().map(|name| ChannelQuery { name, fields: user_fields });
     let queries: Vec<_> = queries.collect();
     let mut infos = caller.channel_infos(&queries).await?;
-    if fields.subscription_count {
-        for (info, clients) in infos.iter_mut().zip(occupied.values()) {
+    for (info, clients) in infos.iter_mut().zip(occupied.values()) {
+        if fields.subscription_count {
             info["subscription_count"] = (*clients).into();
+        }
+        if fields.occupied {
+            info["occupied"] = true.into();
         }
     }
     let channels: BTreeMap<_, _> = occupied.into_keys().zip(infos).collect();
@@ -381,11 +325,15 @@ async fn channel(
     request: Request,
 ) -> HttpResult {
     let caller = state.authenticate(Some(&id), request).await?;
-    let fields = InfoFields::parse(caller.parameters.get("info").map(String::as_str))?;
-    let fields = InfoFields { subscription_count: true, ..fields };
-    let mut info = caller.channel_info(&name, fields).await?;
-    info["occupied"] = (info["subscription_count"] != 0).into();
-    json_response(&info)
+    let fields = InfoFields::parse(caller.parameters.get("info").map(String::as_str));
+    // soketi reports these without being asked.
+    let fields = InfoFields {
+        occupied: true,
+        subscription_count: true,
+        user_count: fields.user_count || caller.app.has_presence,
+        ..fields
+    };
+    json_response(&caller.channel_info(&name, fields).await?)
 }
 
 async fn users(
@@ -399,20 +347,25 @@ async fn users(
     }
     let params = json!({ "channel": caller.channel(&name)? });
     let PresenceResult { presence } = caller.call("presence", &params).await?;
-    let users: BTreeSet<&str> =
-        presence.values().filter_map(|client| caller.app.user_id(&client.user)).collect();
-    let users: Vec<_> = users.into_iter().map(|id| json!({ "id": id })).collect();
-    json_response(&json!({ "users": users }))
+    let with_info = caller.parameters.get("with_user_info").is_some_and(|it| it == "1");
+    let users = presence.values().filter_map(|PresenceEntry { user, conn_info, chan_info }| {
+        let marker = conn_info.as_ref().map_or("", |info| info.get());
+        let id = UserId::new(&caller.app, user, marker.as_bytes())?;
+        let user_info = chan_info.as_deref().or(conn_info.as_deref()).filter(|_| with_info);
+        Some((id.text, ListedUser { id, user_info }))
+    });
+    let users: Vec<_> = users.collect::<BTreeMap<_, _>>().into_values().collect();
+    json_response(&BTreeMap::from([("users", users)]))
 }
 
-async fn terminate(State(state): State<ApiState>, uri: Uri, request: Request) -> HttpResult {
-    // The path may or may not begin with the app.
-    let parts: Vec<_> = uri.path().trim_matches('/').split('/').collect();
-    let id = if parts.len() == 5 { Some(parts[1]) } else { None };
-    let user = parts.iter().rev().nth(1).copied().unwrap_or_default();
-    let user = percent_encoding::percent_decode_str(user).decode_utf8_lossy().into_owned();
-    let caller = state.authenticate(id, request).await?;
-    let params = json!({ "user": caller.app.cluster_user(&user) });
+async fn terminate(
+    State(state): State<ApiState>,
+    Path(path): Path<BTreeMap<String, String>>,
+    request: Request,
+) -> HttpResult {
+    let caller = state.authenticate(path.get("id").map(String::as_str), request).await?;
+    let user = path.get("user").map_or("", String::as_str);
+    let params = json!({ "user": caller.app.cluster_user(user) });
     let _result: Value = caller.call("disconnect", &params).await?;
     json_response(&json!({}))
 }

@@ -7,7 +7,8 @@
 //! - `decode` parses client messages, and `encode` builds the messages to clients.
 //! - [`PusherFormat`] notifies an application of what happens in its channels.
 //! - `http_api` serves Pusher's HTTP API, `auth` verifies its request signatures, and `schema` has its JSON types.
-//! - `event_data`: the mapping between events and publications.
+//! - `health` has the health checks of Reverb and soketi.
+//! - `event_data`: the mapping between events and publications. `user_id`: IDs that are numbers.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -17,13 +18,15 @@ mod decode;
 mod dialect;
 mod encode;
 mod event_data;
+mod health;
 mod http_api;
 mod schema;
+mod user_id;
 mod webhooks;
 
 pub use app::{App, Apps};
 pub use http_api::routes;
-pub use webhooks::{PusherFormat, WebhookKinds};
+pub use webhooks::PusherFormat;
 
 #[cfg(test)]
 mod tests;

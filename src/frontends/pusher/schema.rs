@@ -1,30 +1,68 @@
 //! JSON types: the request bodies of Pusher's HTTP API, and the parameters and results of the server API.
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// An event for one or more channels.
+use super::user_id::UserId;
+
+/// An event for one or more channels. PHP libraries send whatever their callers pass, so the types are lenient.
 #[derive(Deserialize)]
 pub(super) struct EventBody {
+    #[serde(deserialize_with = "name_or_number")]
     pub(super) name: String,
-    pub(super) data: Value,
+    pub(super) data: Box<RawValue>,
+    #[serde(default, deserialize_with = "names")]
+    channels: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "names")]
+    channel: Option<Vec<String>>,
+    /// Anything but a connection's ID excludes nobody, such as "undefined" from a page that isn't connected yet.
     #[serde(default)]
-    pub(super) channels: Vec<String>,
-    #[serde(default)]
-    pub(super) channel: Option<String>,
-    #[serde(default)]
-    pub(super) socket_id: Option<String>,
+    pub(super) socket_id: Value,
     #[serde(default)]
     pub(super) info: Option<String>,
 }
 
 impl EventBody {
+    /// The names in `channels` and `channel`.
+    pub(super) fn channels(&self) -> impl Iterator<Item = &str> {
+        self.channel.iter().chain(&self.channels).flatten().map(String::as_str)
+    }
+
+    /// Whether it has one of the two fields. An empty list is valid, and reaches nobody.
+    pub(super) fn has_channels(&self) -> bool {
+        self.channel.is_some() || self.channels.is_some()
+    }
+
     /// The channel whose attributes a batch response reports. The response has one set of attributes per event.
     pub(super) fn info_channel(&self) -> &str {
-        self.channel.as_ref().or(self.channels.first()).map_or("", String::as_str)
+        self.channels().next().unwrap_or_default()
     }
+}
+
+fn into_name<E: serde::de::Error>(value: Value) -> Result<String, E> {
+    match value {
+        Value::String(name) => Ok(name),
+        Value::Number(number) => Ok(number.to_string()),
+        _ => Err(E::custom("a name must be a string or a number")),
+    }
+}
+
+/// Parses a name, which may be a number.
+pub(super) fn name_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    into_name(Value::deserialize(from)?)
+}
+
+/// Parses one name or a list. PHP encodes a list with gaps in its keys as an object.
+fn names<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    let values = match Value::deserialize(from)? {
+        Value::Null => return Ok(None),
+        Value::Array(values) => values,
+        Value::Object(values) => values.into_values().collect(),
+        one => vec![one],
+    };
+    values.into_iter().map(into_name).collect::<Result<_, _>>().map(Some)
 }
 
 /// A batch of events.
@@ -61,6 +99,16 @@ pub(super) struct PresenceResult {
 #[derive(Deserialize)]
 pub(super) struct PresenceEntry {
     pub(super) user: String,
+    pub(super) conn_info: Option<Box<RawValue>>,
+    pub(super) chan_info: Option<Box<RawValue>>,
+}
+
+/// A member in the response of `users`.
+#[derive(Serialize)]
+pub(super) struct ListedUser<'a> {
+    pub(super) id: UserId<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) user_info: Option<&'a RawValue>,
 }
 
 /// Parameters of `broadcast`. `data` is passed through verbatim.

@@ -1,5 +1,4 @@
 //! Tests Pusher clients against a gateway with fake state machines.
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -21,6 +20,7 @@ mod fake_core;
 mod harness;
 mod limits;
 mod members;
+mod other_servers;
 
 fn pusher_config() -> GatewayConfig {
     let mut config = config();
@@ -30,7 +30,7 @@ fn pusher_config() -> GatewayConfig {
         "app".to_owned(),
         orbweb_config::Namespace { join_leave: with_join_leave.join_leave, ..chat },
     );
-    config.dialect_acceptor = Some(Arc::new(Apps(vec![Arc::new(app())])));
+    config.dialect_acceptor = Apps::new([app()], "").map(|apps| apps as _);
     config
 }
 
@@ -136,7 +136,7 @@ async fn client_events_reach_all_other_subscribers() {
         bo.send(client_event("private-a", json!({}))).await;
         assert_eq!(next_event(&mut bo).await.0, "pusher:error", "it isn't subscribed");
         subscribe(&mut bo, &second, "private-a", None).await;
-        for (data, text) in [(json!({ "a": 1 }), r#"{"a":1}"#), (json!("hello"), "hello")] {
+        for (data, text) in [(json!({ "a": 1 }), r#"{"a":1}"#), (json!("5"), r#""5""#), (json!(5), "5"), (json!("[1]"), "[1]")] {
             bo.send(client_event("private-a", data)).await;
             let received = ann.message().await;
             assert_eq!((&received["event"], &received["data"]), (&json!("client-typing"), &json!(text)));
@@ -234,7 +234,7 @@ async fn a_new_secret_applies_to_connected_clients() {
         let (mut client, socket_id) = connect(&harness).await;
         assert_eq!(subscribe(&mut client, &socket_id, "private-a", None).await.0, SUBSCRIBED);
         let mut next = pusher_config();
-        next.dialect_acceptor = Some(Arc::new(Apps(vec![Arc::new(app_with("secret-2"))])));
+        next.dialect_acceptor = Apps::new([app_with("secret-2", "")], "").map(|apps| apps as _);
         harness.gateway.reload(next).await.expect("a valid configuration");
         let (refused, data) = subscribe(&mut client, &socket_id, "private-b", None).await;
         assert_eq!((&*refused, &data["status"]), ("pusher:subscription_error", &json!(401)));

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::declaration::declare_settings;
 use super::grants::Permissions;
 use super::hook::HookName;
+use super::pusher::is_cache_channel;
 use super::value::keywords;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 
@@ -118,6 +119,9 @@ pub struct Channels {
     pub without_namespace: Namespace,
     /// Channels named `namespace:name`, by namespace.
     pub namespaces: BTreeMap<String, Namespace>,
+    /// For namespaces whose history only serves the cache channels of a Pusher app: the options of the other channels.
+    #[serde(skip)]
+    pub uncached: BTreeMap<String, Namespace>,
     /// Inboxes: `#user`.
     pub inbox: Namespace,
     /// Online status channels: `@user`. They have no history, and only slot owners publish there.
@@ -192,6 +196,7 @@ impl Default for Channels {
         Self {
             without_namespace: Namespace::default(),
             namespaces: BTreeMap::new(),
+            uncached: BTreeMap::new(),
             inbox: Namespace {
                 history_size: 100,
                 history_ttl: Duration::from_secs(120),
@@ -227,7 +232,15 @@ impl Channels {
     pub fn of(&self, channel: &Channel) -> Option<&Namespace> {
         match self.table(channel) {
             Table::WithoutNamespace => Some(&self.without_namespace),
-            Table::Named(name) => self.namespaces.get(name),
+            Table::Named(name) => {
+                let is_cache = || {
+                    channel.as_str().split_once(':').is_some_and(|(_, rest)| is_cache_channel(rest))
+                };
+                self.uncached
+                    .get(name)
+                    .filter(|_| !is_cache())
+                    .or_else(|| self.namespaces.get(name))
+            }
             Table::Inbox => Some(&self.inbox),
             Table::Status => Some(&self.status),
         }

@@ -53,6 +53,7 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.example_secret_warnings();
         warnings.extend(self.weak_secret_warnings());
+        warnings.extend(self.placeholder_warnings());
         if self.dev {
             warnings.push("`dev` is on: anyone can act as any user and do anything".to_owned());
         } else if !self.has_token_keys()
@@ -79,6 +80,7 @@ impl Config {
         }
         warnings.extend(self.jwks_warning());
         warnings.extend(self.prefix_warning());
+        warnings.extend(self.pusher_warnings());
         let GatewayWorkerConfig { listen, workers_listen, secret, .. } = &self.gatewayworker;
         if listen.is_some() && secret.is_none() && !workers_listen.ip().is_loopback() {
             warnings.push(format!(

@@ -67,8 +67,11 @@ declare_settings! {
             allowed("a duration from 1s to 30s"),
             check(|t| (Duration::from_secs(1)..=Duration::from_secs(30)).contains(t));
         /// Whether a node with far more than its share of the clients gradually rebalances some to other nodes, using a
-        /// close code that makes SDKs reconnect.
+        /// close code that makes SDKs reconnect. It moves only clients that can recover all their channels.
         pub even_out: bool = true => reloadable;
+        /// Whether `client.even_out` also moves clients that miss what is published while they reconnect: Pusher clients,
+        /// unidirectional clients other than `EventSource`, and subscribers of channels without `recovery`.
+        pub even_out_all: bool = false => reloadable;
         /// Number of threads that serve connections; 0 = one per core. With 1, the whole node runs on this thread and
         /// uses at most one core. With fewer than 4 cores, the rest of the node runs on the first of these threads. The
         /// first 1,000 clients share one thread unless it is busy, because that minimizes the CPU time per message.

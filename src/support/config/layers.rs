@@ -78,6 +78,7 @@ impl Config {
         self.channels.dev = self.dev;
         self.channels.private_prefix = self.private_prefix().unwrap_or_default().to_owned();
         self.channels.status.allow_subscribe = self.client.allow_status;
+        self.channels.uncached = self.uncached_channel_options();
         if self.dev {
             self.channels.namespaces.entry("chat".to_owned()).or_insert_with(Channels::dev_chat);
         }

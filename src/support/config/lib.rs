@@ -72,7 +72,10 @@ pub use node::{
 };
 pub use outbox::OutboxConfig;
 pub use ports::{PortAddress, PortLimits, PortProtocol, PortsConfig, RedisConfig, WorkermanConfig};
-pub use pusher::{PusherApp, PusherApps, PusherConfig};
+pub use pusher::{
+    PusherApp, PusherApps, PusherConfig, PusherLimits, PusherWebhook, PusherWebhooks,
+    is_cache_channel,
+};
 pub use quota::Quota;
 pub use secret::SecretString;
 pub use size::ByteSize;

@@ -1,13 +1,23 @@
 //! Configuration of Pusher apps. Their clients and backends use the Pusher protocol with this node.
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
 use toml::{Table, Value};
 
 use super::declaration::declare_settings;
 use super::hook::HookName;
 use super::secret::SecretString;
+use super::size::ByteSize;
 use super::value::{Raw, SettingValue, parse_toml_lists};
 
+mod cache;
+mod webhooks;
+
+pub use cache::is_cache_channel;
+pub use webhooks::{PusherWebhook, PusherWebhooks};
+
 /// All fields of an app.
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 17] = [
     "id",
     "key",
     "secret",
@@ -19,9 +29,17 @@ const FIELDS: [&str; 11] = [
     "webhooks",
     "user_webhooks",
     "webman_names",
+    "public_client_events",
+    "activity_timeout",
+    "batch_max",
+    "event_channels_max",
+    "event_name_max",
+    "user_info_max",
 ];
-/// Maximum length of an id, key or secret in bytes. Other servers generate 20 to 40.
+/// Maximum length of an id or key in bytes. Other servers generate 20 to 40.
 const CREDENTIAL_BYTES_MAX: usize = 128;
+/// Maximum length of a secret in bytes.
+const SECRET_BYTES_MAX: usize = 1024;
 
 /// One app.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,18 +54,37 @@ pub struct PusherApp {
     pub namespace: String,
     /// Whether clients may send events to each other.
     pub client_events: bool,
-    /// Web origins that may connect. If empty, `client.allowed_origins` applies; if that is empty too, all may.
+    /// Whether they may also do so in public and encrypted channels, as with Reverb and soketi.
+    pub public_client_events: bool,
+    /// How long a client waits for a message before it sends a ping; `None` = a little longer than the node's pings.
+    pub activity_timeout: Option<Duration>,
+    /// The limits of its requests and members.
+    pub limits: PusherLimits,
+    /// Web origins or host names that may connect. If empty, `client.allowed_origins` applies; if that is empty too, all may.
     pub allowed_origins: Vec<String>,
     /// Maximum number of the app's connections per node; 0 = no limit.
     pub connections_max: u32,
     /// The prefix of the app's user ids within the cluster.
     pub user_prefix: String,
-    /// The hook that receives the app's webhooks; none = no webhooks.
-    pub webhooks: HookName,
+    /// The hooks that receive the app's webhooks.
+    pub webhooks: PusherWebhooks,
     /// The hook that receives webhooks about users; none = the same as `webhooks`.
     pub user_webhooks: HookName,
     /// Whether webhooks use the event names of webman/push, a Pusher-compatible PHP server.
     pub webman_names: bool,
+}
+
+/// The limits of an app. Reverb has none of them, so the defaults are far above Pusher's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PusherLimits {
+    /// Events in a batch.
+    pub batch_max: usize,
+    /// Channels of one event.
+    pub event_channels_max: usize,
+    /// Bytes of an event's name, which must fit into the tags of a publication.
+    pub event_name_max: usize,
+    /// The size of a member's `user_info`. Every member of a channel receives that of all others.
+    pub user_info_max: ByteSize,
 }
 
 /// The list of all apps.
@@ -60,10 +97,20 @@ declare_settings! {
     pub struct PusherConfig in "pusher." {
         /// Apps whose clients and backends [use the Pusher protocol](from-pusher.md), such as Laravel Echo. Each is a
         /// `[[pusher.apps]]` table with `id`, `key`, `secret` and the `namespace` of its channels. Optional fields
-        /// include `client_events`, `allowed_origins`, `user_prefix` and [webhooks](from-pusher.md#webhooks). Must be
+        /// are listed in [the guide](from-pusher.md#fields-of-an-app). Must be
         /// the same on all nodes. Default: none.
         pub apps: PusherApps => contains_secrets, reloadable, cluster_wide;
+        /// A prefix for the paths of the Pusher protocol and its health checks, such as /live: Reverb's
+        /// `REVERB_SERVER_PATH`, or soketi's `pathPrefix`. Must be the same on all nodes. Default: none.
+        pub path_prefix: String =>
+            allowed("a path that begins with / and has only letters, digits and - . _ ~ /"),
+            check(|path| is_path_prefix(path)), reloadable, cluster_wide;
     }
+}
+
+fn is_path_prefix(path: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
+    path.is_empty() || (path.starts_with('/') && path.bytes().all(is_allowed))
 }
 
 impl SettingValue for PusherApps {
@@ -113,16 +160,16 @@ impl PusherApp {
         if let Some(other) = table.keys().find(|key| !FIELDS.contains(&key.as_str())) {
             return Err(format!("it has no field `{other}`, only `{}`", FIELDS.join("`, `")));
         }
+        let text = |name: &str| match table.get(name) {
+            Some(Value::Integer(number)) => Some(number.to_string()),
+            value => value.and_then(Value::as_str).map(str::to_owned),
+        };
         let required_string = |name: &str| {
-            let text = match table.get(name) {
-                Some(Value::Integer(number)) => Some(number.to_string()),
-                value => value.and_then(Value::as_str).map(str::to_owned),
-            };
             let is_valid = |text: &String| {
                 let printable = text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
                 printable && (1..=CREDENTIAL_BYTES_MAX).contains(&text.len())
             };
-            text.filter(is_valid).ok_or_else(|| {
+            text(name).filter(is_valid).ok_or_else(|| {
                 format!("`{name}` must be 1 to {CREDENTIAL_BYTES_MAX} printable characters without spaces and colons")
             })
         };
@@ -130,15 +177,36 @@ impl PusherApp {
         if key.contains(['/', '?', '#', '%']) {
             return Err("`key` is part of URLs, and can't contain / ? # %".to_owned());
         }
+        let secret = text("secret").filter(|secret| {
+            (1..=SECRET_BYTES_MAX).contains(&secret.len()) && !secret.contains(char::is_control)
+        });
+        let secret = secret.ok_or_else(|| {
+            format!("`secret` must be 1 to {SECRET_BYTES_MAX} bytes without control characters")
+        })?;
+        let seconds = Duration::from_secs;
         Ok(Self {
             id: required_string("id")?,
-            secret: SecretString::new(&required_string("secret")?),
+            secret: SecretString::new(&secret),
+            public_client_events: field(table, "public_client_events")?,
+            activity_timeout: bounded(table, "activity_timeout", seconds(1)..=seconds(3600))?,
+            limits: PusherLimits {
+                batch_max: bounded(table, "batch_max", 1..=10_000)?.unwrap_or(1_000),
+                event_channels_max: bounded(table, "event_channels_max", 1..=10_000)?
+                    .unwrap_or(10_000),
+                event_name_max: bounded(table, "event_name_max", 1..=4_000)?.unwrap_or(1_024),
+                user_info_max: bounded(table, "user_info_max", ByteSize(1)..=ByteSize(64 << 10))?
+                    .unwrap_or(ByteSize(16 << 10)),
+            },
             namespace: required_string("namespace")?,
             client_events: field(table, "client_events")?,
             allowed_origins: field(table, "allowed_origins")?,
             connections_max: field(table, "connections_max")?,
             user_prefix: field(table, "user_prefix")?,
-            webhooks: field(table, "webhooks")?,
+            webhooks: table
+                .get("webhooks")
+                .map(PusherWebhooks::parse)
+                .transpose()?
+                .unwrap_or_default(),
             user_webhooks: field(table, "user_webhooks")?,
             webman_names: field(table, "webman_names")?,
             key,
@@ -159,6 +227,12 @@ impl PusherApp {
             ("webhooks", self.webhooks.show()),
             ("user_webhooks", self.user_webhooks.show()),
             ("webman_names", self.webman_names.show()),
+            ("public_client_events", self.public_client_events.show()),
+            ("activity_timeout", self.activity_timeout.show()),
+            ("batch_max", self.limits.batch_max.show()),
+            ("event_channels_max", self.limits.event_channels_max.show()),
+            ("event_name_max", self.limits.event_name_max.show()),
+            ("user_info_max", self.limits.user_info_max.show()),
         ] {
             table.extend(value.map(|value| (name.to_owned(), value)));
         }
@@ -167,7 +241,40 @@ impl PusherApp {
 
     /// Whether the app has a hook for its webhooks.
     pub fn has_webhooks(&self) -> bool {
-        self.webhooks.get().or(self.user_webhooks.get()).is_some()
+        !self.webhooks.0.is_empty() || self.user_webhooks.get().is_some()
+    }
+
+    /// `allowed_origins` as origin patterns. As in Reverb, a host name stands for that host with any scheme and port.
+    pub fn origins(&self) -> Vec<String> {
+        let patterns = |entry: &String| {
+            let mut patterns = Vec::new();
+            let is_host = !entry.contains("://") && entry != "*" && entry != "null";
+            if is_host {
+                let has_port = entry.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
+                let port = if has_port { "" } else { ":*" };
+                patterns
+                    .extend(["http", "https"].map(|scheme| format!("{scheme}://{entry}{port}")));
+            }
+            if !is_host || entry.starts_with('*') {
+                patterns.push(entry.clone());
+            }
+            patterns
+        };
+        self.allowed_origins.iter().flat_map(patterns).collect()
+    }
+}
+
+/// Parses an optional field whose value must be in a range.
+fn bounded<T: SettingValue + PartialOrd>(
+    table: &Table,
+    name: &str,
+    range: RangeInclusive<T>,
+) -> Result<Option<T>, String> {
+    let Some(value) = table.get(name) else { return Ok(None) };
+    let show = |bound: &T| bound.show().map(|it| it.to_string()).unwrap_or_default();
+    match T::read(Raw::Toml(value)) {
+        Some(value) if range.contains(&value) => Ok(Some(value)),
+        _ => Err(format!("`{name}` must be from {} to {}", show(range.start()), show(range.end()))),
     }
 }
 

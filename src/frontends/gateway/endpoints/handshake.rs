@@ -39,7 +39,7 @@ pub(super) fn routes<L: Listener>(frontend: &Arc<Frontend<L>>) -> Router {
         .route(PATH, route(WireFormat::Text))
         .route(UNI_PATH, route(WireFormat::UniText));
     match &frontend.rules.load().dialect_acceptor {
-        Some(it) => native.route(it.path(), get(handle_dialect::<L>).with_state(frontend.clone())),
+        Some(it) => native.route(&it.path(), get(handle_dialect::<L>).with_state(frontend.clone())),
         None => native,
     }
 }

@@ -2,6 +2,8 @@
 //! messages.
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel};
 use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_delivery::event::Recover;
@@ -11,8 +13,9 @@ use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use super::control::ConnectionMetadata;
 use super::refusal::hook_unsupported;
 use super::{
-    CommandRefusal, Context, Effects, LastPublication, NewSubscription, Phase, RefusalCode,
-    Session, SubscriptionKind, SubscriptionState, limit_refusal, namespace_of,
+    ClientSubscription, CommandRefusal, Context, Effects, LastPublication, NewSubscription, Phase,
+    RefusalCode, Session, SubscribeParams, SubscriptionKind, SubscriptionState, limit_refusal,
+    namespace_of,
 };
 
 impl Session {
@@ -88,13 +91,17 @@ impl Session {
                         self.requests.send(outbound, &ctx.rules.client_limits, effects)
                     })
             }
-            ClientAction::SignIn { user, reply: response } => {
-                self.sign_in(user, ctx, effects).map(|()| effects.push_raw(&response))
+            ClientAction::SignIn { user, info, reply: response } => {
+                self.sign_in(user, info, ctx, effects).map(|()| effects.push_raw(&response))
             }
         };
         let Err(refusal) = result else { return };
         refusal.record(&ctx.rules.refusals, &self.info);
         match refusal.code {
+            // These clients never repeat a subscription, but they subscribe again after a reconnect.
+            RefusalCode::Error(code) if code.is_temporary() && requested_channel.is_some() => {
+                effects.close = Some(DisconnectCode::TooManyRequests);
+            }
             RefusalCode::Error(code) => effects.push_raw(&dialect.encode_error(
                 requested_channel.as_ref(),
                 code,
@@ -111,8 +118,6 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        let allowed = self.quota.count_subscription(channel.as_str());
-        allowed.map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))?;
         if let Some(subscription) = self.subscriptions.all.get(&channel) {
             if subscription.state == SubscriptionState::Active {
                 effects.confirm_subscription(&channel);
@@ -140,7 +145,17 @@ impl Session {
         let grant = grant.tracked(&ctx.rules.memory).into_non_default();
         let last_publication =
             if last_publication { LastPublication::Wanted } else { LastPublication::No };
-        self.start_server_side(&channel, grant, Recover::No, last_publication, ctx, effects);
+        if self.quota.count_subscription(channel.as_str()).is_ok() {
+            self.start_server_side(&channel, grant, Recover::No, last_publication, ctx, effects);
+            return Ok(());
+        }
+        // The client wouldn't ask again, so the session retries until the rate limit allows the subscription.
+        let params =
+            SubscribeParams { from: Recover::No, delivery_options: None, last_publication };
+        let state = SubscriptionState::NotReady { params: Box::new(params) };
+        let kind = SubscriptionKind::ServerSide;
+        self.subscriptions.all.insert(channel, ClientSubscription { state, kind, grant });
+        effects.needs_retry = true;
         Ok(())
     }
 
@@ -148,6 +163,7 @@ impl Session {
     fn sign_in(
         &mut self,
         user: Arc<str>,
+        info: Bytes,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
@@ -162,7 +178,9 @@ impl Session {
         self.quota
             .acquire_for_user(&user)
             .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
+        ctx.check_memory(info.len())?;
         self.info.user = user;
+        self.info.conn_info = ctx.rules.memory.track_client_bytes(info);
         if let Ok(inbox) = Channel::inbox(&self.info.user) {
             self.start_server_side(&inbox, None, Recover::No, LastPublication::No, ctx, effects);
         }

@@ -210,7 +210,12 @@ impl Session {
         for (channel, SubscribeParams { from, last_publication, .. }) in
             not_ready.collect::<Vec<_>>()
         {
-            if self.request_server_side(&channel, from, last_publication, ctx, effects).is_err() {
+            // The clients of a dialect request these subscriptions themselves, so rate limits apply.
+            let is_limited =
+                self.dialect.is_some() && self.quota.count_subscription(channel.as_str()).is_err();
+            if is_limited
+                || self.request_server_side(&channel, from, last_publication, ctx, effects).is_err()
+            {
                 effects.needs_retry = true;
             }
         }

@@ -83,7 +83,9 @@ impl ClientSubscription {
         let user =
             grant.and_then(|grant| grant.user.clone()).unwrap_or_else(|| client.user.clone());
         let chan_info = grant.map_or_else(Bytes::new, |grant| grant.info.clone());
-        ClientInfo { user, chan_info, ..client.clone() }
+        let conn_info = grant.map(|grant| &grant.conn_info).filter(|info| !info.is_empty());
+        let conn_info = conn_info.unwrap_or(&client.conn_info).clone();
+        ClientInfo { user, client: client.client, conn_info, chan_info }
     }
 
     /// The info that the owner uses for presence and for join and leave events; `None` if the client isn't visible.

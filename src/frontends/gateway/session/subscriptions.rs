@@ -136,6 +136,19 @@ impl ClientSubscriptions {
         self.not_ready().next().is_some()
     }
 
+    /// Whether every subscription can recover from a position.
+    pub(crate) fn are_recoverable(&self, rules: &Rules) -> bool {
+        self.all.iter().all(|(channel, subscription)| {
+            let grant = subscription.grant.as_deref();
+            // The reply to a subscription has the user's current status.
+            channel.status_user().is_some()
+                || rules
+                    .channels
+                    .of(channel)
+                    .is_some_and(|it| super::subscription::can_recover(grant, it))
+        })
+    }
+
     /// Counts the channels to which the client is subscribed or is about to be.
     fn count(&self) -> usize {
         self.all

@@ -8,6 +8,7 @@ use crate::session::SubscriptionKind;
 use crate::slow_consumers::{self, ScanPage};
 use crate::subscriber_list::{LISTED_SUBSCRIBERS_MAX, SubscriberInfo};
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::DisconnectCode;
 
 /// The connections of one shard, addressed by generational keys.
 #[derive(Debug)]
@@ -68,15 +69,27 @@ impl<S> Connections<S> {
         self.get_mut(key).map_or(0, |connection| connection.backlog.reply_bytes())
     }
 
-    /// Switches clients of other protocols to the reloaded configuration of their dialect.
-    pub(super) fn reload_dialects(&mut self, dialects: Option<&dyn DialectAcceptor>) {
-        let Some(dialects) = dialects else { return };
-        for session in self.slab.iter_mut().map(|(_, connection)| &mut connection.session) {
-            let reloaded = session.dialect.as_ref().and_then(|it| dialects.dialect(it.id()));
-            if reloaded.is_some() {
-                session.dialect = reloaded;
+    /// Switches clients of other protocols to the reloaded configuration of their dialect. Returns the connections that
+    /// must be closed instead, with the code and the reason.
+    pub(super) fn reload_dialects(
+        &mut self,
+        dialects: Option<&dyn DialectAcceptor>,
+    ) -> Vec<(ConnectionKey, DisconnectCode, &'static str)> {
+        let mut to_close = Vec::new();
+        for (_, connection) in &mut self.slab {
+            let key = connection.key;
+            let Some(dialect) = &mut connection.session.dialect else { continue };
+            match dialects.and_then(|dialects| dialects.dialect(dialect.id())) {
+                Some(reloaded) if reloaded.prefixes() == dialect.prefixes() => *dialect = reloaded,
+                Some(_) => {
+                    to_close.push((key, DisconnectCode::ForceReconnect, "the app has changed"))
+                }
+                None => {
+                    to_close.push((key, DisconnectCode::PermissionDenied, "the app was removed"))
+                }
             }
         }
+        to_close
     }
 
     /// Scans a range of the connections for slow consumers.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::connections::Connections;
 use crate::connection::{ConnectionKey, DrainDeadlines};
 use crate::rebalance::Rebalancer;
+use crate::rules::Rules;
 use crate::timer_wheel::{TICK, TICKS_PER_SECOND, ticks};
 use orbweb_delivery::operations::OPERATION_TIMEOUT_MS;
 use orbweb_delivery::router::QUERY_TIMEOUT_MS;
@@ -76,6 +77,7 @@ impl Drainer {
     pub(super) fn next_to_migrate<S>(
         &mut self,
         connections: &Connections<S>,
+        rules: &Rules,
         now: u64,
     ) -> Vec<ConnectionKey> {
         if !now.is_multiple_of(TICKS_PER_SECOND) || self.drain_per_tick.is_some() {
@@ -86,7 +88,10 @@ impl Drainer {
             return Vec::new();
         }
         // Round-robin, so that no client is migrated twice before the others have been.
-        let idle = connections.keys(|it| it.is_inactive_since(now.saturating_sub(IDLE_TICKS)));
+        let idle = connections.keys(|it| {
+            it.is_inactive_since(now.saturating_sub(IDLE_TICKS))
+                && (rules.rebalance_all || it.can_recover(rules))
+        });
         let (wrapped, mut selected): (Vec<_>, Vec<_>) =
             idle.into_iter().partition(|key| key.index <= self.last_migrated);
         selected.extend(wrapped);

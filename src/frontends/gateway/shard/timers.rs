@@ -42,7 +42,7 @@ impl<S: Socket> Shard<S> {
         for key in self.drainer.next_to_drain(&mut self.connections, now) {
             self.close(key, DisconnectCode::Shutdown, "");
         }
-        for key in self.drainer.next_to_migrate(&self.connections, now) {
+        for key in self.drainer.next_to_migrate(&self.connections, &self.rules, now) {
             self.stats.moved.add(1);
             self.close(key, DisconnectCode::ForceReconnect, "");
         }

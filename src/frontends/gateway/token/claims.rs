@@ -95,6 +95,8 @@ pub struct Grant {
     pub user: Option<Arc<str>>,
     /// JSON about the client that other clients see in this channel; empty = none.
     pub info: Bytes,
+    /// JSON that replaces the connection's info in this channel; empty = none.
+    pub conn_info: Bytes,
     /// JSON for the client in the subscribe reply; empty = none.
     pub data: Bytes,
     /// Whether the client is hidden from others in the channel, regardless of the channel's options.
@@ -108,7 +110,7 @@ pub struct Grant {
 impl Grant {
     /// The number of bytes that a session stores for this grant.
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.info.len() + self.data.len()
+        size_of::<Self>() + self.info.len() + self.conn_info.len() + self.data.len()
     }
 
     /// Charges the grant's buffers to `memory` until they are dropped.
@@ -298,6 +300,7 @@ impl SubscriptionOptions<'_> {
             overrides.and_then(|all| option(all).as_ref()).is_some_and(|option| !option.value)
         };
         Ok(Grant {
+            conn_info: Bytes::new(),
             lifetime: Lifetime::default(),
             user: None,
             info: parse_payload("info", self.info, self.b64info)?,

@@ -58,8 +58,8 @@ struct BatchPart {
 struct Stopped;
 
 /// Routes batches to the senders and collects their acknowledgements.
-pub(super) struct Dispatcher {
-    batches: mpsc::Receiver<EventBatch>,
+pub(super) struct Dispatcher<'a> {
+    batches: &'a mut mpsc::Receiver<EventBatch>,
     senders: Vec<SenderHandle>,
     ack_rx: mpsc::Receiver<BatchAck>,
     pending: BTreeMap<Slot, PendingBatch>,
@@ -68,9 +68,9 @@ pub(super) struct Dispatcher {
     wall_clock: WallClock,
 }
 
-impl Dispatcher {
+impl<'a> Dispatcher<'a> {
     pub(super) fn new(
-        batches: mpsc::Receiver<EventBatch>,
+        batches: &'a mut mpsc::Receiver<EventBatch>,
         senders: Vec<SenderHandle>,
         ack_rx: mpsc::Receiver<BatchAck>,
         local_events: LocalEvents,

@@ -61,6 +61,24 @@ async fn the_namespace_rate_limits_client_events() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_namespace_rate_delays_subscriptions_and_refuses_none() {
+    let mut config = pusher_config();
+    config.channels.namespaces.get_mut("app").expect("a namespace").commands_per_second = 1;
+    run(config, async |harness| {
+        let (mut client, socket_id) = connect(&harness).await;
+        let started = tokio::time::Instant::now();
+        for channel in ["a", "b", "c", "presence-d"] {
+            assert_eq!(
+                subscribe(&mut client, &socket_id, channel, Some("ann")).await.0,
+                SUBSCRIBED
+            );
+        }
+        assert!(started.elapsed() >= Duration::from_secs(1), "the burst allows only two");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_lists_count_as_memory_until_the_last_subscriber_leaves() {
     let (mut config, memory) = (pusher_config(), MemoryBudget::new(64 << 20));
     config.memory = memory.clone();
@@ -86,7 +104,7 @@ async fn member_lists_count_as_memory_until_the_last_subscriber_leaves() {
 async fn an_app_at_its_connection_limit_does_not_affect_other_apps() {
     let (mut config, mut small, mut other) = (pusher_config(), app(), app());
     (small.connections_max, other.connections_max, other.key) = (2, 1, "key-2".to_owned());
-    config.dialect_acceptor = Apps::new([small, other].into_iter()).map(|apps| apps as _);
+    config.dialect_acceptor = Apps::new([small, other], "").map(|apps| apps as _);
     run(config, async |harness| {
         let (first, _second) = (connect(&harness).await, connect(&harness).await);
         let (_, mut third) = harness.handshake_at("/app/key-1", "", "").await;

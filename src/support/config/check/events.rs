@@ -10,7 +10,10 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(4);
 
 impl Config {
     pub(super) fn event_conflicts(&self, problems: &mut Vec<String>) {
-        let apps = self.pusher.apps.0.iter().flat_map(|app| [&app.webhooks, &app.user_webhooks]);
+        let apps =
+            self.pusher.apps.0.iter().flat_map(|app| {
+                app.webhooks.0.iter().map(|it| &it.hook).chain([&app.user_webhooks])
+            });
         let event_hooks: BTreeSet<&str> =
             [&self.events.hook].into_iter().chain(apps).filter_map(HookName::get).collect();
         let hooks = self.hooks.0.iter().filter(|hook| event_hooks.contains(&*hook.name));

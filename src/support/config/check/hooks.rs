@@ -15,10 +15,8 @@ impl Config {
         ];
         for app in &self.pusher.apps.0 {
             let key = |field| format!("{field}` of the app `{}", app.id);
-            names.extend([
-                (key("webhooks"), &app.webhooks),
-                (key("user_webhooks"), &app.user_webhooks),
-            ]);
+            names.extend(app.webhooks.0.iter().map(|it| (key("webhooks"), &it.hook)));
+            names.push((key("user_webhooks"), &app.user_webhooks));
         }
         let named = self.channels.namespaces.iter();
         let named = named.map(|(name, namespace)| (format!("namespaces.{name}"), namespace));

@@ -1,7 +1,21 @@
 //! Validates the Pusher apps against each other and against the namespaces.
+use crate::web_origin::OriginPattern;
 use crate::{Channels, Config, PusherApp};
 
 impl Config {
+    /// Warns of allowed origins that can never match.
+    pub(super) fn pusher_warnings(&self) -> impl Iterator<Item = String> {
+        self.pusher.apps.0.iter().filter_map(|app| {
+            let mut listed = app.origins().into_iter().filter(|entry| entry != "*");
+            let (entry, reason) =
+                listed.find_map(|it| OriginPattern::parse(&it).err().map(|reason| (it, reason)))?;
+            Some(format!(
+                "`allowed_origins` of the app {:?} has {entry:?}, which can never match: {reason}",
+                app.id
+            ))
+        })
+    }
+
     pub(super) fn pusher_conflicts(&self, problems: &mut Vec<String>) {
         let Channels { namespaces, .. } = &self.channels;
         let apps = &self.pusher.apps.0;
@@ -53,6 +67,36 @@ mod tests {
         assert!(!config.to_toml().contains("s3cret"));
         let invalid = problems(&format!("[[pusher.apps]]\n{ONE}typo = 1"));
         assert!(invalid.contains("no field `typo`") && !invalid.contains("s3cret"), "{invalid}");
+    }
+
+    #[test]
+    fn a_host_name_allows_its_origins_with_any_scheme_and_port() {
+        let origins = r#"allowed_origins = ["shop.example", "*.blog.example"]"#;
+        let config = Config::from_toml(&format!("[[pusher.apps]]\n{ONE}{origins}\n[namespaces.a]"));
+        let patterns = config.expect("valid").pusher.apps.0[0].origins();
+        let is_allowed =
+            |origin| patterns.iter().any(|it| OriginPattern::parse(it).expect(it).matches(origin));
+        for origin in
+            ["https://shop.example", "http://shop.example:5173", "https://a.blog.example:8"]
+        {
+            assert!(is_allowed(origin), "{origin}");
+        }
+        for origin in ["https://myshop.example", "https://shop.example.org", "https://blog.example"]
+        {
+            assert!(!is_allowed(origin), "{origin}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_field_is_refused_with_what_is_allowed() {
+        for (field, reason) in [
+            ("batch_max = 0", "`batch_max` must be from 1 to 10000"),
+            (r#"webhooks = [{ hook = "h", events = ["joined"] }]"#, "member_added"),
+            (r#"webhooks = [{ events = ["cache_miss"] }]"#, "`hook` is missing"),
+        ] {
+            let invalid = problems(&format!("[[pusher.apps]]\n{ONE}{field}"));
+            assert!(invalid.contains(reason), "{invalid}");
+        }
     }
 
     #[test]
