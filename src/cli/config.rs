@@ -23,11 +23,11 @@ pub(super) enum ConfigCommand {
         /// The file to create, readable only by its owner; must not exist yet [default: standard output]
         file: Option<PathBuf>,
     },
-    /// Convert a Centrifugo 5 or 6 configuration, and list the settings without an equivalent; exit code 3 = something
-    /// is missing that clients or backends will notice
+    /// Convert the configuration of Centrifugo, Reverb, soketi or webman's push plugin, and list the settings without
+    /// an equivalent; exit code 3 = something is missing that clients or backends will notice
     Import {
-        /// Centrifugo's configuration in JSON, YAML or TOML, or a file that contains it: a compose file, a ConfigMap,
-        /// Helm values, a list of environment variables
+        /// The old server's file in JSON, YAML, TOML or PHP, or a file that contains its settings: a .env file, a
+        /// compose file, a ConfigMap, Helm values
         from: PathBuf,
         /// The file to create, readable only by its owner; must not exist yet [default: standard output]
         file: Option<PathBuf>,

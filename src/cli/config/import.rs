@@ -1,4 +1,4 @@
-//! `orbweb config import`: converts a Centrifugo configuration, and reports the settings that have no equivalent.
+//! `orbweb config import`: converts the configuration of another server, and reports the settings that have no equivalent.
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,6 +12,8 @@ use orbweb_runtime::sanitize::single_line;
 
 /// The exit code if the new file is missing something that clients or backends will notice.
 const EXIT_INCOMPLETE: u8 = 3;
+/// How many of the keys that need no equivalent share a line.
+const NAMES_PER_LINE: usize = 4;
 
 /// Writes the new file to `file` or to `out`, and the notes to `err`.
 pub(super) fn import(
@@ -34,6 +36,12 @@ pub(super) fn import(
         }
         for note in notes {
             writeln!(err, "- {}", single_line(&note.to_string()))?;
+        }
+    }
+    if !imported.unneeded.is_empty() {
+        writeln!(err, "Not needed:")?;
+        for names in imported.unneeded.chunks(NAMES_PER_LINE) {
+            writeln!(err, "- {}", single_line(&names.join(", ")))?;
         }
     }
     // The same warnings as in `config check`.
@@ -72,6 +80,7 @@ mod tests {
         for (settings, code, expected) in [
             ("", ExitCode::SUCCESS, ""),
             (r#""health": true"#, ExitCode::SUCCESS, "Different:\n- health: "),
+            (r#""redis_db": 1"#, ExitCode::SUCCESS, "Not needed:\n- redis_db\n"),
             (r#""client_insecure": true"#, ExitCode::from(3), "Missing:\n- client_insecure: "),
             (
                 r#""allowed_origins": ["a.org"]"#,
@@ -79,7 +88,7 @@ mod tests {
                 "warning: `client.allowed_origins`",
             ),
         ] {
-            let keys = r#""address": "127.0.0.1", "api_key": "9a8b7c6d5e4f3a2b1c0d",
+            let keys = r#""address": "127.0.0.1", "allow_subscribe_for_client": true, "api_key": "9a8b7c6d5e4f3a2b1c0d",
                 "token_hmac_secret_key": "0f3f5a2c9d7b4e61a8c0d2e4f6a8b0c20f3f5a2c9d7b4e61a8c0d2e4f6a8b0c2""#;
             let settings =
                 if settings.is_empty() { keys.to_owned() } else { format!("{keys}, {settings}") };

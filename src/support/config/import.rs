@@ -1,4 +1,4 @@
-//! `config import`: converts a Centrifugo configuration into an Orbweb configuration. `orbweb_import` translates the
+//! `config import`: converts the configuration of another server into an Orbweb configuration. `orbweb_import` translates the
 //! settings; this module writes and validates the new file.
 mod write;
 
@@ -20,6 +20,8 @@ pub struct Imported {
     pub text: String,
     /// The differences, in the order of the old file's keys.
     pub notes: Vec<Difference>,
+    /// The keys that were set, but need no equivalent.
+    pub unneeded: Vec<String>,
     /// The new configuration, if a node can start with it.
     pub config: Option<Config>,
 }
@@ -39,5 +41,6 @@ pub fn import(
     if let Err(error) = &config {
         error.to_string().lines().for_each(|problem| draft.note_breaking("the new file", problem));
     }
-    Ok(Imported { text, notes: draft.notes, config: config.ok() })
+    let unneeded = draft.unneeded.into_iter().collect();
+    Ok(Imported { text, notes: draft.notes, unneeded, config: config.ok() })
 }

@@ -11,7 +11,7 @@ use super::channels::{NAMESPACE_NAME_ALLOWED, is_namespace_name};
 use super::hook::hint;
 use super::settings::{CHANNEL_SETTINGS, Setting, find_setting};
 use super::value::{Raw, SettingValue as _};
-use super::{ByteSize, Config, Namespace};
+use super::{ByteSize, Config, Namespace, pusher};
 
 /// Exposes the settings registry to the importer.
 pub(super) struct SettingsSchema;
@@ -35,6 +35,10 @@ impl Schema for SettingsSchema {
     fn violated_rule(&self, key: &str, value: &Value) -> Option<String> {
         let (is_valid, allowed) = match (key, value) {
             ("hooks", Value::Table(_)) => return hint(Raw::Toml(&vec![value.clone()].into())),
+            ("pusher.apps", Value::Table(_)) => {
+                let hint = pusher::hint(Raw::Toml(&vec![value.clone()].into()))?;
+                return Some(hint.trim_start_matches("app 1: ").to_owned());
+            }
             ("api.keys", Value::String(key)) => (is_api_key(key), API_KEY_ALLOWED),
             ("token.hmac_secret", Value::String(key)) => {
                 (is_hmac_secret(key.trim()), HMAC_SECRET_ALLOWED)

@@ -1,4 +1,6 @@
 //! Detects insecure secrets: examples copied from the documentation, and secrets that are short enough to guess.
+use orbweb_import::is_placeholder_secret;
+
 use super::access::{HMAC_SECRET_ALLOWED, is_hmac_secret};
 use super::api_key::{API_KEYS_ALLOWED, is_api_key};
 use super::error::Problem;
@@ -11,8 +13,41 @@ const DOC_EXAMPLES: [&str; 3] = [
     "at least 32 bytes, shared with the service that issues tokens",
     "at-least-16-printable-characters",
 ];
+/// The app secrets in the manuals of soketi and Reverb.
+const APP_EXAMPLES: [&str; 2] = ["app-secret", "my-app-secret"];
 
 impl Config {
+    /// A warning for each secret that looks like a placeholder, such as `${SECRET}`, or that another server's manual has.
+    pub(super) fn placeholder_warnings(&self) -> Vec<String> {
+        let single = [
+            ("token.hmac_secret", &self.token.hmac_secret),
+            ("redis.password", &self.ports.redis.password),
+            ("gatewayworker.secret", &self.gatewayworker.secret),
+            ("outbox.database", &self.outbox.database),
+        ];
+        let single =
+            single.into_iter().filter_map(|(key, it)| Some((format!("`{key}`"), it.as_ref()?)));
+        let api = self.api.keys.secrets().map(|it| ("a key in `api.keys`".to_owned(), it));
+        let tokens = self.token.keys.iter().filter_map(|it| it.key.as_ref());
+        let tokens = tokens.map(|it| ("a key in `token.keys`".to_owned(), it));
+        let apps = self.pusher.apps.0.iter();
+        let apps = apps.map(|app| (format!("`secret` of the app {:?}", app.id), &app.secret));
+        let hooks = self.hooks.0.iter().flat_map(|hook| {
+            let secrets = hook.secret.iter().chain(hook.static_headers.values());
+            secrets.map(|it| (format!("a secret or header of the hook {:?}", hook.name), it))
+        });
+        let warn = |(name, secret): (String, &SecretString)| match secret.expose() {
+            text if is_placeholder_secret(text) => Some(format!(
+                "{name} looks like a placeholder, but Orbweb takes it literally, so others can guess it: write the secret itself"
+            )),
+            text if APP_EXAMPLES.contains(&text) && !self.dev => Some(format!(
+                "{name} is a publicly known example: replace it with the output of `orbweb secret`"
+            )),
+            _ => None,
+        };
+        single.chain(api).chain(tokens).chain(apps).chain(hooks).filter_map(warn).collect()
+    }
+
     /// A warning for each secret that is an example from the documentation. Development mode needs no secrets.
     pub fn example_secret_warnings(&self) -> Vec<String> {
         let is_example = |secret: &SecretString| DOC_EXAMPLES.contains(&secret.expose());

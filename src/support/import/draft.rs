@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::old_config::OldSetting;
-use super::schema::Schema;
-use super::values::{
-    ValueKind, convert, duration_from_toml, duration_to_toml, find_placeholder, is_disabled,
-};
+use crate::keys::OldSetting;
+use crate::placeholder::{self, is_placeholder_secret};
+use crate::schema::Schema;
+use crate::values::{ValueKind, convert, duration_from_toml, duration_to_toml, is_disabled};
+
+const MESSAGE_MAX: &str = "message_max";
+/// The largest `message_max`, in bytes.
+const MESSAGE_BYTES_MAX: i64 = 256 << 10;
+const NO_BROKER_NEEDED: &str = "Orbweb nodes store everything themselves and need no broker: start each with this file and `join`; the broker's data isn't migrated";
 
 /// A difference between the old and the new configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,19 +52,30 @@ pub struct Draft {
     pub namespaces: BTreeSet<String>,
     /// The differences, in the order of the old file's keys.
     pub notes: Vec<Difference>,
+    /// The keys that were set, but need no equivalent.
+    pub unneeded: BTreeSet<String>,
     /// Pairs of note index and key, to deduplicate quickly: a note may list very many keys.
     noted: HashSet<(usize, String)>,
+    /// The secret for a new cluster.
+    cluster_secret: String,
     pub(super) schema: &'static dyn Schema,
 }
 
 impl Draft {
-    pub(super) fn new(server: String, schema: &'static dyn Schema) -> Self {
-        let (assignments, namespaces) = (BTreeMap::new(), BTreeSet::new());
-        Self { server, assignments, namespaces, notes: Vec::new(), noted: HashSet::new(), schema }
+    pub(super) fn new(cluster_secret: &str, schema: &'static dyn Schema) -> Self {
+        Self {
+            server: String::new(),
+            assignments: BTreeMap::new(),
+            namespaces: BTreeSet::new(),
+            notes: Vec::new(),
+            unneeded: BTreeSet::new(),
+            noted: HashSet::new(),
+            cluster_secret: cluster_secret.to_owned(),
+            schema,
+        }
     }
 
-    /// Sets `key` to a value from the old file, or notes that the value is invalid. An empty string sets nothing, as in
-    /// Centrifugo.
+    /// Sets `key` to a value from the old file, or notes that the value is invalid. An empty string sets nothing.
     pub(super) fn import_value(&mut self, key: &str, name: &str, value: &Value, kind: ValueKind) {
         if value.as_str().is_some_and(|text| text.trim().is_empty()) {
             return;
@@ -70,10 +85,72 @@ impl Draft {
         }
     }
 
-    /// The string value of an old setting that will become `key`.
+    /// The value of an old setting that will become `key`. Adds a note and returns `None` if it is invalid.
+    pub(super) fn read(
+        &mut self,
+        key: &str,
+        setting: &OldSetting,
+        kind: ValueKind,
+    ) -> Option<toml::Value> {
+        self.convert_or_note(key, &setting.name, &setting.value, kind)
+    }
+
+    /// The same for a string.
     pub(super) fn read_string(&mut self, key: &str, setting: &OldSetting) -> Option<String> {
-        let text = self.convert_or_note(key, &setting.name, &setting.value, ValueKind::String)?;
-        text.as_str().map(str::to_owned)
+        self.read(key, setting, ValueKind::String)?.as_str().map(str::to_owned)
+    }
+
+    /// The same for a secret. A text that may differ from the real secret is never imported.
+    pub(super) fn read_secret(&mut self, key: &str, setting: &OldSetting) -> Option<String> {
+        let secret = self.read_string(key, setting)?;
+        let problem = match () {
+            () if is_placeholder_secret(&secret) => {
+                "it looks like a placeholder, or like a reference to a file or a secret store"
+            }
+            () if setting.value.is_f64() => "it has no quotes, so it was read as a rounded number",
+            () if secret.trim() != secret => "it begins or ends with a space, which Orbweb ignores",
+            () => return Some(secret),
+        };
+        let file_key = format!("{key}_file");
+        let or_file = match self.schema.has_setting(&file_key) {
+            true => format!(", or name its file in `{file_key}`"),
+            false => String::new(),
+        };
+        let reason = format!("{problem}: set `{key}` in the new file to the real secret{or_file}");
+        self.note_breaking(&setting.name, &reason);
+        None
+    }
+
+    /// Imports a size limit for messages. Orbweb has one limit for clients and backends, so it is never lowered.
+    pub(super) fn import_message_max(&mut self, setting: &OldSetting, kind: ValueKind) {
+        if is_disabled(&setting.value) {
+            return;
+        }
+        let Some(bytes) = self.read(MESSAGE_MAX, setting, kind).and_then(|it| it.as_integer())
+        else {
+            return;
+        };
+        let current = self.assignments.get(MESSAGE_MAX).and_then(|it| it.value.as_integer());
+        let current = current.or(self.schema.default_of(MESSAGE_MAX)).unwrap_or_default();
+        if bytes > current {
+            self.set(MESSAGE_MAX, bytes.min(MESSAGE_BYTES_MAX).into(), &setting.name);
+        }
+        if bytes > MESSAGE_BYTES_MAX {
+            let reason = "messages have at most 256 KiB: send larger data in parts";
+            self.note_breaking(&setting.name, reason);
+        } else if (1..current).contains(&bytes) {
+            let reason = format!(
+                "messages may have up to {} KiB: `message_max` limits all clients and backends, so it wasn't lowered",
+                current >> 10
+            );
+            self.note(&setting.name, &reason, false);
+        }
+    }
+
+    /// Prepares a cluster, because the old setting `name` connected several servers.
+    pub(super) fn replace_broker(&mut self, name: &str) {
+        self.set("secret", self.cluster_secret.clone().into(), "new, and the same on every node");
+        self.note(name, NO_BROKER_NEEDED, false);
     }
 
     /// Converts a value for `key`. Adds a note and returns `None` if that fails.
@@ -84,13 +161,8 @@ impl Draft {
         value: &Value,
         kind: ValueKind,
     ) -> Option<toml::Value> {
-        if let Some(placeholder) = find_placeholder(value) {
-            self.note_breaking(
-                name,
-                &format!(
-                    "{placeholder} was never replaced by its value: set `{key}` in the new file"
-                ),
-            );
+        if let Some(cause) = placeholder::find(value).map(placeholder::explain) {
+            self.note_breaking(name, &format!("{cause}: set `{key}` in the new file"));
             return None;
         }
         let converted = convert(value, kind);
@@ -115,6 +187,15 @@ impl Draft {
                 }
                 self.note_breaking(name, &reason);
             }
+        }
+    }
+
+    /// Adds a table to a list of tables. The caller has validated its fields.
+    pub(super) fn append(&mut self, key: &str, table: toml::Value) {
+        let empty = Assignment { value: toml::Value::Array(Vec::new()), old_name: None };
+        let list = self.assignments.entry(key.to_owned()).or_insert(empty);
+        if let Some(list) = list.value.as_array_mut() {
+            list.push(table);
         }
     }
 
@@ -156,6 +237,13 @@ impl Draft {
         if self.noted.insert((index, name.to_owned())) {
             self.notes[index].names.push(name.to_owned());
         }
+    }
+
+    /// Notes a key that the old server doesn't have.
+    pub(super) fn note_unknown(&mut self, name: &str, value: &Value) {
+        let reason =
+            format!("left out, because {} has no such key: is it misspelled?", self.server);
+        self.note(name, &reason, !is_disabled(value));
     }
 
     /// Notes an unsupported setting, unless its value is disabled.

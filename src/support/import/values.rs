@@ -1,4 +1,4 @@
-//! Parses single values as Centrifugo does: numbers and booleans may be written as strings, and durations use Go's
+//! Parses single values of old configurations: numbers and booleans may be written as strings, and durations use Go's
 //! units.
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +18,10 @@ pub(super) enum ValueKind {
     Integer,
     /// A duration.
     Duration,
+    /// A duration, given as a number of seconds.
+    Seconds,
+    /// A size in bytes, given as a number of KiB.
+    Kibibytes,
     /// A string.
     String,
     /// A list of strings.
@@ -32,6 +36,15 @@ pub(super) fn convert(value: &Value, kind: ValueKind) -> Result<toml::Value, &'s
         ValueKind::Duration => parse_go_duration(value)
             .map(duration_to_toml)
             .ok_or("a duration with a unit, such as 30s"),
+        ValueKind::Seconds => parse_integer(value)
+            .and_then(|seconds| u32::try_from(seconds).ok())
+            .map(|seconds| format!("{seconds}s").into())
+            .ok_or("a whole number of seconds"),
+        ValueKind::Kibibytes => parse_string(value)
+            .and_then(|text| text.trim().parse::<f64>().ok())
+            .filter(|kibibytes| kibibytes.abs() < 1e12)
+            .map(|kibibytes| ((kibibytes * 1024.0) as i64).into())
+            .ok_or("a number"),
         ValueKind::String => parse_string(value).map(Into::into).ok_or("a string"),
         ValueKind::StringList => {
             parse_string_list(value).map(Into::into).ok_or("a list of strings")
@@ -132,32 +145,6 @@ pub(super) fn parse_go_duration(value: &Value) -> Option<Duration> {
     (ms < 1e15).then(|| Duration::from_millis(ms as u64))
 }
 
-/// Finds a placeholder that a templating tool should have replaced, such as `${TOKEN_SECRET}`.
-pub(super) fn find_placeholder(value: &Value) -> Option<&str> {
-    match value {
-        Value::String(text) => {
-            let delimiters = [("${", "}"), ("{{", "}}"), ("$(", ")")];
-            let inner = delimiters.iter().find_map(|(open, end)| {
-                let from = text.find(open)?;
-                let to = text[from..].find(end)?;
-                text.get(from..from + to + end.len())
-            });
-            inner.or_else(|| is_placeholder_name(text).then_some(text))
-        }
-        Value::Array(list) => list.iter().find_map(find_placeholder),
-        _ => None,
-    }
-}
-
-/// Whether a whole string is a placeholder name, such as `__API_KEY__`, `<API_KEY>` or `env:API_KEY`.
-fn is_placeholder_name(text: &str) -> bool {
-    let delimiters = [("__", "__"), ("<", ">"), ("env:", "")];
-    let strip_delimiters = |(open, end)| text.strip_prefix(open)?.strip_suffix(end);
-    let is_name_char = |b: u8| b.is_ascii_uppercase() || b.is_ascii_digit() || b == b'_';
-    let mut names = delimiters.into_iter().filter_map(strip_delimiters);
-    names.any(|name: &str| !name.is_empty() && name.bytes().all(is_name_char))
-}
-
 /// Expands references to environment variables in all strings, such as `${TOKEN_SECRET}` or `${PORT:-8000}`. A
 /// reference to an unset variable without a default stays unchanged.
 pub(super) fn expand_variables(value: &mut Value, environment: &EnvVars) {
@@ -231,18 +218,6 @@ mod tests {
         assert_eq!(convert(&json!(["a", "b"]), ValueKind::StringList), Ok(both));
         assert!(convert(&json!("yes"), ValueKind::Bool).is_err());
         assert!(convert(&json!(1.5), ValueKind::Integer).is_err());
-    }
-
-    #[test]
-    fn placeholders_are_found_and_secrets_with_a_dollar_are_not() {
-        assert_eq!(find_placeholder(&json!("a ${KEY} b")), Some("${KEY}"));
-        assert_eq!(find_placeholder(&json!(["x", "{{ .Values.key }}"])), Some("{{ .Values.key }}"));
-        for text in ["__API_KEY__", "<YOUR_SECRET>", "env:JWT_SECRET"] {
-            assert_eq!(find_placeholder(&json!(text)), Some(text));
-        }
-        for text in ["pa$$word{}", "${", "$KEY", "____", "env:", "__proto__", "<a>"] {
-            assert_eq!(find_placeholder(&json!(text)), None, "{text}");
-        }
     }
 
     #[test]

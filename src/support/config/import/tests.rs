@@ -4,7 +4,9 @@ mod addresses;
 mod clients;
 mod embedded;
 mod hooks;
+mod keys;
 mod notes;
+mod pusher;
 mod versions;
 
 use std::fs;
@@ -98,6 +100,7 @@ impl Files {
 
     fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
         let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("a writable directory");
         fs::write(&path, text).expect("a writable directory");
         path
     }
@@ -106,7 +109,9 @@ impl Files {
     fn import(&self, name: &str, text: impl AsRef<[u8]>) -> Imported {
         let mut imported = self.import_with(&[], name, text);
         let is_boilerplate = |note: &Difference| {
-            note.reason.contains("the key is missing") || note.names == ["the port for clients"]
+            note.reason.contains("the key is missing")
+                || note.names == ["the port for clients"]
+                || note.names == ["who may subscribe"]
         };
         imported.notes.retain(|note| !is_boilerplate(note));
         imported
@@ -256,7 +261,7 @@ fn a_non_centrifugo_file_is_rejected_with_the_reason() {
         ("a.yaml", "a: [1\nb: 2", "it isn't YAML: line"),
         ("a.toml", "a = = 1", "it isn't TOML: line 1, column 5"),
         ("a.yaml", "- 1", "its top level isn't a table of keys"),
-        ("a.json", "{\"zebra\": 1}", "it has none of Centrifugo's keys"),
+        ("a.json", "{\"zebra\": 1}", "it has none of the keys of Centrifugo"),
         (
             "a.toml",
             "secret = \"x\"\n[token]\nhmac_secret = \"x\"",
@@ -446,31 +451,4 @@ fn the_table_of_a_consumer_becomes_the_outbox() {
         import_json(&json!({"client": {}, "consumers": [consumer("chat", true, direct)]}));
     let database = config.outbox.database.expect("a database");
     assert_eq!(database.expose(), "postgres://chat@direct/chat", "it bypasses the pooler");
-}
-
-#[test]
-fn pusher_apps_are_imported() {
-    let dir = TempDir::new().expect("a directory");
-    let imported = |name: &str, text: &str| {
-        let path = dir.path().join(name);
-        std::fs::write(&path, text).expect("a writable directory");
-        let result = import(&path, "", &BTreeMap::new()).expect("a valid file");
-        (result.config.expect("a valid configuration"), result.notes)
-    };
-    let laravel = "APP_NAME=\"My App\"\nREVERB_APP_ID=1\nREVERB_APP_KEY=k\nREVERB_APP_SECRET=s\nREVERB_SERVER_PORT=8080\nVITE_REVERB_APP_KEY=\"${REVERB_APP_KEY}\"\n";
-    let (config, notes) = imported(".env", laravel);
-    let app = &config.pusher.apps.0[0];
-    assert_eq!((&*app.id, &*app.key, app.secret.expose(), &*app.namespace), ("1", "k", "s", "app"));
-    assert_eq!((config.listen.port(), notes.len()), (8080, 0));
-    assert!(config.channels.namespaces["app"].presence);
-    let soketi = r#"{"port": 6001, "appManager.array.apps": [
-        {"id": "a", "key": "k1", "secret": "s1", "enableClientMessages": true, "webhooks": [{"url": "http://a"}]},
-        {"id": "a-b", "key": "k2", "secret": "s2", "webhooks": [{"url": "http://b"}, {"url": "http://c"}]}]}"#;
-    let (config, notes) = imported("soketi.json", soketi);
-    let apps = &config.pusher.apps.0;
-    assert_eq!(apps.iter().map(|app| app.client_events).collect::<Vec<_>>(), [true, false]);
-    assert_eq!((&*apps[1].namespace, &*apps[1].user_prefix), ("a-b", "a-b:"));
-    let hooks = apps.iter().map(|app| config.hook(&app.webhooks).expect("a hook").url.as_str());
-    assert_eq!(hooks.collect::<Vec<_>>(), ["http://a/", "http://b/"]);
-    assert_eq!(notes.iter().map(|note| note.breaking).collect::<Vec<_>>(), [true]);
 }

@@ -1,22 +1,17 @@
 //! The environment variables from which Centrifugo reads settings, such as `CENTRIFUGO_API_KEY`. Each version derives
 //! their names from its own file keys.
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 
 use super::known_keys::is_option;
-use super::tree::{Tree, insert};
 use super::v5_keys::{is_section, v6_key, v6_option};
-use super::values::EnvVars;
-use super::{json, pro, settings};
+use super::{pro, settings};
+use crate::deployment::{Variables, is_service_discovery};
+use crate::formats::json;
+use crate::tree::{Tree, insert};
+use crate::values::EnvVars;
 use orbweb_runtime::files::text::unquoted;
 
-/// Values by uppercase variable name.
-pub(super) type Variables = BTreeMap<String, Value>;
-
-const PREFIX: &str = "CENTRIFUGO_";
-/// The `--config` flag, converted to a variable name.
-const CONFIG_FLAG: &str = "CENTRIFUGO_config";
+pub(super) const PREFIX: &str = "CENTRIFUGO_";
 /// Variables with this prefix are only interpolated into values.
 const INTERPOLATION_PREFIX: &str = "CENTRIFUGO_VAR_";
 
@@ -60,59 +55,11 @@ pub(super) fn is_centrifugo_variable(name: &str) -> bool {
 /// Centrifugo's variables in the process environment, except those that an orchestrator sets for a service of that
 /// name.
 pub(super) fn from_process(environment: &EnvVars) -> Variables {
-    let is_service_discovery = |name: &str, value: &str| {
-        name.contains("_SERVICE_")
-            || name.contains("_PORT_") && value.contains(['.', ':'])
-            || name.ends_with("_PORT") && value.contains("://")
-    };
     let found = environment.iter().filter(|(name, value)| {
         let is_set = !value.trim().is_empty() && !is_service_discovery(name, value);
         is_set && is_centrifugo_variable(name) && !name.starts_with(INTERPOLATION_PREFIX)
     });
     found.map(|(name, value)| (name.clone(), parse_value(name, value))).collect()
-}
-
-/// Parses a file with one variable per line, as for `docker run --env-file`.
-pub(super) fn parse_env_file(text: &str) -> Option<EnvVars> {
-    let lines = text.lines().map(str::trim);
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let pair = |line: &str| {
-        let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
-        let (name, value) = (name.trim(), value.trim());
-        let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-        let is_name = !name.is_empty() && name.bytes().all(allowed);
-        let unquote = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
-        let value = unquote('"').or_else(|| unquote('\'')).unwrap_or(value);
-        is_name.then(|| (name.to_owned(), value.to_owned()))
-    };
-    lines.map(pair).collect()
-}
-
-/// Parses an env file into a tree, if any of its variables are Centrifugo's.
-pub(super) fn env_file_to_tree(text: &str) -> Option<Value> {
-    let all =
-        parse_env_file(text).filter(|all| all.keys().any(|name| is_centrifugo_variable(name)))?;
-    Some(Value::Object(all.into_iter().map(|(name, value)| (name, value.into())).collect()))
-}
-
-/// Converts the flags of a command line into the equivalent variables.
-pub(super) fn from_flags(command: &Value) -> Vec<(String, Value)> {
-    let args: Vec<&str> = match command {
-        Value::String(line) => line.split_whitespace().collect(),
-        Value::Array(list) => {
-            list.iter().filter_map(Value::as_str).flat_map(str::split_whitespace).collect()
-        }
-        _ => Vec::new(),
-    };
-    let next = args.iter().skip(1).map(Some).chain([None]);
-    let flags = args.iter().zip(next).filter_map(|(arg, next)| {
-        let flag = arg.strip_prefix("--")?;
-        let next = next.filter(|next| !next.starts_with('-'));
-        let (name, value) = flag.split_once('=').unwrap_or((flag, next.unwrap_or(&"true")));
-        let name = format!("{PREFIX}{}", name.replace(['.', '-'], "_"));
-        (name != CONFIG_FLAG && is_centrifugo_variable(&name)).then(|| (name, value.into()))
-    });
-    flags.collect()
 }
 
 /// Parses a variable's value. Compose files keep the quotes of `- NAME="…"`, so they are stripped, except from keys,

@@ -1,15 +1,18 @@
 //! Reads a configuration of any Centrifugo version, and normalizes its keys to the names of version 6.
 use serde_json::Value;
 
-use super::env_vars::{self, Variables, v6_key_of_variable};
+use super::env_vars::{self, v6_key_of_variable};
 use super::known_keys::is_option;
-use super::old_config::{OldConfig, OldSetting, is_essential};
-use super::schema::Schema;
-use super::source_file::SourceFile;
-use super::tree::Tree;
+use super::old_config::{OldConfig, is_essential};
+use super::program::Centrifugo;
 use super::v5_keys::{is_section, v6_key, v6_option};
-use super::values::{EnvVars, expand_variables, is_disabled};
-use super::{detect, embedded, pro, settings};
+use super::{detect, pro, settings};
+use crate::deployment::{self, Program as _, Variables};
+use crate::keys::OldSetting;
+use crate::schema::Schema;
+use crate::source_file::SourceFile;
+use crate::tree::Tree;
+use crate::values::{EnvVars, expand_variables, is_disabled};
 
 impl OldConfig {
     /// Reads a file and the environment variables. Files often contain leftovers from the other version, so the version
@@ -19,14 +22,17 @@ impl OldConfig {
         environment: &EnvVars,
         schema: &dyn Schema,
     ) -> Result<Self, String> {
-        if detect::is_orbweb_config(&file.tree(6)?, schema) {
+        if detect::is_orbweb_config(&Centrifugo { version: 6 }.parse(file)?, schema) {
             return Err(detect::ALREADY_ORBWEB.to_owned());
         }
         let v6 = Self::read_as_version(6, file, environment)?;
         let v5 = Self::read_as_version(5, file, environment)?;
         let source = if v6.score() > v5.score() { v6 } else { v5 };
         if source.is_empty() {
-            return Err("it has none of Centrifugo's keys".to_owned());
+            return Err(
+                "it has none of the keys of Centrifugo, Reverb, soketi or webman's push plugin"
+                    .to_owned(),
+            );
         }
         Ok(source)
     }
@@ -36,10 +42,11 @@ impl OldConfig {
         file: &SourceFile,
         environment: &EnvVars,
     ) -> Result<Self, String> {
-        let mut tree = file.tree(version)?;
+        let program = Centrifugo { version };
+        let mut tree = program.parse(file)?;
         let mut variables = env_vars::from_process(environment);
         let (mut missing, mut environment) = (Vec::new(), environment.clone());
-        if let Some(embedded) = embedded::find(&tree, version, &file.dir)? {
+        if let Some(embedded) = deployment::find(&tree, &program, &file.dir)? {
             tree = embedded.tree;
             variables.extend(embedded.variables);
             missing = embedded.unreadable_files;
@@ -97,7 +104,7 @@ impl OldConfig {
     }
 
     fn is_empty(&self) -> bool {
-        self.settings.is_empty()
+        self.settings.iter().next().is_none()
             && self.without_namespace.is_empty()
             && self.namespaces.is_empty()
             && self.ignored.is_empty()

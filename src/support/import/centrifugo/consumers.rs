@@ -1,11 +1,14 @@
 //! Imports consumers: the tables and queues from which Centrifugo reads server API calls. Orbweb reads one PostgreSQL
 //! table.
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::draft::Draft;
 use super::old_config::OldConfig;
-use super::tree::Tree;
-use super::values::{ValueKind, is_disabled, parse_string};
+use crate::draft::Draft;
+use crate::equivalent::Equivalent::{Custom, NotNeeded, Unsupported};
+use crate::equivalent::Equivalents;
+use crate::keys::{OldKeys, OldSetting};
+use crate::tree::Tree;
+use crate::values::{ValueKind, is_disabled, parse_string};
 
 const NO_QUEUES: &str = "Orbweb reads no message queues, only a PostgreSQL table: let your own backend consume the messages and call the server API";
 const ONE_TABLE: &str = "Orbweb reads only one table: let your application write the rows of the other tables into it, too";
@@ -15,6 +18,25 @@ const CLIENT_CERTIFICATE: &str =
     "nodes present no client certificate to the database: give their database user a password";
 const CA_NEEDS_FILE: &str =
     "the CA of the database's certificate must be in a file: name it in `outbox.ca`";
+
+/// The other options of a PostgreSQL consumer.
+const OTHER_OPTIONS: Equivalents = &[
+    ("dsn", NotNeeded),
+    ("num_partitions", NotNeeded),
+    ("partition_notification_channel", NotNeeded),
+    ("partition_poll_interval", NotNeeded),
+    ("partition_select_limit", NotNeeded),
+    ("tls.", NotNeeded),
+    ("tls.cert", Unsupported(CLIENT_CERTIFICATE)),
+    ("tls.cert_pem", Unsupported(CLIENT_CERTIFICATE)),
+    ("tls.cert_pem_file", Unsupported(CLIENT_CERTIFICATE)),
+    ("tls.insecure_skip_verify", Unsupported(CA_NEEDS_FILE)),
+    ("tls.root_ca", Custom(import_ca)),
+    ("tls.server_ca", Custom(import_ca)),
+    ("tls.server_ca_pem", Custom(import_ca)),
+    ("tls.server_ca_pem_file", Custom(import_ca)),
+    ("use_try_lock", NotNeeded),
+];
 
 /// Imports the first enabled PostgreSQL consumer, and adds a note for every other consumer.
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
@@ -39,21 +61,19 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
 }
 
 fn import_outbox_table(name: &str, consumer: &Tree, draft: &mut Draft) {
-    let empty = Map::new();
-    let options = consumer.get("postgresql").and_then(Value::as_object).unwrap_or(&empty);
-    let mut import_option = |key: &str, option: &str| {
-        let value = options.get(option).filter(|value| !is_disabled(value))?.clone();
-        let name = format!("{name}.postgresql.{option}");
-        draft.import_value(key, &name, &value, ValueKind::String);
-        Some(value)
-    };
+    let options = consumer.get("postgresql").unwrap_or(&Value::Null);
+    let keys = OldKeys::of_table(&format!("{name}.postgresql"), options);
     // Nodes use one URL for both `LISTEN` and queries, and a connection pooler may not forward notifications.
-    let direct = import_option("outbox.database", "partition_notification_dsn");
-    if direct.is_none() {
-        import_option("outbox.database", "dsn");
+    if let Some(dsn) = keys.enabled("partition_notification_dsn").or_else(|| keys.enabled("dsn"))
+        && let Some(url) = draft.read_secret("outbox.database", dsn)
+    {
+        draft.set("outbox.database", url.into(), &dsn.name);
     }
-    let table = import_option("outbox.table", "outbox_table_name").as_ref().and_then(parse_string);
-    let table = table.unwrap_or_default();
+    let table = keys.enabled("outbox_table_name");
+    table
+        .into_iter()
+        .for_each(|it| draft.import_value("outbox.table", &it.name, &it.value, ValueKind::String));
+    let table = table.and_then(|table| parse_string(&table.value)).unwrap_or_default();
     draft.note_breaking(
         name,
         &format!(
@@ -61,25 +81,22 @@ fn import_outbox_table(name: &str, consumer: &Tree, draft: &mut Draft) {
             table.rsplit('.').next().unwrap_or(&table)
         ),
     );
-    if let Some(tls) = options.get("tls").and_then(Value::as_object) {
-        import_ca(&format!("{name}.postgresql.tls"), tls, draft);
+    keys.close(OTHER_OPTIONS, draft);
+    let is_read = |key: &&String| ["enabled", "name", "postgresql", "type"].contains(&&***key);
+    for (key, value) in consumer.iter().filter(|(key, value)| !is_read(key) && !is_disabled(value))
+    {
+        // A table has the options of another type of consumer.
+        match value.is_object() {
+            true => drop(draft.unneeded.insert(format!("{name}.{key}"))),
+            false => draft.note_unknown(&format!("{name}.{key}"), value),
+        }
     }
 }
 
 /// Imports the CA file for the database's certificate.
-fn import_ca(name: &str, tls: &Map<String, Value>, draft: &mut Draft) {
-    for (option, value) in tls.iter().filter(|(_, value)| !is_disabled(value)) {
-        let key = format!("{name}.{option}");
-        let is_path = |text: &&str| text.starts_with('/') && !text.contains('\n');
-        match &**option {
-            "server_ca_pem" | "server_ca_pem_file" | "server_ca" | "root_ca" => {
-                match value.as_str().filter(is_path) {
-                    Some(path) => draft.set("outbox.ca", path.into(), &key),
-                    None => draft.note_breaking(&key, CA_NEEDS_FILE),
-                }
-            }
-            "cert_pem" | "cert_pem_file" | "cert" => draft.note_breaking(&key, CLIENT_CERTIFICATE),
-            _ => {}
-        }
+fn import_ca(setting: &OldSetting, draft: &mut Draft) {
+    match setting.value.as_str().filter(|text| text.starts_with('/') && !text.contains('\n')) {
+        Some(path) => draft.set("outbox.ca", path.into(), &setting.name),
+        None => draft.note_if_enabled(&setting.name, &setting.value, CA_NEEDS_FILE, true),
     }
 }

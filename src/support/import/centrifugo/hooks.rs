@@ -5,12 +5,17 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::draft::Draft;
-use super::old_config::{OldConfig, OldSetting};
-use super::tree::{Tree, insert};
-use super::values::{
-    ValueKind, convert, duration_from_toml, duration_to_toml, find_placeholder, is_disabled,
-    parse_string,
+use super::old_config::OldConfig;
+use super::v5_keys::v6_key;
+use crate::draft::Draft;
+use crate::equivalent::Equivalent::{NotNeeded, Unsupported};
+use crate::equivalent::Equivalents;
+use crate::keys::OldKeys;
+use crate::keys::OldSetting;
+use crate::placeholder::is_placeholder_secret;
+use crate::tree::{Tree, insert};
+use crate::values::{
+    ValueKind, convert, duration_from_toml, duration_to_toml, is_disabled, parse_string,
 };
 
 /// The name by which version 6 refers to an event's own proxy.
@@ -41,6 +46,19 @@ const ALL_RPC: &str =
     "all methods that aren't built in go to `client.rpc_hook`, whatever their namespace";
 const EMULATED: &str = "headers that SDKs send in the connect command are forwarded only if the hook's `emulated_headers` lists them, as since Centrifugo 6.9";
 
+/// The options of a proxy that don't become fields of its hook.
+const OTHER_OPTIONS: Equivalents = &[
+    ("grpc.", NotNeeded),
+    ("grpc_cert_file", NotNeeded),
+    ("grpc_compression", NotNeeded),
+    ("grpc_credentials_key", NotNeeded),
+    ("grpc_credentials_value", NotNeeded),
+    ("grpc_metadata", NotNeeded),
+    ("http.status_to_code_transforms", Unsupported(NO_STATUS)),
+    ("http.tls.", Unsupported(NO_TLS)),
+    ("http_status_code_transforms", Unsupported(NO_STATUS)),
+];
+
 /// Imports all proxies that are in use.
 pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     let mut proxies = Proxies { source, hooks: Vec::new(), origins: Vec::new() };
@@ -68,6 +86,10 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
             );
         }
     }
+    let named = source.get("proxies").and_then(|setting| setting.value.as_array());
+    let names = named.into_iter().flatten().filter_map(|proxy| parse_string(proxy.get("name")?));
+    let names = names.map(|name| format!("proxies.{name}"));
+    draft.unneeded.extend(names.filter(|name| !proxies.origins.contains(name)));
     if !proxies.hooks.is_empty() {
         let Proxies { hooks, origins: names, .. } = proxies;
         extend_auth_timeout(&hooks, draft);
@@ -250,13 +272,11 @@ impl Proxies<'_> {
                 }
             }
         }
-        let http =
-            |option: &str| options.get("http")?.get(option).filter(|value| !is_disabled(value));
         let headers = options.get("http").and_then(|http| http.get("static_headers"));
         if let Some(raw_headers) = headers {
             let mut headers = toml::Table::new();
             for (name, value) in header_pairs(raw_headers) {
-                match parse_string(value).filter(|_| find_placeholder(value).is_none()) {
+                match parse_string(value).filter(|text| !is_placeholder_secret(text)) {
                     Some(text) => drop(headers.insert(name, text.into())),
                     None => draft.note_breaking(
                         &format!("{from}.http.static_headers.{name}"),
@@ -268,11 +288,13 @@ impl Proxies<'_> {
                 hook.insert("static_headers".to_owned(), toml::Value::Table(headers));
             }
         }
-        for (option, reason) in [("status_to_code_transforms", NO_STATUS), ("tls", NO_TLS)] {
-            if http(option).is_some() {
-                draft.note_breaking(&format!("{from}.http.{option}"), reason);
-            }
-        }
+        let keys = OldKeys::of_table(from, &options.clone().into());
+        keys.offer(|OldSetting { key, .. }| {
+            ["enabled", "endpoint", "name"].contains(&&**key)
+                || SAME_NAME.iter().any(|(option, _)| option == key)
+                || key.starts_with("http.static_headers")
+        });
+        keys.close(OTHER_OPTIONS, draft);
         let has_option = |option: &str| hook.contains_key(option);
         if self.source.version == 6 && has_option("http_headers") && !has_option("emulated_headers")
         {
@@ -298,8 +320,7 @@ impl Proxies<'_> {
         let own =
             [(format!("{event}_endpoint"), "endpoint"), (format!("{event}_timeout"), "timeout")];
         let all = shared.map(|(old, new)| (old.to_owned(), new)).into_iter().chain(own);
-        let setting =
-            |name: &str| self.source.settings.iter().find(|it| it.name == format!("proxy_{name}"));
+        let setting = |name: &str| self.source.get(&v6_key(&format!("proxy_{name}"))?);
         let mut options: Map<_, _> = all
             .filter_map(|(old, new)| Some((new.to_owned(), setting(&old)?.value.clone())))
             .collect();
@@ -332,9 +353,8 @@ impl Proxies<'_> {
     /// The settings of a section, as a tree.
     fn section_tree(&self, section: &str) -> Map<String, Value> {
         let mut tree = Map::new();
-        for setting in &self.source.settings {
-            let path = setting.key.strip_prefix(section).and_then(|rest| rest.strip_prefix('.'));
-            path.into_iter().for_each(|path| insert(&mut tree, path, &setting.value));
+        for (path, setting) in self.source.settings.section(section) {
+            insert(&mut tree, path, &setting.value);
         }
         tree
     }

@@ -17,11 +17,11 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 const YES: [&str; 8] = ["y", "Y", "yes", "Yes", "YES", "on", "On", "ON"];
 const NO: [&str; 8] = ["n", "N", "no", "No", "NO", "off", "Off", "OFF"];
 
-/// Parses all non-empty documents, as this version of Centrifugo does. The error says what is wrong and where.
-pub(super) fn parse(text: &str, version: u8) -> Result<Vec<Value>, String> {
+/// Parses all non-empty documents, with the booleans of YAML 1.1 if `yaml_1_1` is set. The error says what is wrong and where.
+pub(crate) fn parse(text: &str, yaml_1_1: bool) -> Result<Vec<Value>, String> {
     let (anchors, size) = (BTreeMap::new(), Size::default());
     let parser = Parser::new_from_str(text);
-    let mut reader = YamlReader { parser, anchors, size, line: 0, version };
+    let mut reader = YamlReader { parser, anchors, size, line: 0, yaml_1_1 };
     let mut documents = Vec::new();
     loop {
         match reader.next()? {
@@ -42,7 +42,7 @@ struct YamlReader<'a> {
     size: Size,
     /// The line on which the last event starts.
     line: usize,
-    version: u8,
+    yaml_1_1: bool,
 }
 
 /// The size of a value, including its children.
@@ -104,7 +104,7 @@ impl<'a> YamlReader<'a> {
                         self.line
                     ));
                 }
-                (anchor, scalar(&text, style, tag.as_deref(), self.version))
+                (anchor, scalar(&text, style, tag.as_deref(), self.yaml_1_1))
             }
             Event::SequenceStart(anchor, _) => (anchor, self.list(depth)?),
             Event::MappingStart(anchor, _) => (anchor, self.table(depth)?),
@@ -181,7 +181,7 @@ fn merged_tables(merged: Value) -> Vec<Map<String, Value>> {
 }
 
 /// A quoted scalar is a string. An unquoted one may also be a number, a boolean or null.
-fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, version: u8) -> Value {
+fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, yaml_1_1: bool) -> Value {
     if style != ScalarStyle::Plain || tag.is_some_and(|tag| tag.suffix == "str") {
         return text.into();
     }
@@ -200,8 +200,8 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, version: u8) -> Val
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
         "true" | "True" | "TRUE" => Value::Bool(true),
         "false" | "False" | "FALSE" => Value::Bool(false),
-        _ if version == 5 && YES.contains(&text) => Value::Bool(true),
-        _ if version == 5 && NO.contains(&text) => Value::Bool(false),
+        _ if yaml_1_1 && YES.contains(&text) => Value::Bool(true),
+        _ if yaml_1_1 && NO.contains(&text) => Value::Bool(false),
         _ => integer().or_else(|| number().map(Value::from)).unwrap_or_else(|| text.into()),
     }
 }
@@ -229,17 +229,17 @@ mod tests {
             "d": [{"e": "two\nlines\n"}, {}],
             "f": "7",
         });
-        assert_eq!(parse(text, 6), Ok(vec![expected]));
-        assert_eq!(parse("# nothing\n", 6), Ok(Vec::new()));
+        assert_eq!(parse(text, false), Ok(vec![expected]));
+        assert_eq!(parse("# nothing\n", false), Ok(Vec::new()));
         assert_eq!(
-            parse("---\na: 1\n---\n---\nb: 1_000", 6),
+            parse("---\na: 1\n---\n---\nb: 1_000", false),
             Ok(vec![json!({"a": 1}), json!({"b": 1000})])
         );
     }
 
     #[test]
     fn yes_is_true_for_version_5_and_a_string_for_version_6() {
-        let read = |version| parse("[yes, No, 'on', off]", version);
+        let read = |version| parse("[yes, No, 'on', off]", version == 5);
         assert_eq!(read(5), Ok(vec![json!([true, false, "on", false])]));
         assert_eq!(read(6), Ok(vec![json!(["yes", "No", "on", "off"])]));
     }
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn anchors_and_merge_keys_are_resolved() {
         let text = "base: &base {x: 1, y: 2}\none: {<<: *base, y: 3}\nboth: {<<: [*base, {z: 4}]}";
-        let read = &parse(text, 6).expect("valid")[0];
+        let read = &parse(text, false).expect("valid")[0];
         assert_eq!(read["one"], json!({"x": 1, "y": 3}));
         assert_eq!(read["both"], json!({"x": 1, "y": 2, "z": 4}));
     }
@@ -260,7 +260,7 @@ mod tests {
             ("a: 1\nb: “secret”", "line 2: typographic quotes"),
             ("a:\n  b:\u{a0}secret", "line 2: a no-break space"),
         ] {
-            let error = parse(text, 6).expect_err(text);
+            let error = parse(text, false).expect_err(text);
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -275,10 +275,10 @@ mod tests {
         };
         let mut text = "a: &a [1]\n".to_owned();
         ('b'..='j').zip('a'..).for_each(|(name, of)| text.push_str(&many(name, of)));
-        assert!(parse(&text, 6).expect_err("ten to the ninth").contains("values"));
+        assert!(parse(&text, false).expect_err("ten to the ninth").contains("values"));
         let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(1_000));
-        assert!(parse(&long, 6).expect_err("a hundred megabytes").contains("bytes of text"));
+        assert!(parse(&long, false).expect_err("a hundred megabytes").contains("bytes of text"));
         let deep = "[".repeat(100) + &"]".repeat(100);
-        assert!(parse(&deep, 6).expect_err("too deep").contains("levels"));
+        assert!(parse(&deep, false).expect_err("too deep").contains("levels"));
     }
 }

@@ -17,7 +17,7 @@ const COMMON_MISTAKES: [(&str, &str); 9] = [
 ];
 
 /// Parses JSON. The error says what is wrong and where, but contains no value, which might be a secret.
-pub(super) fn parse(text: &str) -> Result<Value, String> {
+pub(crate) fn parse(text: &str) -> Result<Value, String> {
     if text.trim().is_empty() {
         return Ok(Value::Null);
     }

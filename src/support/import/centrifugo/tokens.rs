@@ -3,9 +3,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use toml::{Table, Value};
 
-use super::draft::Draft;
-use super::old_config::{OldConfig, OldSetting};
-use super::values::{ValueKind, find_placeholder, is_disabled, parse_integer};
+use super::old_config::OldConfig;
+use crate::draft::Draft;
+use crate::keys::OldSetting;
+use crate::placeholder;
+use crate::values::{ValueKind, is_disabled, parse_integer};
 
 const SECRET: &str = "token.hmac_secret";
 const KEYS: &str = "token.keys";
@@ -38,12 +40,12 @@ const UNSUPPORTED: [(&str, &str); 4] = [
 /// Imports all token settings. `now` is the Unix time in seconds.
 pub(super) fn import(source: &OldConfig, now: i64, draft: &mut Draft) {
     let mut keys = VerificationKeys::default();
-    keys.import("client.token.", false, (source, now), draft);
+    keys.import("client.token", false, (source, now), draft);
     let subscription_only = source.get("client.subscription_token.enabled");
     if let Some(subscription_only) =
         subscription_only.filter(|subscription_only| !is_disabled(&subscription_only.value))
     {
-        keys.import("client.subscription_token.", true, (source, now), draft);
+        keys.import("client.subscription_token", true, (source, now), draft);
         draft.note(&subscription_only.name, CONNECT_KEYS_ALSO_ACCEPTED, false);
     }
     if !keys.keys.is_empty() {
@@ -71,20 +73,23 @@ impl VerificationKeys {
         (source, now): (&OldConfig, i64),
         draft: &mut Draft,
     ) {
-        let expires_at = source.get(&format!("{section}hmac_previous_secret_key_valid_until"));
+        let expires_at = source.get(&format!("{section}.hmac_previous_secret_key_valid_until"));
         let expires_at = expires_at.and_then(|expires_at| parse_integer(&expires_at.value));
         let is_expired = expires_at.is_some_and(|expires_at| 0 < expires_at && expires_at <= now);
-        let jwks = source.get(&format!("{section}jwks_public_endpoint"));
+        let jwks = source.get(&format!("{section}.jwks_public_endpoint"));
         let uses_jwks = jwks.is_some_and(|setting| !is_disabled(&setting.value));
-        for setting in source.settings.iter().filter(|setting| !is_disabled(&setting.value)) {
-            let Some(part) = setting.key.strip_prefix(section) else { continue };
+        let settings = source.settings.section(section).into_iter();
+        for (part, setting) in settings.filter(|(_, setting)| !is_disabled(&setting.value)) {
             let mut found = Vec::new();
             match part {
                 _ if uses_jwks && part.ends_with("_key") => {
                     draft.note(&setting.name, UNUSED_WITH_JWKS, false)
                 }
-                "hmac_previous_secret_key" if is_expired => {}
-                "hmac_previous_secret_key_valid_until" if is_expired => {}
+                "hmac_previous_secret_key" | "hmac_previous_secret_key_valid_until"
+                    if is_expired =>
+                {
+                    draft.unneeded.insert(setting.name.clone());
+                }
                 "hmac_secret_key" | "hmac_previous_secret_key" => {
                     let Some(secret) = read_secret(setting, draft) else { continue };
                     found.extend(longer_hmac_keys(&secret, setting, draft));
@@ -116,7 +121,7 @@ impl VerificationKeys {
 
 /// Returns the secret if it is long enough. Otherwise adds a note.
 fn read_secret(setting: &OldSetting, draft: &mut Draft) -> Option<String> {
-    let secret = draft.read_string(SECRET, setting)?;
+    let secret = draft.read_secret(SECRET, setting)?;
     let Some(allowed) = draft.schema.violated_rule(SECRET, &secret.as_str().into()) else {
         return Some(secret);
     };
@@ -133,8 +138,7 @@ fn longer_hmac_keys(
     setting: &OldSetting,
     draft: &mut Draft,
 ) -> Vec<(&'static str, String)> {
-    let matching =
-        LONGER_HMAC_ALGORITHMS.into_iter().filter(|(_, bytes)| secret.trim().len() >= *bytes);
+    let matching = LONGER_HMAC_ALGORITHMS.into_iter().filter(|(_, bytes)| secret.len() >= *bytes);
     let keys: Vec<_> = matching.map(|(algorithm, _)| (algorithm, secret.to_owned())).collect();
     if keys.len() < LONGER_HMAC_ALGORITHMS.len() {
         draft.note(&setting.name, SECRET_TOO_SHORT_FOR_HASH, false);
@@ -144,12 +148,14 @@ fn longer_hmac_keys(
 
 /// Imports a setting for the JWKS endpoint or for a required claim.
 fn import_verification_setting(part: &str, setting: &OldSetting, draft: &mut Draft) {
-    if part == "jwks_public_endpoint" && find_placeholder(&setting.value).is_some() {
+    if part == "jwks_public_endpoint" && placeholder::find(&setting.value).is_some() {
         draft.note_breaking(&setting.name, ONE_ISSUER);
     } else if let Some((_, key)) = EQUIVALENTS.iter().find(|(name, _)| *name == part) {
         draft.import_value(key, &setting.name, &setting.value, ValueKind::String);
     } else if let Some((_, reason)) = UNSUPPORTED.iter().find(|(name, _)| *name == part) {
         draft.note_breaking(&setting.name, reason);
+    } else if part == "insecure_skip_jwks_endpoint_safety_check" {
+        draft.unneeded.insert(setting.name.clone());
     }
 }
 

@@ -1,35 +1,13 @@
 //! Maps Centrifugo's settings, by their version 6 names, to their Orbweb equivalents. Channel options are in
 //! `channel_options`, and token settings in `tokens`.
-use super::draft::Draft;
-use super::old_config::OldSetting;
-use super::values::{ValueKind, is_disabled, parse_integer, parse_string};
-
-/// The Orbweb equivalent of a Centrifugo setting.
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Equivalent {
-    /// An Orbweb setting with the same meaning.
-    Same(&'static str, ValueKind),
-    /// Nothing is needed, or the setting only supports another listed setting.
-    NotNeeded,
-    /// Nothing is needed for these space-separated keys of a section whose feature Orbweb has, too. Centrifugo has no
-    /// other keys in the section.
-    KnownKeys(&'static str),
-    /// There is no equivalent, which affects clients or backends if the setting was used. Contains what to do instead.
-    Unsupported(&'static str),
-    /// There is no equivalent, but nothing breaks.
-    Differs(&'static str),
-    /// Only this value is supported.
-    OnlyValue(&'static str, &'static str),
-    /// A numeric Orbweb setting with the same meaning and this maximum, which is also its default.
-    SameUpTo(&'static str, i64, &'static str),
-    /// A numeric Orbweb setting whose value must be higher by this amount.
-    SamePlus(&'static str, i64),
-    /// Only numbers up to this one are supported.
-    OnlyUpTo(i64, &'static str),
-}
-use Equivalent::{
-    Differs, KnownKeys, NotNeeded, OnlyUpTo, OnlyValue, Same, SamePlus, SameUpTo, Unsupported,
+use crate::draft::Draft;
+use crate::equivalent::Equivalent::{
+    Custom, Differs, KnownKeys, NotNeeded, OnlyUpTo, OnlyValue, Same, SamePlus, SameUpTo,
+    Unsupported,
 };
+use crate::equivalent::{self, Equivalents};
+use crate::keys::OldSetting;
+use crate::values::ValueKind;
 
 const NO_UNI_TRANSPORT: &str = "Orbweb doesn't have this transport: connect to /connection/uni_sse or /connection/uni_websocket";
 const NO_FALLBACK_TRANSPORT: &str = "Orbweb doesn't have this transport: give the SDK `http_stream` or `sse` in addition to `websocket`";
@@ -47,8 +25,8 @@ const WEBSOCKET_KEYS: &str = "enabled disabled handler_prefix compression compre
 /// The note for payload formats.
 pub(super) const ANY_FORMAT: &str = "payloads aren't validated against a format: JSON clients send and receive JSON, others arbitrary bytes";
 
-/// Settings and sections. A name that ends with a dot matches all keys with that prefix. The longest match wins.
-const EQUIVALENTS: &[(&str, Equivalent)] = &[
+/// All settings and sections. Other modules read some of those that have no equivalent here.
+pub(super) const EQUIVALENTS: Equivalents = &[
     ("admin.", NotNeeded),
     (
         "admin.enabled",
@@ -62,6 +40,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         "channel.namespace_boundary",
         OnlyValue(":", "a colon ends the namespace in channel names: rename the channels"),
     ),
+    ("channel.private_prefix", NotNeeded),
     ("channel.proxy.", NotNeeded),
     ("channel.publication_data_format", Differs(ANY_FORMAT)),
     (
@@ -144,6 +123,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
             "the user id can't come from a header: sign a token for each user, with the key `token.hmac_secret`",
         ),
     ),
+    ("consumers", NotNeeded),
     ("controller.", NotNeeded),
     ("debug.", NotNeeded),
     ("debug.enabled", Differs("there are no profiling endpoints: /metrics reports the load")),
@@ -169,7 +149,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
             "errors change the HTTP status only for calls with the header `X-Centrifugo-Error-Mode: transport`: send it",
         ),
     ),
-    ("http_api.external", NotNeeded),
+    ("http_api.", KnownKeys("disabled external key")),
     (
         "http_api.handler_prefix",
         OnlyValue("/api", "the server API is at /api: change the URL in your backends"),
@@ -207,6 +187,7 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
         ),
     ),
     ("log.file", Differs("logs go to standard error: the service manager keeps them")),
+    ("log.level", Custom(import_log_level)),
     ("map_broker.", NotNeeded),
     ("node.", KnownKeys("gomaxprocs info_metrics_aggregate_interval")),
     ("node.name", Differs(NODE_NAME_OMITTED)),
@@ -253,93 +234,22 @@ const EQUIVALENTS: &[(&str, Equivalent)] = &[
     ("websocket.", KnownKeys(WEBSOCKET_KEYS)),
     ("websocket.disabled", Unsupported("WebSocket can't be disabled")),
     ("websocket.handler_prefix", OnlyValue("/connection/websocket", FIXED_PATH)),
+    ("websocket.message_size_limit", Custom(import_message_max)),
     ("webtransport.", NotNeeded),
     ("webtransport.enabled", Unsupported(NO_FALLBACK_TRANSPORT)),
 ];
 
-/// Settings that other modules import together with related ones.
-const HANDLED_SEPARATELY: [&str; 5] =
-    ["channel.private_prefix", "consumers", "http_api.disabled", "http_api.key", "log.level"];
-/// The largest `message_max`, in bytes.
-const MESSAGE_MAX: i64 = 256 << 10;
-
-/// The equivalent of a setting; `None` if Centrifugo has no setting of this name.
-fn equivalent_of(key: &str) -> Option<Equivalent> {
-    let is_match = |known: &str| key == known || (known.ends_with('.') && key.starts_with(known));
-    let matching = EQUIVALENTS.iter().filter(|(known, _)| is_match(known));
-    let (section, equivalent) = matching.max_by_key(|(known, _)| known.len())?;
-    let has = |parts: &str| parts.split(' ').any(|part| key.strip_prefix(section) == Some(part));
-    match *equivalent {
-        KnownKeys(parts) if !has(parts) => None,
-        equivalent => Some(equivalent),
-    }
-}
-
 /// Whether Centrifugo has a setting of this name.
 pub(super) fn is_known(key: &str) -> bool {
-    HANDLED_SEPARATELY.contains(&key) || equivalent_of(key).is_some()
+    equivalent::find(EQUIVALENTS, key).is_some()
 }
 
-/// Imports one setting. Returns false if Centrifugo has no setting of this name.
-pub(super) fn import(setting: &OldSetting, draft: &mut Draft) -> bool {
-    let OldSetting { name, key, value } = setting;
-    if HANDLED_SEPARATELY.contains(&&**key) {
-        return true;
-    }
-    let Some(equivalent) = equivalent_of(key) else { return false };
-    if key == "websocket.message_size_limit" {
-        import_message_max(setting, draft);
-        return true;
-    }
-    match equivalent {
-        Same(new_key, kind) => draft.import_value(new_key, name, value, kind),
-        NotNeeded | KnownKeys(_) => {}
-        Unsupported(reason) => draft.note_if_enabled(name, value, reason, true),
-        Differs(reason) => draft.note_if_enabled(name, value, reason, false),
-        OnlyValue(supported, reason) => {
-            if !is_disabled(value)
-                && parse_string(value).is_none_or(|value| value.trim_end_matches('/') != supported)
-            {
-                draft.note_breaking(name, reason);
-            }
-        }
-        SameUpTo(new_key, max, reason) => match parse_integer(value) {
-            Some(number) if number > max => draft.note_breaking(name, reason),
-            _ => draft.import_value(new_key, name, value, ValueKind::Integer),
-        },
-        SamePlus(new_key, extra) => match parse_integer(value) {
-            Some(number) if number > 0 => {
-                draft.set(new_key, number.saturating_add(extra).into(), name);
-            }
-            _ => draft.import_value(new_key, name, value, ValueKind::Integer),
-        },
-        OnlyUpTo(max, reason) => {
-            if parse_integer(value).is_none_or(|number| number > max) {
-                draft.note_breaking(name, reason);
-            }
-        }
-    }
-    true
-}
-
-/// Imports the size limit for client messages. Orbweb's limit also applies to the server API, so it is never lowered.
 fn import_message_max(setting: &OldSetting, draft: &mut Draft) {
-    let default = draft.schema.default_of("message_max").unwrap_or(MESSAGE_MAX);
-    let OldSetting { name, value, .. } = setting;
-    match parse_integer(value) {
-        Some(bytes) if bytes > MESSAGE_MAX => {
-            draft.set("message_max", MESSAGE_MAX.into(), name);
-            draft.note_breaking(name, "messages have at most 256 KiB: let clients send larger data in parts");
-        }
-        Some(bytes) if bytes > default => draft.set("message_max", bytes.into(), name),
-        Some(bytes) if bytes == default || bytes <= 0 => {}
-        Some(_) => draft.note(name, "clients may send up to 64 KiB: `message_max` limits the server API, too, so it wasn't lowered", false),
-        None => draft.import_value("message_max", name, value, ValueKind::Integer),
-    }
+    draft.import_message_max(setting, ValueKind::Integer);
 }
 
 /// Imports the log level. Two levels have different names in Orbweb.
-pub(super) fn import_log_level(setting: &OldSetting, draft: &mut Draft) {
+fn import_log_level(setting: &OldSetting, draft: &mut Draft) {
     match setting.value.as_str() {
         Some("none") => draft.set("log.level", "off".into(), &setting.name),
         Some("fatal") => draft.set("log.level", "error".into(), &setting.name),

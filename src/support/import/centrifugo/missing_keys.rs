@@ -1,8 +1,9 @@
 //! Warns that no client or backend could authenticate, because the file has no keys. Keys are often in environment
 //! variables that are set elsewhere.
-use super::draft::Draft;
+use super::legacy::SUBSCRIBE_NOT_ALLOWED;
 use super::old_config::OldConfig;
-use super::values::is_disabled;
+use crate::draft::Draft;
+use crate::values::is_disabled;
 
 /// Settings that let clients connect.
 const CLIENT_AUTH_SETTINGS: [&str; 5] = [
@@ -35,5 +36,15 @@ pub(super) fn note(source: &OldConfig, draft: &mut Draft) {
                 "{consequence}, because the key is missing: set `{key}` in the new file, or import again where the variable {variable} is set"
             ));
         }
+    }
+    let grants_subscribe = |key: &String| {
+        ["allow_subscribe_for_client", "subscribe_hook"].iter().any(|it| key.ends_with(it))
+    };
+    if source.version == 5 && !draft.assignments.keys().any(grants_subscribe) {
+        draft.note(
+            "who may subscribe",
+            &format!("`allow_subscribe_for_client` is {SUBSCRIBE_NOT_ALLOWED}"),
+            false,
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! Distinguishes an Orbweb configuration from a Centrifugo one. Both have sections such as `client`.
 use serde_json::Value;
 
-use super::schema::Schema;
 use super::settings;
-use super::tree::Tree;
 use super::v5_keys::{is_section, v6_key};
+use crate::schema::Schema;
+use crate::tree::Tree;
 
 pub(super) const ALREADY_ORBWEB: &str =
     "it is already an Orbweb configuration: `orbweb config check` checks it";

@@ -1,35 +1,22 @@
 //! A Centrifugo configuration with the keys of version 6. `normalize` builds it, and the importers read it.
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
-use super::tree::Tree;
 use super::v5_keys::v5_option;
-use super::values::is_disabled;
+use crate::keys::{OldKeys, OldSetting};
+use crate::tree::Tree;
+use crate::values::is_disabled;
 
 /// Sections that clients or backends depend on to connect or do anything.
 const ESSENTIAL: [&str; 4] = ["channel", "client", "http_api", "rpc"];
-/// The note for keys that neither version documents.
-pub(super) const UNKNOWN_KEY: &str =
-    "left out, because Centrifugo 5 and 6 have no such key: is it misspelled?";
 const V6_ONLY: &str = "only version 6 reads this, and the other keys are for version 5: left out";
-
-/// A setting other than a channel option.
-#[derive(Clone, PartialEq, Debug)]
-pub(super) struct OldSetting {
-    /// The dotted key as written in the file, or the name of the environment variable.
-    pub(super) name: String,
-    /// The key in version 6.
-    pub(super) key: String,
-    pub(super) value: Value,
-}
 
 /// A Centrifugo configuration, normalized to the keys of version 6.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct OldConfig {
     /// 5 or 6; files of older versions are treated as version 5.
     pub(super) version: u8,
-    pub(super) settings: Vec<OldSetting>,
+    /// The settings other than channel options.
+    pub(super) settings: OldKeys,
     /// Options of channels without a namespace, by their version 6 names.
     pub(super) without_namespace: Tree,
     pub(super) namespaces: Vec<Tree>,
@@ -64,15 +51,15 @@ impl OldConfig {
     /// The keys that only the other version reads, each with a note and whether ignoring it is breaking.
     pub(super) fn ignored(&self) -> impl Iterator<Item = (&str, String, bool)> {
         self.ignored.iter().map(|OldSetting { name, key, value }| {
-            let breaking = is_essential(key) && !is_disabled(value) && self.get(key).is_none();
+            let breaking = is_essential(key) && !is_disabled(value) && !self.settings.has(key);
             let reason = if self.version == 5 { V6_ONLY.to_owned() } else { renamed_note(key) };
             (&**name, reason, breaking)
         })
     }
 
-    /// Looks up a setting by its version 6 key.
+    /// Reads a setting by its version 6 key.
     pub(super) fn get(&self, key: &str) -> Option<&OldSetting> {
-        self.settings.iter().find(|setting| setting.key == key)
+        self.settings.get(key)
     }
 
     /// The key prefix of a namespace, or of the channels without one.

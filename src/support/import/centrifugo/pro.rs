@@ -1,7 +1,8 @@
 //! The keys that only Centrifugo PRO has, by their version 6 names. Orbweb doesn't have most of these features.
-use super::draft::Draft;
-use super::old_config::{OldConfig, OldSetting};
-use super::values::is_disabled;
+use super::old_config::OldConfig;
+use crate::draft::Draft;
+use crate::keys::OldSetting;
+use crate::values::is_disabled;
 
 /// The note for a feature that Orbweb lacks.
 const FEATURE: &str = "a Centrifugo PRO feature that Orbweb doesn't have";
@@ -112,6 +113,8 @@ pub(super) fn import(setting: &OldSetting, source: &OldConfig, draft: &mut Draft
     if enabled.is_none_or(|enabled| !is_disabled(&enabled.value)) {
         let name = setting.name.rsplitn(levels + 1, '.').last().unwrap_or(&setting.name);
         draft.note_if_enabled(name, &setting.value, reason, breaking);
+    } else if !is_disabled(&setting.value) {
+        draft.unneeded.insert(setting.name.clone());
     }
     true
 }

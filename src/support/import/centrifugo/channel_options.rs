@@ -3,16 +3,16 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::draft::Draft;
 use super::hooks::proxy_for;
-use super::old_config::{KeyPrefix, UNKNOWN_KEY, renamed_note};
+use super::old_config::{KeyPrefix, renamed_note};
 use super::settings::ANY_FORMAT;
-use super::tree::Tree;
 use super::v5_keys::v6_option;
-use super::values::{
+use super::{legacy, pro};
+use crate::draft::Draft;
+use crate::tree::Tree;
+use crate::values::{
     duration_to_toml, is_disabled, parse_bool, parse_go_duration, parse_integer, parse_string,
 };
-use super::{legacy, pro};
 
 /// Options with the same name and meaning in Orbweb, each with its prerequisite.
 const SAME_NAME: [(&str, Prerequisite); 13] = [
@@ -117,8 +117,11 @@ pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft:
         };
         if is_met && group.is_true(option) {
             group.set(option, true, option);
+        } else if !is_met {
+            group.list_unneeded(&[option]);
         }
     }
+    group.list_unneeded(&["delta_publish", "history_meta_ttl", "map", "shared_poll"]);
     if group.is_enabled("allowed_delta_types") {
         // There is only one delta type. Orbweb applies it to all publications of the channel, regardless of
         // `delta_publish`.
@@ -127,6 +130,13 @@ pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft:
     group.import_join_leave(presence);
     if history {
         group.import_recovery();
+    } else {
+        group.list_unneeded(&[
+            "force_recovery",
+            "allow_recovery",
+            "force_positioning",
+            "allow_positioning",
+        ]);
     }
     group.note_unsupported();
     let has_legacy = options.keys().any(|option| legacy::current_option(option).is_some());
@@ -180,6 +190,14 @@ impl ChannelGroup<'_> {
 
     fn note(&mut self, option: &str, reason: &str, breaking: bool) {
         self.draft.note(&self.key_prefix.key(option), reason, breaking);
+    }
+
+    fn list_unneeded(&mut self, options: &[&str]) {
+        for option in options {
+            if self.is_enabled(option) {
+                self.draft.unneeded.insert(self.key_prefix.key(option));
+            }
+        }
     }
 
     /// The value of an option, or the default if it is unset. Adds a note and returns `None` if the value is invalid.
@@ -295,7 +313,7 @@ impl ChannelGroup<'_> {
             } else if let Some(current_name) = legacy::current_option(option) {
                 self.note(option, &legacy::note(current_name), !is_disabled(value));
             } else {
-                self.note(option, UNKNOWN_KEY, !is_disabled(value));
+                self.draft.note_unknown(&self.key_prefix.key(option), value);
             }
         }
     }

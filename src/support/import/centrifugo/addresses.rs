@@ -1,20 +1,20 @@
 //! Imports the client and admin listen addresses, and their TLS and compression settings.
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
-use super::draft::Draft;
-use super::old_config::{OldConfig, OldSetting};
-use super::values::{ValueKind, is_disabled, parse_integer, parse_string};
+use super::old_config::OldConfig;
+use crate::draft::Draft;
+use crate::keys::OldSetting;
+use crate::listen::{self, parse_ip, parse_port};
+use crate::values::{ValueKind, is_disabled, parse_string};
 
 /// Centrifugo's default port.
 const PORT_DEFAULT: u16 = 8000;
 /// Longer strings are inline certificates or keys, not paths.
 const PATH_BYTES_MAX: usize = 255;
-const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// Settings that enable admin endpoints.
 const ADMIN_ENDPOINTS: [&str; 2] = ["admin.enabled", "prometheus.enabled"];
 /// The usual admin port, and a fallback in case clients use that port.
 const ADMIN_PORTS: [u16; 2] = [9000, 9001];
-const ADMIN_ENDPOINTS_EXPOSED: &str = "it also serves /admin and /metrics, and /metrics needs no key: if others can reach the port, set `admin_listen`, which moves them and the server API to a separate port";
 const NO_TLS: &str = "`admin_listen`, which serves the server API, metrics and health checks, has no TLS: call it over http://, and keep it on a private network";
 const NO_CLIENT_CA: &str = "Orbweb doesn't request client certificates, so anyone can try to connect: verify them in a proxy";
 
@@ -34,17 +34,7 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
         setting.filter(|setting| !is_disabled(&setting.value))
     };
     let (host, port) = (setting("address"), setting("port"));
-    let address = SocketAddr::new(
-        host.map_or(ANY_ADDRESS, |host| parse_ip(host, draft)),
-        port.map_or(PORT_DEFAULT, |port| parse_port(port, draft)),
-    );
-    let names: Vec<&str> =
-        [host, port].into_iter().flatten().map(|setting| &*setting.name).collect();
-    let names = match names.is_empty() {
-        true => "Centrifugo's default".to_owned(),
-        false => names.join(", "),
-    };
-    draft.set("listen", address.to_string().into(), &names);
+    let address = listen::import(host, port, PORT_DEFAULT, draft);
     let (admin, from) = match admin_address(source, address, draft) {
         Some((admin, from)) => (admin, from),
         None => {
@@ -81,7 +71,7 @@ fn admin_address<'a>(
     let first = port.or(host)?;
     let admin = SocketAddr::new(
         host.map_or(clients.ip(), |host| parse_ip(host, draft)),
-        port.map_or(clients.port(), |port| parse_port(port, draft)),
+        port.map_or(clients.port(), |port| parse_port(port, PORT_DEFAULT, draft)),
     );
     let any_unspecified = [admin, clients].iter().any(|it| it.ip().is_unspecified());
     let is_shared =
@@ -107,8 +97,8 @@ fn separate_admin_address(
 
 /// Notes endpoints that become publicly reachable, although Centrifugo serves them only if they are enabled.
 fn note_exposed_endpoints(source: &OldConfig, clients: SocketAddr, draft: &mut Draft) {
-    if !clients.ip().is_loopback() && ADMIN_ENDPOINTS.iter().any(|key| source.get(key).is_none()) {
-        draft.note("the port for clients", ADMIN_ENDPOINTS_EXPOSED, false);
+    if ADMIN_ENDPOINTS.iter().any(|key| source.get(key).is_none()) {
+        listen::note_admin_endpoints(clients, draft);
     }
 }
 
@@ -146,25 +136,4 @@ fn import_certificate(source: &OldConfig, draft: &mut Draft) {
             _ => draft.import_value(key, &file.name, &file.value, ValueKind::String),
         }
     }
-}
-
-/// Parses a host as an IP address. The only host name with a known address is localhost.
-fn parse_ip(setting: &OldSetting, draft: &mut Draft) -> IpAddr {
-    let host = parse_string(&setting.value).unwrap_or_default();
-    let host = host.trim().trim_matches(['[', ']']);
-    host.parse().unwrap_or_else(|_| {
-        if host != "localhost" {
-            let reason = "a node needs an IP address to listen on: put it in place of 127.0.0.1, which only this machine can reach";
-            draft.note_breaking(&setting.name, reason);
-        }
-        Ipv4Addr::LOCALHOST.into()
-    })
-}
-
-fn parse_port(setting: &OldSetting, draft: &mut Draft) -> u16 {
-    let port = parse_integer(&setting.value).and_then(|port| u16::try_from(port).ok());
-    port.unwrap_or_else(|| {
-        draft.note_breaking(&setting.name, "it isn't a port number, so the default port is used");
-        PORT_DEFAULT
-    })
 }

@@ -1,0 +1,294 @@
+//! Reads the array that a PHP configuration file returns, without running PHP. It evaluates literals, and the functions
+//! that such files usually call. Any other expression becomes a placeholder, which is reported if its key matters.
+mod tokens;
+
+use serde_json::Value;
+
+use self::tokens::{Token, tokenize};
+use crate::keys::{OldKeys, OldSetting};
+use crate::placeholder;
+use crate::values::{is_disabled, parse_string};
+
+/// Maximum nesting depth. Real files have fewer than ten levels.
+const DEPTH_MAX: usize = 32;
+/// Maximum number of bytes that function calls add to a file. Otherwise many calls could repeat a long variable.
+const LOOKED_UP_BYTES_MAX: usize = 1 << 20;
+/// The tokens that end an expression.
+const DELIMITERS: [&str; 5] = [",", "]", ")", "=>", ";"];
+
+/// Looks up the first argument of a call of `env`, `getenv` or `config`; `None` if it isn't set.
+pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<OldSetting>;
+
+/// Parses a file into its keys. A value from `lookup` keeps its name. The error says what is wrong and where.
+pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<OldKeys, String> {
+    let tokens = tokenize(text)?;
+    let start = tokens.iter().position(|(token, _)| token.is("return"));
+    let start = start.ok_or("it is PHP, but returns no array of settings")?;
+    let mut parser = Parser { tokens: &tokens[start + 1..], lookup, budget: LOOKED_UP_BYTES_MAX };
+    let Expression::Array(entries) = parser.expression(0)? else {
+        return Err("it is PHP, but returns no literal array of settings".to_owned());
+    };
+    let mut keys = OldKeys::default();
+    entries.into_iter().for_each(|(key, entry)| entry.add_to(key, &mut keys));
+    Ok(keys)
+}
+
+enum Expression {
+    /// A value, and its name if it was looked up.
+    Known(Value, Option<String>),
+    Array(Vec<(String, Expression)>),
+    /// An expression in this line that only PHP can evaluate.
+    Unknown(usize),
+}
+
+impl Expression {
+    fn add_to(self, key: String, keys: &mut OldKeys) {
+        let name = self.name().unwrap_or(&key).to_owned();
+        match self {
+            Self::Array(entries) if !is_list_of_values(&entries) => {
+                for (part, entry) in entries {
+                    entry.add_to(format!("{key}.{part}"), keys);
+                }
+            }
+            other => keys.set(OldSetting { name, key, value: other.into_value() }),
+        }
+    }
+
+    fn name(&self) -> Option<&str> {
+        match self {
+            Self::Known(_, name) => name.as_deref(),
+            _ => None,
+        }
+    }
+
+    fn into_value(self) -> Value {
+        match self {
+            Self::Known(value, _) => value,
+            Self::Array(entries) => entries.into_iter().map(|(_, it)| it.into_value()).collect(),
+            Self::Unknown(line) => placeholder::for_php_code(line).into(),
+        }
+    }
+
+    fn text(&self) -> Option<String> {
+        match self {
+            Self::Known(value, _) => parse_string(value),
+            _ => None,
+        }
+    }
+}
+
+fn is_list_of_values(entries: &[(String, Expression)]) -> bool {
+    let mut entries = entries.iter().enumerate();
+    entries
+        .all(|(index, (key, it))| *key == index.to_string() && !matches!(it, Expression::Array(_)))
+}
+
+struct Parser<'a> {
+    /// The remaining tokens, each with its line.
+    tokens: &'a [(Token, usize)],
+    lookup: Lookup<'a>,
+    /// How many more bytes lookups may add.
+    budget: usize,
+}
+
+impl<'a> Parser<'a> {
+    /// Parses up to the next delimiter.
+    fn expression(&mut self, depth: usize) -> Result<Expression, String> {
+        let line = self.line();
+        if depth > DEPTH_MAX {
+            return Err(format!("line {line}: it has more than {DEPTH_MAX} levels"));
+        }
+        let first = self.operand(depth)?;
+        let is_fallback_needed: fn(&Value) -> bool = match () {
+            () if self.is_at_delimiter() => return Ok(first),
+            () if self.accept("??") => Value::is_null,
+            () if self.accept("?:") => is_disabled,
+            () => return self.skip_expression().map(|()| Expression::Unknown(line)),
+        };
+        let fallback = self.expression(depth + 1)?;
+        Ok(match first {
+            Expression::Known(value, _) if is_fallback_needed(&value) => fallback,
+            first => first,
+        })
+    }
+
+    fn operand(&mut self, depth: usize) -> Result<Expression, String> {
+        // A cast changes nothing, because settings may be written as strings anyway.
+        while let [(open, _), (kind, _), (close, _), rest @ ..] = self.tokens
+            && open.is("(")
+            && ["int", "bool", "string"].iter().any(|it| kind.is(it))
+            && close.is(")")
+        {
+            self.tokens = rest;
+        }
+        let line = self.line();
+        if self.is_at_delimiter() {
+            return Err(format!("line {line}: a value is missing"));
+        }
+        Ok(match self.next()? {
+            Token::Literal(value) => Expression::Known(value.clone(), None),
+            token if token.is("[") => Expression::Array(self.entries("]", depth)?),
+            token if token.is("(") => self.call("", line, depth)?,
+            Token::Word(function) if self.accept("(") => self.call(function, line, depth)?,
+            _ => Expression::Unknown(line),
+        })
+    }
+
+    /// Parses the arguments of a call, and evaluates it.
+    fn call(&mut self, function: &str, line: usize, depth: usize) -> Result<Expression, String> {
+        let arguments = self.entries(")", depth)?;
+        let function = function.trim_start_matches('\\').to_ascii_lowercase();
+        if function == "array" {
+            return Ok(Expression::Array(arguments));
+        }
+        let mut arguments = arguments.into_iter().map(|(_, argument)| argument);
+        let (first, second) = (arguments.next(), arguments.next());
+        let evaluated = match &*function {
+            "" => first,
+            "env" | "getenv" | "config" => {
+                first.and_then(|name| self.look_up(&name.text()?, second))
+            }
+            "explode" => first.zip(second).and_then(|(separator, text)| explode(&separator, &text)),
+            _ => None,
+        };
+        Ok(evaluated.unwrap_or(Expression::Unknown(line)))
+    }
+
+    fn look_up(&mut self, name: &str, default: Option<Expression>) -> Option<Expression> {
+        let Some(OldSetting { name, value, .. }) = (self.lookup)(name) else {
+            return Some(default.unwrap_or(Expression::Known(Value::Null, Some(name.to_owned()))));
+        };
+        self.budget = self.budget.checked_sub(value.to_string().len())?;
+        Some(Expression::Known(value, Some(name)))
+    }
+
+    /// Parses entries up to the closing bracket. An entry without a key gets its index.
+    fn entries(&mut self, close: &str, depth: usize) -> Result<Vec<(String, Expression)>, String> {
+        let mut entries = Vec::new();
+        while !self.accept(close) {
+            let line = self.line();
+            let first = self.expression(depth + 1)?;
+            entries.push(match self.accept("=>") {
+                true => {
+                    let key = first.text().unwrap_or_else(|| placeholder::for_php_code(line));
+                    (key, self.expression(depth + 1)?)
+                }
+                false => (entries.len().to_string(), first),
+            });
+            if !self.accept(",") && !self.is_at(close) {
+                return Err(format!("line {}: expected a comma or `{close}`", self.line()));
+            }
+        }
+        Ok(entries)
+    }
+
+    fn skip_expression(&mut self) -> Result<(), String> {
+        let mut depth = 0_usize;
+        while depth > 0 || !self.is_at_delimiter() {
+            match self.next()? {
+                token if ["(", "[", "{"].iter().any(|it| token.is(it)) => depth += 1,
+                token if [")", "]", "}"].iter().any(|it| token.is(it)) => {
+                    depth = depth.saturating_sub(1);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<&'a Token, String> {
+        let ((token, _), rest) = self.tokens.split_first().ok_or("it ends within its array")?;
+        self.tokens = rest;
+        Ok(token)
+    }
+
+    fn accept(&mut self, word: &str) -> bool {
+        self.is_at(word) && self.next().is_ok()
+    }
+
+    fn is_at(&self, word: &str) -> bool {
+        self.tokens.first().is_some_and(|(token, _)| token.is(word))
+    }
+
+    fn is_at_delimiter(&self) -> bool {
+        DELIMITERS.iter().any(|it| self.is_at(it))
+    }
+
+    fn line(&self) -> usize {
+        self.tokens.first().map_or(0, |(_, line)| *line)
+    }
+}
+
+fn explode(separator: &Expression, text: &Expression) -> Option<Expression> {
+    let separator = separator.text().filter(|separator| !separator.is_empty())?;
+    let parts = text.text()?.split(&separator).map(Value::from).collect();
+    Some(Expression::Known(parts, text.name().map(str::to_owned)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn evaluate(expression: &str) -> Result<(String, Value), String> {
+        let lookup = |name: &str| (name == "SET").then(|| OldSetting::new(name, "a,b".into()));
+        let text = format!("<?php\nuse A\\B; // return 1\nreturn ['k' => {expression}, 'l' => 1];");
+        let keys = parse(&text, &lookup)?;
+        assert!(keys.get("l").is_some(), "{expression}");
+        let setting = keys.iter().next().expect("a key");
+        Ok((setting.name.clone(), setting.value.clone()))
+    }
+
+    #[test]
+    fn literals_and_usual_calls_are_evaluated() {
+        for (expression, name, value) in [
+            (r"'a\'b\\c\d' /* , */", "k", json!(r"a'b\c\d")),
+            (r#""a\"\$b" # ,"#, "k", json!("a\"$b")),
+            ("10_000", "k", json!(10_000)),
+            ("-1", "k", json!(-1)),
+            ("TRUE", "k", json!(true)),
+            ("['a', 'b',]", "k", json!(["a", "b"])),
+            ("array('x' => [['y' => 1]])", "k.x.0.y", json!(1)),
+            ("env('SET', 1)", "SET", json!("a,b")),
+            ("(int) env('UNSET', 8080)", "k", json!(8080)),
+            ("getenv('UNSET') ?: 'x'", "k", json!("x")),
+            ("env('UNSET')", "UNSET", json!(null)),
+            ("explode(',', env('SET'))", "SET", json!(["a", "b"])),
+        ] {
+            let found = evaluate(&format!("{expression}\n"));
+            assert_eq!(found, Ok((name.to_owned(), value)), "{expression}");
+        }
+    }
+
+    #[test]
+    fn other_expressions_become_placeholders() {
+        for expression in [
+            "'a' . 'b'",
+            "\"a$b\"",
+            "\"\\x41\"",
+            "010",
+            "$secret",
+            "A::class",
+            "trim(file_get_contents('/a'))",
+            "env('SET') === 'a' ? [1, 2] : f(3, 4)",
+        ] {
+            let value = evaluate(expression).expect(expression).1;
+            assert_eq!(value, placeholder::for_php_code(3), "{expression}");
+        }
+    }
+
+    #[test]
+    fn syntax_errors_name_their_line() {
+        for (expression, expected) in [
+            ("[1, 2)", "line 3: expected a comma or `]`"),
+            ("/* 1", "line 3: the comment isn't closed"),
+            ("‘a’", "line 3: typographic quotes"),
+            ("", "line 3: a value is missing"),
+            (&"[".repeat(100), "line 3: it has more than 32 levels"),
+        ] {
+            let error = evaluate(expression).expect_err(expression);
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

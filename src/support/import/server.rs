@@ -1,0 +1,121 @@
+//! Detects which server a file configures. An application's files often mention several, such as one that it used before.
+use crate::centrifugo::reads_variable;
+use crate::deployment::starts;
+use crate::draft::Draft;
+use crate::formats::dotenv::{Dialect, EnvFile};
+use crate::formats::php;
+use crate::pusher::soketi;
+use crate::source_file::SourceFile;
+use crate::values::EnvVars;
+
+const OTHER_PHP: &str = "it is neither Reverb's config/reverb.php nor webman's config/plugin/webman/push/app.php: import one of them, or the application's .env";
+
+/// A server whose configuration can be imported.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Server {
+    Centrifugo,
+    Reverb,
+    Soketi,
+    Pusher,
+    Webman,
+}
+use Server::{Centrifugo, Pusher, Reverb, Soketi, Webman};
+
+impl Server {
+    /// Detects the server, and adds a note on the settings of other servers in the file.
+    pub(crate) fn detect(
+        file: &SourceFile,
+        environment: &EnvVars,
+        draft: &mut Draft,
+    ) -> Result<Self, String> {
+        let server = match () {
+            () if file.is_php() => Self::of_php(file)?,
+            () if file.is_env_file() => Self::of_env_file(file, environment, draft),
+            () => Self::of_tree(file, draft),
+        };
+        draft.server = server.name().to_owned();
+        Ok(server)
+    }
+
+    fn of_php(file: &SourceFile) -> Result<Self, String> {
+        let keys = php::parse(&file.text, &|_| None)?;
+        match () {
+            () if keys.has("app_key") => Ok(Webman),
+            () if keys.iter().any(|setting| setting.key.starts_with("apps.")) => Ok(Reverb),
+            () => Err(OTHER_PHP.to_owned()),
+        }
+    }
+
+    /// Laravel's broadcast driver decides. Without one, the first server that has settings wins.
+    fn of_env_file(file: &SourceFile, environment: &EnvVars, draft: &mut Draft) -> Self {
+        let file = EnvFile::parse(&file.text, Dialect::Laravel, environment);
+        let is_set = |name: &&str| file.variables.get(*name).is_none_or(|it| !it.is_empty());
+        let names: Vec<&str> = file.names().filter(is_set).collect();
+        let is_configured = |server: &Self| match server {
+            Centrifugo => names.iter().any(|name| reads_variable(name)),
+            Pusher => names.contains(&"PUSHER_APP_KEY"),
+            _ => names.iter().any(|name| name.starts_with(server.prefix())),
+        };
+        let all = [Centrifugo, Reverb, Soketi, Pusher];
+        let driver = ["BROADCAST_CONNECTION", "BROADCAST_DRIVER"].map(|it| file.variables.get(it));
+        let driver = driver.into_iter().flatten().next().map(|it| it.to_ascii_lowercase());
+        let of_driver: &[Self] = match driver.as_deref().unwrap_or_default() {
+            "reverb" => &[Reverb],
+            "pusher" | "soketi" => &[Soketi, Pusher, Reverb],
+            other if other.starts_with("centrifug") => &[Centrifugo],
+            _ => &[],
+        };
+        let chosen = of_driver.iter().copied().find(is_configured);
+        let server = chosen.or_else(|| all.into_iter().find(is_configured)).unwrap_or(Centrifugo);
+        // soketi's applications use the variables of Pusher.
+        for other in all.into_iter().filter(|it| *it != server && (server, *it) != (Soketi, Pusher))
+        {
+            let is_ambiguous = chosen.is_none() && is_configured(&other);
+            for name in names.iter().filter(|name| name.starts_with(other.prefix())) {
+                draft.note(name, &server.left_out(), is_ambiguous);
+            }
+        }
+        server
+    }
+
+    /// A file that can't be parsed is left to Centrifugo's importer, which reports why.
+    fn of_tree(file: &SourceFile, draft: &mut Draft) -> Self {
+        let Ok(tree) = file.tree(false, |_| false) else { return Centrifugo };
+        if soketi::is_config(&tree, &file.name) {
+            return Soketi;
+        }
+        let all = [Centrifugo, Soketi, Reverb];
+        let mut started = all.into_iter().filter(|server| starts(&tree, server.name()));
+        let mentioned = || all.into_iter().find(|server| file.text.contains(server.prefix()));
+        let server = started.next().or_else(mentioned).unwrap_or(Centrifugo);
+        for other in started {
+            draft.note_breaking(&format!("the container of {}", other.name()), &server.left_out());
+        }
+        server
+    }
+
+    fn left_out(self) -> String {
+        format!("left out, because the file was imported as the configuration of {}", self.name())
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Centrifugo => "Centrifugo",
+            Reverb => "Reverb",
+            Soketi => "soketi",
+            Pusher => "Pusher",
+            Webman => "webman/push",
+        }
+    }
+
+    /// What the names of the server's variables begin with.
+    pub(crate) fn prefix(self) -> &'static str {
+        match self {
+            Centrifugo => "CENTRIFUGO_",
+            Reverb => "REVERB_",
+            Soketi => "SOKETI_",
+            Pusher => "PUSHER_",
+            Webman => "WEBMAN_",
+        }
+    }
+}
