@@ -124,7 +124,9 @@ class RecoveringClient:
                 self.node = node
                 await self._subscribe(*self.channels)
                 async for message in raw.messages():
-                    await self._handle(message)
+                    # A failed send must not discard the responses that arrived before the close.
+                    with contextlib.suppress(websockets.ConnectionClosed):
+                        await self._handle(message)
             finally:
                 self._on_disconnect()
 
