@@ -101,7 +101,7 @@ async def test_pages_with_echo_whisper_and_see_presence() -> None:
         await admin.get_by_role("link", name="Find").click()
         await admin.fill("#name", "shop:presence-room")
         await admin.press("#name", "Enter")
-        for text in ("2 subscribers: 1 on n1, 1 on n2", "<b>bo</b>", "<i>new</i>"):
+        for text in ("2 subscribers: 1 on n1, 1 on n2", "<b>bo</b>", "no history"):
             await expect(admin.locator("#found")).to_contain_text(text)
         await bo.close()
         await expect(ann.locator("#here")).to_have_text("ann")
