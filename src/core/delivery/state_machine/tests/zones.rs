@@ -58,7 +58,13 @@ fn the_only_follower_in_another_zone_is_substituted_from_another_zone() {
 #[test]
 fn values_are_served_after_the_loss_of_a_zone() {
     let (mut mesh, [owner, follower, third, ..]) = nodes_in_zones(key().slot(SLOTS), "aabbc");
-    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+    // The follower in the owner's zone is the first that could join the replica set.
+    mesh.partitioned = vec![third];
+    let number = mesh.start_request(owner, alice(), lock("a"));
+    mesh.run(50);
+    mesh.partitioned.clear();
+    mesh.run(2_000);
+    assert_eq!(mesh.replies.remove(&number).map(is_granted), Some(Ok(true)));
     run_without(&mut mesh, &[owner, follower], 2_000);
     assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
 }
