@@ -15,6 +15,7 @@ pub(crate) mod in_order;
 pub(crate) mod jobs;
 pub(crate) mod linearizable;
 pub(crate) mod lost_positions;
+pub(crate) mod members;
 pub(crate) mod no_duplicates;
 pub(crate) mod on_close;
 pub(crate) mod online_status;

@@ -14,6 +14,7 @@ use crate::checkers::publication_events::PublicationEvents;
 use crate::checkers::user_records::UserWrites;
 use crate::checkers::values::{Counter, LockChecker, PersistentValues};
 use crate::checkers::webhook_events::EventIds;
+use crate::world::collection_workload::{CollectionCall, CollectionChecks};
 
 /// The options of most channels of a run, the *retained* channels: their histories outlast the run.
 pub(crate) const RETAINED: ChannelOptions = ChannelOptions {
@@ -57,6 +58,8 @@ pub(crate) enum PendingRequest {
     History { channel: Channel, acknowledged: usize, requested_at: u64 },
     /// A request of the value workload.
     Value(ValueOp),
+    /// A request of the collection workload, with the number of its group of keys.
+    Collection(usize, CollectionCall),
     /// An operation in one of the recorded histories of values.
     Recorded { history: usize, call: usize },
 }
@@ -180,6 +183,7 @@ pub(crate) struct Clients {
     pub(crate) locks: BTreeMap<usize, LockChecker>,
     pub(crate) persistent_values: PersistentValues,
     pub(crate) jobs: JobChecker,
+    pub(crate) collections: BTreeMap<usize, CollectionChecks>,
     /// Operations on values that are checked for linearizability.
     pub(crate) histories: BTreeMap<usize, ValueHistory>,
     /// History removals.
@@ -238,6 +242,8 @@ impl Clients {
         self.removals.unacknowledge_since(at);
         self.persistent_values.acknowledged.retain(|_, acknowledged| *acknowledged < at);
         self.jobs.acknowledged.retain(|_, acknowledged| *acknowledged < at);
+        let members = self.collections.values_mut().flat_map(|it| [&mut it.jobs, &mut it.users]);
+        members.for_each(|checker| checker.unacknowledge_since(at));
     }
 
     /// Closes all connections of a node that is gone. Its subscribers must reconnect to another node, and the results

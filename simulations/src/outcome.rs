@@ -5,7 +5,7 @@ use std::fmt;
 use orbweb_ownership::owner::SlotCounters;
 
 /// The coverage marks that a set of runs must hit. Otherwise it proves nothing about these rare events.
-const REQUIRED_MARKS: [&str; 45] = [
+const REQUIRED_MARKS: [&str; 46] = [
     "acknowledged after fsync",
     "attributes read",
     "claim incomplete",
@@ -29,6 +29,7 @@ const REQUIRED_MARKS: [&str; 45] = [
     "history linearizable",
     "history removed",
     "job leased",
+    "job reserved by a script",
     "join",
     "leave",
     "lock acquired",

@@ -9,7 +9,8 @@
 //! - Faults: [`faults`], [`crashes`], [`blackouts`], [`isolation`] and [`partitions`] inject them. [`disruptions`]
 //!   schedules random partitions and pauses, and [`scripted`] follows a fault plan.
 //! - Workloads: [`traffic`] publishes and subscribes, [`tracked_users`] connects and watches users, [`removals`]
-//!   removes histories, and [`value_workload`] uses values. [`history_recorder`] and [`random_operations`] record
+//!   removes histories, [`value_workload`] uses values, and [`collection_workload`] collections and [`scripts`].
+//!   [`history_recorder`] and [`random_operations`] record
 //!   histories for the linearizability checker.
 //! - Observation: [`responses`] checks responses and deliveries, [`backend`] receives webhook events, [`observer`]
 //!   tracks which sides of a partition served, and [`timeline`] logs the run.
@@ -26,6 +27,7 @@ use orbweb_ownership::presence::SessionTimeouts;
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
+use orbweb_protocol::value::{ScriptJob, ScriptResult};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -44,6 +46,7 @@ use crate::scenario::Scenario;
 
 mod backend;
 mod blackouts;
+pub(crate) mod collection_workload;
 mod crashes;
 mod disks;
 mod disruptions;
@@ -60,6 +63,7 @@ mod removals;
 mod responses;
 pub(crate) mod scaling;
 pub(crate) mod scripted;
+mod scripts;
 pub(crate) mod timeline;
 mod tracked_users;
 mod traffic;
@@ -117,6 +121,8 @@ enum SimEvent {
     /// The holder of a lock, identified by its token, releases it.
     ReleaseLock(usize, u64),
     StartWorkers,
+    CollectionStep,
+    FinishScript(Incarnation, Box<(ScriptJob, ScriptResult)>),
     InvokeRandomOperation,
     Disrupt,
     /// From now on, nodes tick at this interval.
@@ -270,6 +276,9 @@ impl World {
             _ => vec![SimEvent::ValueStep, SimEvent::StartWorkers],
         };
         workload.into_iter().for_each(|event| self.schedule(event, 400));
+        if self.config.value_interval_ms > 0 || self.config.partitions {
+            self.schedule(SimEvent::CollectionStep, 400);
+        }
         self.schedule(SimEvent::CheckRetention, RETENTION_CHECK_INTERVAL_MS);
         self.schedule_fault(self.config.read_interval_ms, SimEvent::Read);
         self.schedule_fault(self.config.crash_interval_ms, SimEvent::Crash);
@@ -432,6 +441,8 @@ impl World {
             }
             SimEvent::RemovalStep => self.step_removals(),
             SimEvent::ValueStep => self.step_values(),
+            SimEvent::CollectionStep => self.step_collections(),
+            SimEvent::FinishScript(node, it) => self.dispatch(node, Event::ScriptFinished(it)),
             SimEvent::InvokeRandomOperation => self.invoke_random_operation(),
             SimEvent::Disrupt => self.disrupt(),
             SimEvent::AcquireLock(node, lock) => self.reacquire_lock(node, lock),
@@ -543,6 +554,7 @@ impl World {
         self.converge_until(self.now + CONVERGENCE_WINDOW_MS)?;
         self.check_histories()?;
         self.check_values()?;
+        self.check_collections()?;
         if let Some(((node, _), pending)) = self.clients.pending.first_key_value() {
             anyhow::bail!("I1: {node} never responded to {pending:?}");
         }

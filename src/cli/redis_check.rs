@@ -21,7 +21,7 @@ const EXIT_UNSUPPORTED: u8 = 3;
 /// The uses of Redis that its statistics don't show.
 const UNSEEN: &str = "\
 unseen   commands that haven't run since this Redis started or reset its statistics
-         whether transactions and scripts need atomicity for keys without a common {tag}
+         whether transactions and scripts need atomicity for keys without a common {tag} or group
          whether keys, values and scripts are within Orbweb's limits";
 
 /// The commands of operators, monitoring and replicas. Applications don't need them.
@@ -39,31 +39,18 @@ struct CommandFamily {
     used_by: &'static str,
 }
 
-const FAMILIES: [CommandFamily; 6] = [
-    CommandFamily {
-        name: "lists",
-        commands: "bl* br* lindex linsert llen lm* lpo* lpush* lrange lrem lset ltrim rpop* rpush*",
-        used_by: "job queues: Laravel's queues and Horizon, BullMQ, Sidekiq, Celery, RQ, workerman/redis-queue",
-    },
-    CommandFamily {
-        name: "sorted sets",
-        commands: "z* bz*",
-        used_by: "delayed jobs, tags of Laravel's cache, the default layer of Django Channels, rankings",
-    },
+const FAMILIES: [CommandFamily; 5] = [
     CommandFamily {
         name: "streams",
         commands: "x*",
         used_by: "Socket.IO's streams adapter, Symfony Messenger, BullMQ",
     },
+    CommandFamily { name: "geo", commands: "geo*", used_by: "searches by distance" },
+    CommandFamily { name: "HyperLogLog", commands: "pf*", used_by: "counts of distinct visitors" },
     CommandFamily {
-        name: "hashes",
-        commands: "h*",
-        used_by: "Spring Session, Laravel's Redis::throttle, the state of jobs in queues, webman's push server",
-    },
-    CommandFamily {
-        name: "sets",
-        commands: "sadd scard sdiff* sinter* sismember smembers smismember smove spop srandmember srem sscan sunion*",
-        used_by: "lists of online users, cache tags, queue workers",
+        name: "bitmaps",
+        commands: "bit* getbit setbit",
+        used_by: "Sidekiq's metrics, daily check-ins",
     },
     CommandFamily { name: "others", commands: "*", used_by: "" },
 ];

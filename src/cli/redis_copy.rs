@@ -1,5 +1,6 @@
-//! `orbweb redis-copy`: copies the strings of a running Redis, with their TTLs, to the Redis port of a node. It changes
+//! `orbweb redis-copy`: copies the keys of a running Redis, with their TTLs, to the Redis port of a node. It changes
 //! nothing on the source.
+mod collections;
 mod report;
 mod server;
 
@@ -13,7 +14,9 @@ use clap::Args;
 
 use crate::cli::CommandResult;
 use crate::cli::redis_connection::database_in_url;
+use collections::{CollectionCopy, Copied};
 use orbweb_config::ProcessEnv;
+use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::value::{VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 use orbweb_redis::resp::Resp;
 use orbweb_redis::values::DATABASES;
@@ -168,12 +171,10 @@ impl RedisCopy<'_> {
         for (key, reply) in keys.iter().zip(self.source.run(keys, |key| command("TYPE", key))?) {
             match reply {
                 Resp::Status(name) if name == "none" => {}
-                Resp::Status(name) if name != "string" => {
-                    self.report.leave_out(key, &single_line(&name))?
-                }
                 _ if key.len() > VALUE_KEY_BYTES_MAX => {
                     self.report.leave_out(key, "key too long")?
                 }
+                Resp::Status(name) if name != "string" => self.collection(key, &name)?,
                 _ => strings.push(key),
             }
         }
@@ -193,6 +194,22 @@ impl RedisCopy<'_> {
             }
         }
         self.batch(&batch)
+    }
+
+    fn collection(&mut self, key: &Bytes, type_name: &str) -> anyhow::Result<()> {
+        let Some(kind) = CollectionKind::ALL.into_iter().find(|kind| kind.name() == type_name)
+        else {
+            return self.report.leave_out(key, &single_line(type_name));
+        };
+        let (source, target, keep_existing) =
+            (&mut self.source, &mut self.target, self.flags.keep_existing);
+        match (CollectionCopy { source, target, key, kind, keep_existing }).run()? {
+            Copied::Yes => self.report.copied += 1,
+            Copied::Kept => self.report.kept += 1,
+            Copied::Gone => {}
+            Copied::LeftOut(reason) => self.report.leave_out(key, reason)?,
+        }
+        Ok(())
     }
 
     fn batch(&mut self, keys: &[&Bytes]) -> anyhow::Result<()> {

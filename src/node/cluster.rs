@@ -170,8 +170,10 @@ pub(super) async fn start_serving<L: Listener>(
         notifications.clone(),
         shared.clocks.monotonic,
     );
-    node.tasks
-        .spawn_critical("cluster state", task.run(membership.snapshots(), shared.outage.clone()));
+    node.tasks.spawn_critical(
+        "cluster state",
+        task.run(membership.snapshots(), shared.conditions.clone()),
+    );
     let (stats, client_rebalancer) = (node.gateway.stats(), node.gateway.rebalancer());
     let rebalancer =
         RebalanceTask::new(node_context.clone(), stats, client_rebalancer, membership.snapshots());

@@ -9,9 +9,12 @@ use crate::node::maintenance::event_log::EventLog;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
+use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::link::PROTOCOL_MAX;
+use orbweb_protocol::value::{CollectionCount, ValueCounts};
 use orbweb_runtime::latency::LatencyHistogram;
-use orbweb_runtime::metrics::{Encoder, Metrics, counter, gauge};
+use orbweb_runtime::metrics::{Encoder, Metrics, counter, gauge, labelled};
+use prometheus_client::metrics::gauge::ConstGauge;
 
 /// The sources of the node's metrics.
 pub(super) struct NodeMetrics {
@@ -108,6 +111,10 @@ impl Metrics for NodeMetrics {
             /// The limit for orbweb_memory_values. Near it: declare `values.caches`, raise `values.memory_max`, or add
             /// nodes
             "orbweb_memory_values_max" => gauge(status.values_max_bytes),
+            /// Keys that this node stores, including replicas, by type. Jobs count as strings
+            "orbweb_values_keys" => labelled(keys_by_type(&status.value_counts)),
+            /// Members of the collections that this node stores, by type. Steady growth of lists: workers don't keep up
+            "orbweb_values_members" => labelled(by_type(&status.value_counts, |count| count.members)),
             /// Values that expired on this node as their owner
             "orbweb_values_expired" => counter(counters.values_expired),
             /// Cached values that this node has evicted. Growing while the hit rate falls: raise `values.memory_max`
@@ -125,4 +132,19 @@ impl Metrics for NodeMetrics {
             }
         }
     }
+}
+
+type ByType = Vec<([(&'static str, &'static str); 1], ConstGauge)>;
+
+fn by_type(counts: &ValueCounts, number: impl Fn(CollectionCount) -> u64) -> ByType {
+    let kinds = CollectionKind::ALL.into_iter().zip(counts.collections);
+    kinds.map(|(kind, count)| ([("type", kind.name())], gauge(number(count)))).collect()
+}
+
+fn keys_by_type(counts: &ValueCounts) -> ByType {
+    let strings =
+        counts.all.saturating_sub(counts.collections.iter().map(|count| count.keys).sum());
+    let mut all = by_type(counts, |count| count.keys);
+    all.push(([("type", "string")], gauge(strings)));
+    all
 }

@@ -8,7 +8,7 @@ use super::clock::Clocks;
 use crate::node::maintenance::restart_quorum::StableMembership;
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::EngineSender;
-use orbweb_client::store::Outage;
+use orbweb_client::store::ClusterConditions;
 use orbweb_client::traces::Tracer;
 use orbweb_config::Config;
 use orbweb_delivery::event::StateMachineStatus;
@@ -33,7 +33,7 @@ pub(super) struct SharedHandles {
     pub(super) notifications: mpsc::Sender<LinkNotification>,
     pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
     pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
-    pub(super) outage: Arc<Outage>,
+    pub(super) conditions: Arc<ClusterConditions>,
     /// Measures cluster time: the total uptime of the cluster.
     pub(super) cluster_clock: Arc<ClusterClock>,
     pub(super) stable_membership: Arc<StableMembership>,

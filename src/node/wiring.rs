@@ -49,6 +49,7 @@ use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
+use orbweb_redis::{RemoteRunner, publish_expired_keys};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::metrics::register;
 use orbweb_transport::{PeerEvent, Peers};
@@ -56,6 +57,9 @@ use orbweb_transport::{PeerEvent, Peers};
 /// The maximum number of queued requests and notifications from links. Most are forwarded client commands, which the
 /// node passes on immediately.
 const NOTIFICATIONS_LEN: usize = 8_192;
+
+/// How many batches of expired keys may wait for their notifications. Further ones are dropped.
+const EXPIRED_BATCHES_MAX: usize = 16_384;
 
 /// Closures to run on the state machine, for work that isn't an event.
 type EngineCalls = mpsc::Receiver<Box<dyn FnOnce(&mut StateMachine, Millis) + Send>>;
@@ -98,7 +102,7 @@ pub(super) async fn start<L: Listener>(
         notifications,
         status: Arc::default(),
         cluster_state: Arc::default(),
-        outage: Arc::default(),
+        conditions: Arc::default(),
         cluster_clock: Arc::default(),
         stable_membership: Arc::default(),
         disk_wakeup: Arc::default(),
@@ -139,9 +143,10 @@ pub(super) async fn start<L: Listener>(
     let store = Store::new(
         engine.clone(),
         Some(local_reader),
-        shared.outage.clone(),
+        shared.conditions.clone(),
         store_shard,
         config.slots,
+        config.values.key_groups(),
     );
     tasks.spawn_critical("store replies", store.clone().read_replies(store_replies));
     let shared_namespace_shard = shards.add();
@@ -163,7 +168,7 @@ pub(super) async fn start<L: Listener>(
 
     let links = (peers.clone(), peer_events);
     let (progress, events) =
-        spawn_engine(&shared, state_machine, (mailbox, calls), links, shards, &mut tasks);
+        spawn_engine(&shared, (state_machine, &store), (mailbox, calls), links, shards, &mut tasks);
 
     let pending_queries = Arc::new(PendingQueries::default());
     let certificate = listener.certificate();
@@ -303,10 +308,10 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
     SharedStateMachine::new(state_machine.into())
 }
 
-/// Spawns the engine. Returns receivers for its progress and for the webhook events.
+/// Spawns the engine, and the tasks that work for it. Returns receivers for its progress and for the webhook events.
 fn spawn_engine(
     shared: &SharedHandles,
-    state_machine: SharedStateMachine,
+    (state_machine, store): (SharedStateMachine, &Store),
     (mailbox, calls): (mpsc::Receiver<Event>, EngineCalls),
     (peers, peer_events): (Option<Peers>, mpsc::Receiver<PeerEvent>),
     shards: ShardMailboxes,
@@ -315,7 +320,14 @@ fn spawn_engine(
     let config = &shared.config;
     let (progress, progress_rx) = watch::channel(Progress::default());
     let (webhook_sender, events) = mpsc::channel(BATCHES_MAX);
+    let (scripts, script_jobs) = mpsc::channel(2 * usize::from(config.slots));
+    let runner = RemoteRunner::new(store.clone(), shared.bus.clone(), shared.clocks.wall);
+    tasks.spawn_critical("scripts", runner.run(script_jobs));
+    let (expired_keys, expired) = mpsc::channel(EXPIRED_BATCHES_MAX);
+    tasks.spawn_critical("expired keys", publish_expired_keys(expired, shared.bus.clone()));
     let engine = Engine {
+        scripts,
+        expired_keys,
         state_machine,
         mailbox,
         calls,

@@ -299,6 +299,9 @@ impl World {
             Action::Reply { to, reply } => self.handle_reply(node, to, reply)?,
             Action::Deliver { delivery, .. } => self.handle_delivery(node, &delivery)?,
             Action::DispatchWebhooks(batch) => self.send_webhook_batch(node, batch)?,
+            Action::RunScript(job) => self.start_script(node, job)?,
+            // These nodes don't report expired keys.
+            Action::KeysExpired(_) => {}
             Action::SyncJournal => self.request_write(node),
             Action::Drained => {
                 self.log(format_args!("{node:?} is drained"));

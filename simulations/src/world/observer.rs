@@ -157,8 +157,12 @@ impl World {
 
     /// Whether the values of a slot must behave like a single replica that has lost nothing.
     pub(super) fn is_strict(&self, slot: Slot) -> bool {
-        self.config.scenario.is_strict()
-            && self.observer.slots.get(&slot).is_none_or(SlotObservation::is_strict)
+        self.config.scenario.is_strict() && self.has_stayed_strict(slot)
+    }
+
+    /// Whether no side was observed to serve a slot without its latest values.
+    pub(super) fn has_stayed_strict(&self, slot: Slot) -> bool {
+        self.observer.slots.get(&slot).is_none_or(SlotObservation::is_strict)
     }
 
     /// Whether all up-to-date replicas of a slot were observed to lose their data.

@@ -119,6 +119,9 @@ impl World {
             (Some(PendingRequest::Value(pending)), reply) => {
                 self.handle_value_reply(node, pending, reply)?
             }
+            (Some(PendingRequest::Collection(group, call)), reply) => {
+                self.handle_collection_reply(node, (group, call), reply)?
+            }
             (Some(PendingRequest::Recorded { history, call }), reply) => {
                 self.record_reply(node, (history, call), reply)?
             }

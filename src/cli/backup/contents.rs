@@ -6,6 +6,7 @@ use std::io::{BufReader, Seek as _};
 use orbweb_protocol::backup::Entry;
 use orbweb_protocol::backup::file::{FileError, Header, Reader};
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::value::ValueKey;
 
 /// The summary of an intact file.
 pub(in crate::cli) struct Contents {
@@ -18,6 +19,7 @@ pub(in crate::cli) struct Contents {
 #[derive(Default)]
 pub(in crate::cli) struct Counts {
     values: u64,
+    last_key: Option<ValueKey>,
     jobs: u64,
     publications: u64,
     streams: Adjacent,
@@ -63,7 +65,10 @@ impl Contents {
 impl Counts {
     pub(in crate::cli) fn add(&mut self, entry: &Entry) {
         match entry {
-            Entry::Value { .. } => self.values += 1,
+            Entry::Value { key, .. } => {
+                // A large collection has several entries.
+                self.values += u64::from(self.last_key.replace(key.clone()).as_ref() != Some(key));
+            }
             Entry::Job { .. } => self.jobs += 1,
             Entry::Publication { channel, .. } => {
                 self.publications += 1;

@@ -72,7 +72,9 @@ pub(super) fn findings(info: &ServerInfo, settings: &ServerSettings) -> Vec<(Sev
 
 fn notifications(info: &ServerInfo, settings: &ServerSettings) -> Option<(Severity, String)> {
     let unsupported = |evidence: &str| {
-        let text = format!("keyspace notifications: {evidence}; nodes never send these events");
+        let text = format!(
+            "keyspace notifications: {evidence}; nodes send only the event `expired`, and only with `values.notify_expired`"
+        );
         Some((Severity::Breaks, text))
     };
     match &settings.notifications {
@@ -85,7 +87,7 @@ fn notifications(info: &ServerInfo, settings: &ServerSettings) -> Option<(Severi
         None => {
             let has_patterns = info.number("pubsub_patterns") > 0;
             let text = "this Redis refuses CONFIG GET: make sure that its notify-keyspace-events is empty, \
-                because nodes send no keyspace notifications";
+                or has only expiries and you set `values.notify_expired`";
             Some((if has_patterns { Severity::Inconclusive } else { Severity::Note }, text.into()))
         }
     }

@@ -69,6 +69,11 @@ impl Server {
         bail!("{} sent an invalid reply to SCAN", self.role)
     }
 
+    /// Like [`Self::run`], for one command.
+    pub(super) fn call(&mut self, command: Command) -> anyhow::Result<Resp> {
+        Ok(self.run(&[command], Clone::clone)?.pop().unwrap_or(Resp::Nil))
+    }
+
     /// Runs one command for each item, and returns the replies in order. The commands must be idempotent. Each is built
     /// when it is sent, so that a TTL excludes the time of earlier attempts. The only error among the replies is
     /// `WRONGTYPE`, for a key that was replaced meanwhile.

@@ -3,8 +3,10 @@
 //!
 //! A request is sent when its method is called, before its future is awaited. Writes to one slot are applied in call
 //! order. There is no other ordering guarantee: a read may overtake a write, and vice versa.
+mod collections;
+mod conditions;
+mod groups;
 mod keys;
-mod outage;
 mod queues;
 #[cfg(test)]
 mod tests;
@@ -14,6 +16,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -22,6 +25,8 @@ use tokio::task::coop;
 use crate::mailbox::{
     EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver, SharedStateMachine,
 };
+pub use conditions::ClusterConditions;
+use groups::Groups;
 pub use keys::{ClearError, KeyPage};
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -30,11 +35,11 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
-    StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueKey, ValueLimitError, ValueQuery,
-    ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep, ValueUsage,
+    KeyGroups, ScriptJob, ScriptRequest, ScriptResult, StepOutcome, TRANSACTION_BYTES_MAX,
+    Transaction, ValueEdit, ValueKey, ValueLimitError, ValueQuery, ValueReply, ValueRequest,
+    ValueResponse, ValueState, ValueStep, ValueUsage,
 };
 use orbweb_runtime::tasks::lock;
-pub use outage::Outage;
 
 /// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
@@ -42,7 +47,8 @@ const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "all replies fit in the 
 /// How many replies are received from the mailbox at once.
 const REPLY_BATCH_SIZE: usize = 256;
 
-/// Why a request failed. Nothing was changed, except possibly after [`StoreError::OutcomeUnknown`].
+/// Why a request failed. Nothing was changed, except after [`StoreError::Incomplete`], and possibly after
+/// [`StoreError::OutcomeUnknown`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum StoreError {
     /// The request exceeds a limit.
@@ -51,6 +57,15 @@ pub enum StoreError {
     /// The values that a transaction writes or returns exceed the size limit.
     #[error("the values of one transaction must not exceed {TRANSACTION_BYTES_MAX} bytes in total")]
     TooLarge,
+    /// The members that were read exceed the caller's limit.
+    #[error("the members need more than {0} bytes; read them in ranges, or with a scan")]
+    TooManyMembers(usize),
+    /// The cluster has nodes of release 0.3.
+    #[error("hashes, sets, lists and sorted sets are available once all nodes are upgraded")]
+    NeedsUpgrade,
+    /// A write that needs several requests has failed after the first.
+    #[error("only a part of the members was written, because {0}")]
+    Incomplete(&'static str),
     /// Too many requests are pending.
     #[error("the node is too busy; try again")]
     Busy,
@@ -63,7 +78,7 @@ pub enum StoreError {
     /// The slot's owner waits for nodes that may have newer values.
     #[error("the replicas of these values are missing; try again, and see `orbweb status`")]
     NoReplica,
-    /// This node is in an [`Outage`].
+    /// This node has been unable to serve for a while.
     #[error("this node sees too few nodes to serve; try again, or use another node")]
     NotServing,
     /// No owner responded to a read within a few seconds.
@@ -77,7 +92,17 @@ pub enum StoreError {
 impl StoreError {
     /// Whether the same request may succeed later.
     pub fn is_temporary(self) -> bool {
-        !matches!(self, Self::Limit(_) | Self::TooLarge)
+        !matches!(self, Self::Limit(_) | Self::TooLarge | Self::TooManyMembers(_))
+    }
+
+    /// The cause in a few words.
+    fn cause(self) -> &'static str {
+        match self {
+            Self::Limit(_) | Self::TooLarge => "a member is too large",
+            Self::NoMemory => "a node is out of memory",
+            Self::NoDisk => "a node can't write to its disk",
+            _ => "the cluster has stopped responding",
+        }
     }
 
     /// Converts an error code of the state machine. Codes that don't say whether the request ran become `fallback`.
@@ -88,6 +113,7 @@ impl StoreError {
             ErrorCode::NoMemory => Self::NoMemory,
             ErrorCode::NoDisk => Self::NoDisk,
             ErrorCode::NoReplica => Self::NoReplica,
+            ErrorCode::NotAvailable => Self::NeedsUpgrade,
             _ => fallback,
         }
     }
@@ -98,13 +124,18 @@ pub type StepOutcomes = Option<SmallVec<[StepOutcome; 1]>>;
 
 /// A handle to the cluster's values and job queues. Clones share the same state.
 #[derive(Clone, Debug)]
-pub struct Store(Arc<Inner>);
+pub struct Store {
+    inner: Arc<Inner>,
+    /// Whether requests wait until the groups of their keys are ready. Only those that prepare a group don't.
+    awaits_groups: bool,
+}
 
 #[derive(Debug)]
 struct Inner {
     engine: EngineSender,
     local: Option<LocalReader>,
-    outage: Arc<Outage>,
+    conditions: Arc<ClusterConditions>,
+    groups: Groups,
     shard: ShardId,
     slots: u16,
     /// Every request must name a channel, but requests about values ignore it.
@@ -139,22 +170,31 @@ impl Store {
     pub fn new(
         engine: EngineSender,
         local: Option<LocalReader>,
-        outage: Arc<Outage>,
+        conditions: Arc<ClusterConditions>,
         shard: ShardId,
         slots: u16,
+        groups: KeyGroups,
     ) -> Self {
         let (placeholder_channel, pending) = (Channel::anonymous(), Mutex::default());
-        Self(Arc::new(Inner { engine, local, outage, shard, slots, placeholder_channel, pending }))
+        let groups = Groups::new(groups);
+        let inner =
+            Inner { engine, local, conditions, groups, shard, slots, placeholder_channel, pending };
+        Self { inner: Arc::new(inner), awaits_groups: true }
     }
 
-    /// Whether this node accepts requests. It doesn't during a prolonged [`Outage`].
+    /// Whether this node accepts requests. It doesn't during a long outage.
     pub fn is_serving(&self) -> bool {
-        !self.0.outage.is_prolonged()
+        !self.inner.conditions.has_long_outage()
+    }
+
+    /// Whether the cluster has nodes of release 0.3. They have no collections, and run no scripts for other nodes.
+    pub fn has_older_nodes(&self) -> bool {
+        self.inner.conditions.has_older_nodes()
     }
 
     /// The slot of a key. All keys of a transaction must be in one slot.
     pub fn slot(&self, key: &ValueKey) -> Slot {
-        key.slot(self.0.slots)
+        key.slot(self.inner.slots)
     }
 
     /// Reads a key. The result reflects all writes that were acknowledged earlier, on any node.
@@ -170,10 +210,8 @@ impl Store {
         key: ValueKey,
         needs_bytes: bool,
     ) -> StoreFuture<ValueState> {
-        let must_queue = matches!(previous, Some(StoreFuture(FutureState::Pending(..))));
-        let local = self.0.local.as_ref().filter(|_| !must_queue);
-        if let Some(state) = local.and_then(|local| local.read(&key)) {
-            return StoreFuture(FutureState::Ready(Some(Ok(state))));
+        if let Some(state) = self.read_locally(previous, &key) {
+            return StoreFuture::ready(state);
         }
         let query = if needs_bytes { ValueQuery::Read(key) } else { ValueQuery::Metadata(key) };
         self.query(query, |reply| match reply {
@@ -182,9 +220,67 @@ impl Store {
         })
     }
 
+    /// Runs a step that only reads, without overtaking the `previous` one. Its outcome may have only the first page of
+    /// the members: see [`Self::continue_step`].
+    pub fn read_step(
+        &self,
+        previous: Option<&StoreFuture<StepOutcome>>,
+        step: &ValueStep,
+    ) -> StoreFuture<StepOutcome> {
+        let key = || step.key.clone();
+        let query = match (&step.edit, self.read_locally(previous, &step.key)) {
+            (ValueEdit::Collection(op), Some(state)) => {
+                return StoreFuture::ready(StepOutcome::of_page(op, state.value.as_ref()));
+            }
+            (_, Some(state)) => return StoreFuture::ready(state.into()),
+            (ValueEdit::Collection(op), None) => ValueQuery::Members(key(), op.clone()),
+            _ if step.return_previous => ValueQuery::Read(key()),
+            _ => ValueQuery::Metadata(key()),
+        };
+        self.query(query, |reply| match reply {
+            Reply::Value(ValueResponse::State(state)) => Some(state.into()),
+            Reply::Value(ValueResponse::Outcome(outcome)) => Some(outcome),
+            _ => None,
+        })
+    }
+
+    fn read_locally<T>(
+        &self,
+        previous: Option<&StoreFuture<T>>,
+        key: &ValueKey,
+    ) -> Option<ValueState> {
+        let must_queue = matches!(previous, Some(StoreFuture(FutureState::Pending(..))));
+        self.inner
+            .local
+            .as_ref()
+            .filter(|_| !must_queue && self.inner.groups.is_ready(key))?
+            .read(key)
+    }
+
+    /// Runs a script on the node of its slot's owner, and returns its reply. `None` if it must be sent again.
+    pub fn run_script(&self, script: ScriptRequest) -> StoreFuture<Option<Bytes>> {
+        self.write(ValueRequest::Script(script), |reply| match reply {
+            Reply::Values(ValueReply::Script(reply)) => Some(Some(reply)),
+            Reply::Values(ValueReply::Conflict) => Some(None),
+            _ => None,
+        })
+    }
+
+    /// Reads a key for a script that this node runs as the owner of its slot. It waits for the state machine's lock.
+    pub fn value_for_script(&self, key: &ValueKey) -> Option<ValueState> {
+        let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
+        Some(lock(state_machine).value_for_script(key, clock()))
+    }
+
+    /// Passes the result of a script to the state machine, which then commits it.
+    pub async fn finish_script(&self, job: ScriptJob, result: ScriptResult) {
+        // This fails only when the node stops.
+        let _ignored = self.inner.engine.push(Event::ScriptFinished((job, result).into())).await;
+    }
+
     /// The memory that values use on this node.
     pub fn local_usage(&self) -> Option<ValueUsage> {
-        Some(lock(&self.0.local.as_ref()?.state_machine).ownership().value_usage())
+        Some(lock(&self.inner.local.as_ref()?.state_machine).ownership().value_usage())
     }
 
     /// Runs a transaction. It completes once enough nodes store its changes.
@@ -205,10 +301,18 @@ impl Store {
     }
 
     /// Completes requests until all senders of the mailbox are dropped. Only one task may run this.
-    pub async fn read_replies(self, mut mailbox: ShardReceiver) {
+    pub async fn read_replies(self, mailbox: ShardReceiver) {
+        tokio::select! {
+            biased;
+            () = self.complete_requests(mailbox) => {}
+            () = self.prepare_groups() => {}
+        }
+    }
+
+    async fn complete_requests(&self, mut mailbox: ShardReceiver) {
         let mut messages = Vec::with_capacity(REPLY_BATCH_SIZE);
         while mailbox.recv_many(&mut messages, REPLY_BATCH_SIZE).await > 0 {
-            let mut pending = lock(&self.0.pending);
+            let mut pending = lock(&self.inner.pending);
             for message in messages.drain(..) {
                 if let ShardMessage::Reply { number, reply } = message
                     && let Some(caller) = pending.by_number.remove(&number)
@@ -218,7 +322,7 @@ impl Store {
                 }
             }
         }
-        lock(&self.0.pending).by_number.clear();
+        lock(&self.inner.pending).by_number.clear();
     }
 
     fn query<T>(&self, query: ValueQuery, extract: fn(Reply) -> Option<T>) -> StoreFuture<T> {
@@ -230,7 +334,7 @@ impl Store {
     }
 
     fn write<T>(&self, request: ValueRequest, extract: fn(Reply) -> Option<T>) -> StoreFuture<T> {
-        let checked = request.check().and_then(|()| request.slot(self.0.slots));
+        let checked = request.check().and_then(|()| request.slot(self.inner.slots));
         let reply = checked
             .map_err(StoreError::from)
             .and_then(|_| self.send(RequestKind::Operation(OperationBody::Values(request.into()))));
@@ -239,22 +343,32 @@ impl Store {
 
     /// The state machine replies to each request within a few seconds, so no timer is needed here.
     fn send(&self, kind: RequestKind) -> Result<oneshot::Receiver<Reply>, StoreError> {
-        let Inner { engine, outage, shard, placeholder_channel, pending, .. } = &*self.0;
-        if outage.is_prolonged() {
+        if !self.is_serving() {
             return Err(StoreError::NotServing);
         }
         let (caller, reply) = oneshot::channel();
-        let mut pending = lock(pending);
-        if pending.by_number.len() >= PENDING_MAX {
-            return Err(StoreError::Busy);
+        let request = (kind, caller);
+        let request =
+            if self.awaits_groups { self.inner.groups.defer(request)? } else { Some(request) };
+        if let Some((kind, caller)) = request {
+            self.submit(kind, caller);
         }
+        Ok(reply)
+    }
+
+    /// Passes a request to the engine, or refuses it if the node is busy.
+    fn submit(&self, kind: RequestKind, caller: oneshot::Sender<Reply>) {
+        let Inner { engine, shard, placeholder_channel, pending, .. } = &*self.inner;
+        let mut pending = lock(pending);
         pending.last_number += 1;
         let id = RequestId { shard: *shard, number: pending.last_number };
         let (channel, options) = (placeholder_channel.clone(), ChannelOptions::default());
         let event = Event::Request(Request { id, channel, options, kind });
-        engine.try_push(event).map_err(|_| StoreError::Busy)?;
-        pending.by_number.insert(id.number, caller);
-        Ok(reply)
+        if pending.by_number.len() < PENDING_MAX && engine.try_push(event).is_ok() {
+            pending.by_number.insert(id.number, caller);
+        } else {
+            let _ignored = caller.send(Reply::Failed(ErrorCode::TooManyRequests));
+        }
     }
 }
 
@@ -272,6 +386,10 @@ enum FutureState<T> {
 }
 
 impl<T> StoreFuture<T> {
+    fn ready(result: T) -> Self {
+        Self(FutureState::Ready(Some(Ok(result))))
+    }
+
     fn new(
         sent: Result<oneshot::Receiver<Reply>, StoreError>,
         extract: fn(Reply) -> Option<T>,

@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery, SharedStateMachine};
 use orbweb_client::traces::Tracer;
@@ -27,7 +27,7 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::{PeerFrame, Query};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::ValueQuery;
+use orbweb_protocol::value::{ScriptJob, ValueKey, ValueQuery};
 use orbweb_runtime::log::span;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 use orbweb_runtime::tasks::lock;
@@ -113,6 +113,10 @@ pub struct Engine {
     pub notifications: mpsc::Sender<LinkNotification>,
     /// Receives webhook events for the backend; `None` if webhooks are off. The acknowledgement is [`Event::WebhooksAcked`].
     pub webhooks: Option<mpsc::Sender<EventBatch>>,
+    /// Receives the scripts that this node must run, each with the current time. The response is [`Event::ScriptFinished`].
+    pub scripts: mpsc::Sender<(ScriptJob, Instant)>,
+    /// Receives the keys that have expired on this node as their owner.
+    pub expired_keys: mpsc::Sender<Vec<ValueKey>>,
     /// Wakes the task that writes to the disk.
     pub disk_writer: Arc<Notify>,
     /// Reports the node's progress in joining or leaving.
@@ -379,6 +383,13 @@ impl Engine {
                     tracing::debug!("backend.events.delayed");
                 }
             }
+            // Each slot has one script at a time, and the queue has room for all.
+            Action::RunScript(job) => drop(self.scripts.try_send((job, Instant::now()))),
+            Action::KeysExpired(keys) => {
+                if self.expired_keys.try_send(keys).is_err() {
+                    tracing::debug!("expired_keys.dropped");
+                }
+            }
             Action::SyncJournal => self.disk_writer.notify_one(),
             Action::Drained => self.progress.send_modify(|progress| progress.drained = true),
             Action::CaughtUp => self.progress.send_modify(|progress| progress.caught_up = true),
@@ -443,7 +454,10 @@ fn is_expensive(frame: &PeerFrame) -> bool {
     match query {
         Query::History(_) | Query::Presence | Query::Resume(_) | Query::Export(_) => true,
         Query::Subscribe { recover, .. } => *recover != Recover::No,
-        Query::Values(query) => matches!(query, ValueQuery::List { .. }),
+        Query::Values(query) => match query {
+            ValueQuery::Members(_, op) => op.may_read_many(),
+            query => matches!(query, ValueQuery::List { .. }),
+        },
         Query::PresenceStats
         | Query::User
         | Query::Attributes(_)

@@ -25,7 +25,9 @@ use orbweb_protocol::peer::{
     Query, Response, SlotRange, Subscribed,
 };
 use orbweb_protocol::user::TokenRevocation;
-use orbweb_protocol::value::{ValueReply, ValueResponse};
+use orbweb_protocol::value::{
+    ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,
+};
 
 /// Identifies a gateway shard: a thread that serves a subset of the connections. The server API has a shard id of its
 /// own.
@@ -77,6 +79,8 @@ pub enum Event {
     /// This journal batch and all earlier ones are on disk. Needed only for an awaited
     /// [`Batch`](orbweb_ownership::journal::Batch).
     JournalSynced(u64),
+    /// The node has run a script; see [`Action::RunScript`].
+    ScriptFinished(Box<(ScriptJob, ScriptResult)>),
     /// This node is leaving the cluster and must hand over its slots.
     Leave,
     /// An operator forces an unclean failover: values that only unreachable nodes have are given up. The slots resume
@@ -287,6 +291,10 @@ pub enum Action {
     /// Send these webhook events to the backend, and report [`Event::WebhooksAcked`] once it has acknowledged all of them.
     /// Otherwise they are dispatched again after [`REDELIVERY_MS`], under a new batch number that replaces the old one.
     DispatchWebhooks(EventBatch),
+    /// Run this script, and report [`Event::ScriptFinished`]. Writes to the values of its slot wait until then.
+    RunScript(ScriptJob),
+    /// These keys have expired. Only if [`reports_expiry`](orbweb_protocol::value::ValueSettings::reports_expiry) is set.
+    KeysExpired(Vec<ValueKey>),
     /// Take a journal batch and write it immediately: something is waiting for it.
     SyncJournal,
     /// This node owns no slots and no other node needs it, so it may exit.
@@ -324,6 +332,8 @@ pub struct StateMachineStatus {
     pub missing_values: MissingValues,
     /// The memory used by stored data, by kind.
     pub stored_bytes: MemoryBreakdown,
+    /// The stored values, by type.
+    pub value_counts: ValueCounts,
     /// The limit for the bytes of values.
     pub values_max_bytes: u64,
     /// Counters since the node started.

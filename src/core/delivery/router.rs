@@ -62,7 +62,7 @@ impl Router {
     /// Whether no request is pending.
     pub fn is_idle(&self) -> bool {
         self.operations.is_empty()
-            && self.queries.is_empty()
+            && self.queries.is_idle()
             && self.apply_waits.is_idle()
             && self.control.is_idle()
             && self.searches.is_empty()

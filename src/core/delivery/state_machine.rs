@@ -101,6 +101,10 @@ impl StateMachine {
             Event::WebhooksAcked { slot, number } => {
                 self.ownership.handle_webhook_ack(slot, number, now, &mut out)
             }
+            Event::ScriptFinished(finished) => {
+                let (job, result) = *finished;
+                self.ownership.finish_script(&job, result, now, &mut out);
+            }
             Event::Headroom(headroom) => self.ownership.set_peer_headroom(headroom),
             Event::JournalSynced(number) => self.ownership.handle_synced(number, now, &mut out),
             Event::Leave => {
@@ -155,6 +159,11 @@ impl StateMachine {
         self.ownership.try_read_value(key.slot(self.slots), key, now)
     }
 
+    /// Reads a key for a script that this node runs as the owner of its slot.
+    pub fn value_for_script(&self, key: &ValueKey, now: Millis) -> ValueState {
+        self.ownership.value_for_script(key.slot(self.slots), key, now)
+    }
+
     fn handle_frame(
         &mut self,
         from: Incarnation,
@@ -206,10 +215,16 @@ impl StateMachine {
                 actions.extend(out.claim_events.drain(..).map(Action::LogClaim));
             }
             actions.extend(out.webhook_batches.drain(..).map(Action::DispatchWebhooks));
+            if !out.scripts.is_empty() {
+                actions.extend(out.scripts.drain(..).map(Action::RunScript));
+            }
+            if !out.expired_keys.is_empty() {
+                actions.push(Action::KeysExpired(std::mem::take(&mut out.expired_keys)));
+            }
             for mut outgoing in out.frames.drain(..) {
                 if self.ownership.cluster_state().has_older_nodes {
                     // An older node has appeared while this request was pending. The request times out.
-                    if outgoing.frame.is_backup_request() {
+                    if outgoing.frame.needs_version_5() {
                         continue;
                     }
                     outgoing.frame.downgrade();
@@ -273,6 +288,7 @@ impl StateMachine {
             replication: report,
             missing_values: self.ownership.missing_values(),
             stored_bytes: usage.breakdown,
+            value_counts: usage.value_counts,
             values_max_bytes: usage.values_max_bytes,
             counters: self.ownership.counters(),
         }

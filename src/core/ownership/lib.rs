@@ -76,6 +76,10 @@
 //! owner tracks the idle workers (`slot/values/workers.rs`). The owner also logs the removal of values that have expired
 //! (`slot/values/removal.rs`), or that it evicts from a cache (`procedures/eviction.rs`).
 //!
+//! A value may be a collection. The owner logs only the members that change, and two collections are merged member by
+//! member (`data/values/collections.rs`). A script runs outside the state machines, on the owner's node, while other
+//! writes to its slot wait (`slot/values/scripts.rs`).
+//!
 //! **Webhooks.** The owner knows which users are online, which channels have subscribers (`slot/presence.rs`), and
 //! which connections a user has (`slot/connections.rs`). If the backend subscribes to these events, each change creates
 //! an event on all replicas of the slot, and so does each publication (`data/slot_data/events.rs`). The owner dispatches

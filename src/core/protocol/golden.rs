@@ -4,6 +4,7 @@
 //! A new kind of frame or a new field adds lines. The failing test prints them; add them to the file of the newest
 //! version. Nodes never send new frames to a node with an older protocol version: see [`super::link::PROTOCOL_MAX`].
 mod backup;
+mod collections;
 mod frames;
 mod parts;
 mod replicas;
@@ -117,6 +118,7 @@ fn peer_frames_match_released_versions() {
         replicas::frames(),
         transfer::frames(),
         backup::frames(),
+        collections::frames(),
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
@@ -138,6 +140,7 @@ fn peer_frames_match_released_versions() {
     assert_all_covered::<EventDetail>(&encoded);
     assert_all_covered::<ErrorCode>(&encoded);
     values::assert_covered(&encoded);
+    collections::assert_covered(&encoded);
 }
 
 #[test]

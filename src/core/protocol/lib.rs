@@ -5,6 +5,7 @@ pub mod backend;
 pub mod backup;
 pub mod channel;
 pub mod codes;
+pub mod collection;
 pub mod disk;
 #[cfg(test)]
 mod golden;

@@ -233,6 +233,14 @@ rules! {
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
     UnknownSetWaits = "unknown-set-waits",
+    /// Two collections that were changed on both sides of a partition are merged member by member.
+    MergeMembers = "merge-members",
+    /// A member isn't resurrected if a table doesn't have it although the table's history includes the member's change.
+    HistoryImpliesRemovals = "history-implies-removals",
+    /// Every replica applies the removal of a member.
+    ReplicateRemovals = "replicate-removals",
+    /// While a script runs, other writes to the values of its slot wait.
+    ScriptLocksSlot = "script-locks-slot",
 }
 
 /// Whether a rule is disabled.

@@ -48,8 +48,8 @@ pub use snapshot::{
     UserSnapshot,
 };
 pub use value::{
-    ChangeLink, EpochChanges, HistoryOrigin, PurgedKey, ReplySnapshot, TablePart, TableVersion,
-    ValueDelta, ValueHistory, ValueSnapshot, ValuesSnapshot,
+    ChangeLink, EpochChanges, HistoryOrigin, MemberBase, PurgedKey, ReplySnapshot, TablePart,
+    TableVersion, ValueDelta, ValueHistory, ValueSnapshot, ValuesSnapshot,
 };
 pub use value_history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 

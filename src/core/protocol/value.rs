@@ -2,7 +2,9 @@
 //! requests that a gateway (the node of the caller, for any frontend) sends to the owner of a key, and the owner's
 //! replies.
 mod cache;
+mod group;
 mod key;
+mod script;
 mod step;
 mod summary;
 #[cfg(test)]
@@ -14,14 +16,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
+use super::collection::{Collection, CollectionKind, CollectionOp};
 use super::ids::Slot;
 use super::user::Stamp;
 pub use cache::{CacheRule, ValueSettings, ValueUsage};
+pub use group::{BUILT_IN_GROUPS, GroupId, KeyGroups};
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
+pub use script::{ScriptJob, ScriptRequest, ScriptResult};
+pub(crate) use step::add_to_integer;
 pub use step::{
     Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep, append_bytes,
 };
-pub use summary::{KeyCount, KeySummary, SlotBitmap};
+pub use summary::{CollectionCount, KeyCount, KeySummary, SlotBitmap, ValueCounts};
 
 /// Maximum size of a value or a job in bytes. A frame can carry one that is written and one that is returned.
 pub const VALUE_BYTES_MAX: usize = 10 << 20;
@@ -37,6 +43,9 @@ pub const VALUE_TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
 pub const JOB_LEASE_MS: u64 = 15_000;
 /// Maximum number of keys in one response, unless more keys share one cursor.
 pub const LIST_KEYS_MAX: usize = 512;
+
+/// A response to a read includes a collection up to this size. The members of a larger one are read in pages.
+const INLINE_COLLECTION_BYTES_MAX: usize = 16 << 10;
 
 /// The version of a key, for detecting changes. It differs after each change, even one that wrote the same bytes, and
 /// after the value expires.
@@ -69,19 +78,38 @@ pub struct ValueState {
     pub value: Option<StoredValue>,
     /// The version, for use in a [`ValueGuard`].
     pub version: ValueVersion,
-    /// The length of the value, if its bytes are omitted (version 5).
+    /// The length of the value, if its bytes or its members are omitted (version 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub omitted_bytes: Option<u32>,
 }
 
 impl ValueState {
-    /// Omits the bytes of the value, and keeps their length.
+    /// Omits the bytes or the members of the value, and keeps their number.
     #[must_use]
     pub fn without_bytes(mut self) -> Self {
         if let Some(value) = &mut self.value {
-            self.omitted_bytes.get_or_insert(std::mem::take(&mut value.bytes).len() as u32);
+            let len = value.collection.as_deref().map_or(value.bytes.len(), Collection::len);
+            self.omitted_bytes.get_or_insert(len as u32);
+            *value = value.metadata();
         }
         self
+    }
+
+    /// Omits the members of a collection, unless they are few.
+    #[must_use]
+    pub fn without_many_members(self) -> Self {
+        let collection = self.value.as_ref().and_then(|value| value.collection.as_ref());
+        match collection.is_some_and(|it| it.bytes() > INLINE_COLLECTION_BYTES_MAX) {
+            true => self.without_bytes(),
+            false => self,
+        }
+    }
+}
+
+/// The outcome of a step that only reads. Its number is the length of the value, if that is omitted.
+impl From<ValueState> for StepOutcome {
+    fn from(state: ValueState) -> Self {
+        Self::new(StepStatus::Done(state.omitted_bytes.unwrap_or(0).into()), state.value)
     }
 }
 
@@ -108,7 +136,7 @@ impl Transaction {
     /// The keys of all guards and steps.
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let guarded = self.guards.iter().map(|guard| &guard.key);
-        guarded.chain(self.steps.iter().map(|step| &step.key))
+        guarded.chain(self.steps.iter().flat_map(ValueStep::keys))
     }
 
     /// The approximate size in bytes.
@@ -138,6 +166,11 @@ pub enum ValueRequest {
     },
     /// Lease the first job of a queue that isn't leased. The reply is [`ValueReply::Leased`].
     Take(QueueName),
+
+    // Version 5.
+    /// Run a script on the owner's node. The reply is [`ValueReply::Script`], or [`ValueReply::Conflict`] if a key has
+    /// changed meanwhile.
+    Script(ScriptRequest),
 }
 
 impl ValueRequest {
@@ -146,16 +179,38 @@ impl ValueRequest {
         let transaction = match self {
             Self::Run(transaction) => transaction,
             Self::Enqueue { queue, .. } | Self::Take(queue) => return Ok(queue.slot(slots)),
+            Self::Script(script) => return Ok(script.key.slot(slots)),
         };
         let mut key_slots = transaction.keys().map(|key| key.slot(slots));
         let first = key_slots.next().unwrap_or_default();
         key_slots.all(|slot| slot == first).then_some(first).ok_or(ValueLimitError::CrossSlot)
     }
 
+    /// The keys that it names.
+    pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
+        let (transaction, key) = match self {
+            Self::Run(transaction) => (Some(transaction), None),
+            Self::Script(script) => (None, Some(&script.key)),
+            Self::Enqueue { .. } | Self::Take(_) => (None, None),
+        };
+        transaction.into_iter().flat_map(Transaction::keys).chain(key)
+    }
+
+    /// Whether version 4 has no equivalent of it.
+    pub fn needs_version_5(&self) -> bool {
+        let is_new = |step: &ValueStep| {
+            matches!(step.edit, ValueEdit::Collection(_) | ValueEdit::CopyCollection(_))
+        };
+        matches!(self, Self::Script(_))
+            || matches!(self, Self::Run(transaction) if transaction.steps.iter().any(is_new))
+            || self.keys().any(|key| key.group().is_some())
+    }
+
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Run(transaction) => transaction.size_bytes(),
+            Self::Script(it) => it.key.name().len() + it.code.len() + STEP_OVERHEAD_BYTES,
             Self::Enqueue { queue, job } => queue.name().len() + job.len() + STEP_OVERHEAD_BYTES,
             Self::Take(queue) => queue.name().len() + STEP_OVERHEAD_BYTES,
         }
@@ -166,21 +221,12 @@ impl ValueRequest {
         let largest = match self {
             Self::Run(it) => it.steps.iter().map(|step| step.edit.size_bytes()).max().unwrap_or(0),
             Self::Enqueue { job, .. } => job.len(),
-            Self::Take(_) => 0,
+            Self::Take(_) | Self::Script(_) => 0,
         };
         match self.size_bytes() {
             _ if largest > VALUE_BYTES_MAX => Err(ValueLimitError::Value(largest)),
             bytes if bytes > TRANSACTION_BYTES_MAX => Err(ValueLimitError::Transaction(bytes)),
             _ => Ok(()),
-        }
-    }
-
-    /// Whether the request may increase the owner's memory use.
-    pub fn may_grow(&self) -> bool {
-        match self {
-            Self::Run(transaction) => transaction.steps.iter().any(|step| step.edit.may_grow()),
-            Self::Enqueue { .. } => true,
-            Self::Take(_) => false,
         }
     }
 }
@@ -214,19 +260,22 @@ pub enum ValueReply {
     /// The leased job, if one was available.
     #[serde(rename = "Lent")]
     Leased(Option<LeasedJob>),
+
+    // Version 5.
+    /// The script has run, and this is its [reply](ScriptResult::reply).
+    Script(Bytes),
 }
 
 impl ValueReply {
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
-        let returned_bytes =
-            |it: &StepOutcome| it.previous.as_ref().map_or(0, |value| value.bytes.len());
         match self {
             Self::Executed(outcomes) => {
-                outcomes.iter().map(|it| returned_bytes(it) + STEP_OVERHEAD_BYTES).sum()
+                outcomes.iter().map(|it| it.returned_bytes() + STEP_OVERHEAD_BYTES).sum()
             }
             Self::Leased(Some(job)) => job.key.name().len() + job.bytes.len() + STEP_OVERHEAD_BYTES,
             Self::Queued(key) => key.name().len() + STEP_OVERHEAD_BYTES,
+            Self::Script(reply) => reply.len() + STEP_OVERHEAD_BYTES,
             Self::Leased(None) | Self::Conflict => STEP_OVERHEAD_BYTES,
         }
     }
@@ -274,22 +323,52 @@ pub enum ValueQuery {
     // Version 5.
     /// Like `Read`, but the response omits the bytes of the value.
     Metadata(ValueKey),
+    /// Run an operation that only reads a collection. The response is [`ValueResponse::Outcome`].
+    Members(ValueKey, Box<CollectionOp>),
+    /// Like `Reserve`, but the response comes once the key has a collection of this type.
+    AwaitMembers(ValueKey, CollectionKind),
 }
 
 impl ValueQuery {
     /// The slot of the query.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {
-            Self::Read(key) | Self::Metadata(key) => key.slot(slots),
+            Self::Read(key)
+            | Self::Metadata(key)
+            | Self::Members(key, _)
+            | Self::AwaitMembers(key, _) => key.slot(slots),
             Self::List { slot, .. } => *slot,
             Self::Reserve(queue) => queue.slot(slots),
         }
     }
 
+    /// The key, if the query is about one.
+    pub fn key(&self) -> Option<&ValueKey> {
+        match self {
+            Self::Read(key)
+            | Self::Metadata(key)
+            | Self::Members(key, _)
+            | Self::AwaitMembers(key, _) => Some(key),
+            Self::List { .. } | Self::Reserve(_) => None,
+        }
+    }
+
+    /// Whether it only waits for a job or a member, and reads nothing.
+    pub fn is_wait(&self) -> bool {
+        matches!(self, Self::Reserve(_) | Self::AwaitMembers(..))
+    }
+
+    /// Whether version 4 has no equivalent of it.
+    pub fn needs_version_5(&self) -> bool {
+        matches!(self, Self::Members(..) | Self::AwaitMembers(..))
+            || self.key().is_some_and(|key| key.group().is_some())
+    }
+
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::Read(key) | Self::Metadata(key) => key.name().len(),
+            Self::Read(key) | Self::Metadata(key) | Self::AwaitMembers(key, _) => key.name().len(),
+            Self::Members(key, op) => key.name().len() + op.size_bytes(),
             Self::List { .. } => 0,
             Self::Reserve(queue) => queue.name().len(),
         }
@@ -311,13 +390,18 @@ pub enum ValueResponse {
     /// A job is available, and this worker is the first in the queue of idle workers.
     #[serde(rename = "Turn")]
     JobAvailable,
+
+    // Version 5.
+    /// The outcome of an operation on a collection.
+    Outcome(StepOutcome),
 }
 
 impl ValueResponse {
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::State(state) => state.value.as_ref().map_or(0, |value| value.bytes.len()),
+            Self::State(state) => state.value.as_ref().map_or(0, StoredValue::size_bytes),
+            Self::Outcome(outcome) => outcome.returned_bytes(),
             Self::Keys { keys, .. } => keys.iter().map(|key| key.name().len()).sum(),
             Self::JobAvailable => 0,
         }

@@ -196,7 +196,14 @@ fn node_with(config: &Config, reasons: Vec<String>) -> Node {
     let drain_state = DrainState::default();
     let registry = Arc::new(registry);
     let context = Arc::new(FakeContext { reasons, registry, drain_state: drain_state.clone() });
-    let store = Store::new(engine.clone(), None, Arc::default(), STORE_SHARD, config.slots);
+    let store = Store::new(
+        engine.clone(),
+        None,
+        Arc::default(),
+        STORE_SHARD,
+        config.slots,
+        config.values.key_groups(),
+    );
     let (store_replies, store_mailbox) = ShardSender::channel();
     tokio::spawn(store.clone().read_replies(store_mailbox));
     let (engine, memory) =

@@ -1,10 +1,9 @@
 //! Commands that query all nodes, about the keys of a database or about subscriptions.
-use super::context::RedisContext;
 use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, quoted, reply_too_large};
 use super::glob;
 use super::resp::Resp;
-use super::values::DATABASES;
-use orbweb_client::bus::BusSpace;
+use super::values::{DATABASES, read_keys};
+use orbweb_client::bus::{Bus, BusSpace};
 use orbweb_client::store::{ClearError, Store};
 use orbweb_ports::yield_if_due;
 use orbweb_protocol::value::{KeySpace, ValueKey};
@@ -41,7 +40,7 @@ pub enum ClusterWideCommand {
 impl ClusterWideCommand {
     pub(super) async fn execute(
         self,
-        RedisContext { store, bus, .. }: &RedisContext,
+        (store, bus): (&Store, &Bus),
         database: u8,
         args: &[&[u8]],
     ) -> Result<Resp, Resp> {
@@ -106,26 +105,32 @@ impl<'a> MatchingKeys<'a> {
 async fn scan(store: &Store, space: KeySpace, args: &[&[u8]]) -> Result<Resp, Resp> {
     let cursor = str::from_utf8(args[1]).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(Resp::static_error("ERR invalid cursor"))?;
-    let (mut found, mut count, mut wants_strings) = (MatchingKeys::new(b"*"), 1, true);
+    let (mut found, mut count, mut wanted_type) = (MatchingKeys::new(b"*"), 1, None);
     for option in args[2..].chunks(2) {
         let [name, value] = option else { return Err(SYNTAX) };
         match name.to_ascii_lowercase().as_slice() {
             b"match" => found.pattern = glob::check_length(value)?,
             b"count" => count = usize::try_from(integer_arg(value)?).unwrap_or(0),
-            b"type" => wants_strings = value.eq_ignore_ascii_case(b"string"),
+            b"type" => wanted_type = Some(*value),
             _ => return Err(SYNTAX),
         }
         if count == 0 {
             return Err(SYNTAX);
         }
     }
-    let mut next = 0;
-    if wants_strings {
-        let page = store.keys(space, cursor, count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)).await?;
-        next = page.next;
-        found.add_matching(page.keys).await?;
+    let mut page = store.keys(space, cursor, count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)).await?;
+    if let Some(wanted) = wanted_type {
+        read_keys(store, std::mem::take(&mut page.keys), false, |key, state| {
+            let has_type = state
+                .value
+                .is_some_and(|it| it.type_name().as_bytes().eq_ignore_ascii_case(wanted));
+            page.keys.extend(has_type.then_some(key));
+            Ok(())
+        })
+        .await?;
     }
-    Ok(Resp::Array(vec![Resp::bulk(next.to_string()), Resp::Array(found.names)]))
+    found.add_matching(page.keys).await?;
+    Ok(Resp::Array(vec![Resp::bulk(page.next.to_string()), Resp::Array(found.names)]))
 }
 
 async fn keys(store: &Store, space: KeySpace, pattern: &[u8]) -> Result<Resp, Resp> {

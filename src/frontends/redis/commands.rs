@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::BoxFuture;
 
 use super::cluster_wide::ClusterWideCommand;
-use super::errors::{QUOTED_BYTES_MAX, quoted, wrong_arity};
+use super::errors::{QUOTED_BYTES_MAX, SYNTAX, quoted, wrong_arity};
 use super::pubsub::PubSubType;
 use super::resp::Resp;
 use super::session::RedisSession;
@@ -147,7 +147,7 @@ pub fn lookup(args: &[&[u8]]) -> Result<&'static RedisCommand, LookupError> {
 
 /// Looks up a command by the first argument of a request.
 fn lookup_top_level(arg: &[u8]) -> Option<&'static RedisCommand> {
-    static BY_NAME: LazyLock<Vec<(u128, &RedisCommand)>> = LazyLock::new(|| {
+    static BY_NAME: LazyLock<Vec<((u128, usize), &RedisCommand)>> = LazyLock::new(|| {
         let mut entries: Vec<_> = (COMMANDS.iter().filter(|it| !it.is_subcommand()))
             .filter_map(|command| Some((lookup_key(command.name.as_bytes())?, command)))
             .collect();
@@ -158,14 +158,12 @@ fn lookup_top_level(arg: &[u8]) -> Option<&'static RedisCommand> {
     Some(BY_NAME[index].1)
 }
 
-/// Packs a short, lower-cased name and its length into one integer.
-fn lookup_key(arg: &[u8]) -> Option<u128> {
+/// Packs a short, lower-cased name into one integer, and returns it with the length.
+fn lookup_key(arg: &[u8]) -> Option<(u128, usize)> {
     let mut bytes = [0; 16];
-    let (length, name_bytes) = bytes.split_first_mut()?;
-    name_bytes.get_mut(..arg.len())?.copy_from_slice(arg);
-    *length = arg.len() as u8;
+    bytes.get_mut(..arg.len())?.copy_from_slice(arg);
     bytes.make_ascii_lowercase();
-    Some(u128::from_le_bytes(bytes))
+    Some((u128::from_le_bytes(bytes), arg.len()))
 }
 
 impl RedisCommand {
@@ -174,6 +172,19 @@ impl RedisCommand {
         match self.keys {
             KeyPositions { last: ..0, .. } => (args - 1).div_ceil(self.args_per_key()),
             KeyPositions { last, .. } => last.unsigned_abs().into(),
+        }
+    }
+
+    /// Whether all arguments are keys, or keys with their values.
+    pub(super) fn has_only_keys(&self) -> bool {
+        self.keys.last == -1
+    }
+
+    /// The planner of a key-value command.
+    pub(super) fn planner(&self) -> Result<Planner, Resp> {
+        match self.kind {
+            CommandKind::Read(planner) | CommandKind::Write(planner) => Ok(planner),
+            _ => Err(SYNTAX),
         }
     }
 
@@ -239,7 +250,7 @@ mod tests {
 
     #[test]
     fn other_names_are_unknown() {
-        for name in ["lpush", "get\0", "", "client|id", "a-name-of-many-letters"] {
+        for name in ["xadd", "get\0", "", "client|id", "a-name-of-many-letters"] {
             assert!(
                 matches!(lookup(&[name.as_bytes()]), Err(LookupError::Unknown(it)) if it == name)
             );

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::blocking::BlockedPop;
 use super::errors::NO_MEMORY_FOR_REPLY;
 use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
@@ -137,9 +138,11 @@ impl RedisConnection {
             if let Some(reply) = reply {
                 write_reply(&reply, self.session.version, &mut self.socket);
             }
-            if outcome != RequestOutcome::Accepted {
+            if let RequestOutcome::Blocked(pop) = outcome {
+                Box::pin(self.serve_blocked(*pop)).await?;
+            } else if !matches!(outcome, RequestOutcome::Accepted) {
                 self.reader.put_back();
-                if outcome == RequestOutcome::WaitForBus {
+                if matches!(outcome, RequestOutcome::WaitForBus) {
                     return Ok(StopReason::BusFull);
                 }
                 self.finish_batch().await;
@@ -171,7 +174,7 @@ impl RedisConnection {
                 }
                 Some(RespRequest::TooLarge) => {
                     let outcome = session.reject_oversized(*is_out_of_memory, &mut socket.output);
-                    *is_out_of_memory &= outcome != RequestOutcome::Accepted;
+                    *is_out_of_memory &= !matches!(outcome, RequestOutcome::Accepted);
                     Some((outcome, None))
                 }
                 None => None,
@@ -179,12 +182,36 @@ impl RedisConnection {
         }
     }
 
+    /// Replies to a blocked pop once it has members, or else at its timeout or when the connection ends.
+    async fn serve_blocked(&mut self, mut pop: BlockedPop) -> Result<(), ConnectionError> {
+        self.session.report_commands();
+        let (mut reply, mut has_memory) = (None, true);
+        while reply.is_none() && !self.is_eof {
+            let may_read = has_memory && self.socket.input.len() <= BUFFERED_INPUT_BYTES_MAX;
+            tokio::select! {
+                biased;
+                event = self.socket.next_event(may_read) => match event? {
+                    SocketEvent::OutOfMemory => has_memory = false,
+                    // Like Redis, the node runs no later command of a client that has left.
+                    SocketEvent::Eof => (self.is_eof, self.session.has_quit) = (true, true),
+                    event => self.handle_event(event)?,
+                },
+                key = pop.ready_key() => match key {
+                    Some(key) => reply = pop.take_from(key).await,
+                    None => break,
+                },
+            }
+        }
+        write_reply(&reply.unwrap_or(Resp::NilArray), self.session.version, &mut self.socket);
+        Ok(())
+    }
+
     /// Writes the replies of the in-flight commands, until the output buffer is congested.
     async fn finish_batch(&mut self) {
         let RedisSession { pipeline, service, version, .. } = &mut self.session;
         pipeline.sync_subscriptions(&service.context.bus).await;
         while !self.socket.is_congested()
-            && let Some(reply) = pipeline.next_reply(&service.context.store).await
+            && let Some(reply) = pipeline.next_reply(&service.context, *version).await
         {
             write_reply(&reply, *version, &mut self.socket);
         }

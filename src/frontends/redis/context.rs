@@ -24,4 +24,6 @@ pub struct RedisContext {
     pub sentinel_name: String,
     /// The number of nodes that store a value.
     pub replication_factor: usize,
+    /// Whether the names of expired keys are published.
+    pub notifies_expired: bool,
 }

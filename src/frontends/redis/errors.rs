@@ -13,6 +13,10 @@ pub(super) const QUOTED_BYTES_MAX: usize = 128;
 pub(super) const SYNTAX: Resp = Resp::static_error("ERR syntax error");
 pub(super) const NOT_AN_INTEGER: Resp =
     Resp::static_error("ERR value is not an integer or out of range");
+pub(super) const NOT_A_FLOAT: Resp = Resp::static_error("ERR value is not a valid float");
+pub(super) const OVERFLOW: Resp = Resp::static_error("ERR increment or decrement would overflow");
+pub(super) const WRONG_TYPE: Resp =
+    Resp::static_error("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(super) const OOM: Resp =
     Resp::static_error("OOM command not allowed when used memory > 'maxmemory'.");
 pub(super) const NO_MEMORY_FOR_REQUEST: Resp = Resp::static_error(

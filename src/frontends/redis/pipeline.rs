@@ -3,12 +3,14 @@
 //! one slot. Any other command waits until the batch completes.
 use std::collections::VecDeque;
 
-use super::resp::Resp;
-use super::values::{ReplyKind, outcome_of_read};
+use super::context::RedisContext;
+use super::resp::{Resp, RespVersion};
+use super::values::{ReplyKind, read_pages};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError, StoreFuture};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::value::{Condition, StepOutcome, ValueEdit, ValueState, ValueStep};
+use orbweb_protocol::value::{Condition, StepOutcome, ValueEdit, ValueStep};
+use orbweb_runtime::memory::MemoryCategory;
 
 /// The initial batch size limit. It doubles while replies are small.
 const BATCH_LEN_MIN: usize = 16;
@@ -33,9 +35,9 @@ pub(super) struct RedisPipeline {
 
 #[derive(Debug)]
 enum InFlightCommand {
-    Read(StoreFuture<ValueState>, ValueStep, ReplyKind),
+    Read(StoreFuture<StepOutcome>, ValueStep, ReplyKind),
     /// A read whose result waits for the client.
-    Completed(Result<ValueState, StoreError>, ReplyKind),
+    Completed(Result<StepOutcome, StoreError>, ValueStep, ReplyKind),
     /// A read whose result was dropped. It is repeated when the client is ready.
     Deferred(ValueStep, ReplyKind),
     Write(StoreFuture<StepOutcome>, ReplyKind),
@@ -118,8 +120,7 @@ impl RedisPipeline {
         };
         let started = match kind {
             BatchKind::Reads => {
-                let read = store.read_after(previous_read, step.key.clone(), step.return_previous);
-                InFlightCommand::Read(read, step, reply_kind)
+                InFlightCommand::Read(store.read_step(previous_read, &step), step, reply_kind)
             }
             BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
         };
@@ -146,38 +147,44 @@ impl RedisPipeline {
         for command in &mut self.in_flight {
             if let InFlightCommand::Read(read, step, reply_kind) = command {
                 let result = read.await;
-                let value = result.as_ref().ok().and_then(|state| state.value.as_ref());
-                kept_bytes += value.map_or(0, |value| value.bytes.len());
+                kept_bytes += result.as_ref().map_or(0, StepOutcome::returned_bytes);
                 // All later reads are repeated, too, so that none returns an older value than an earlier one.
                 *command = match kept_bytes <= BATCH_BYTES {
-                    true => InFlightCommand::Completed(result, *reply_kind),
-                    false => InFlightCommand::Deferred(step.clone(), *reply_kind),
+                    true => InFlightCommand::Completed(result, step.clone(), reply_kind.clone()),
+                    false => InFlightCommand::Deferred(step.clone(), reply_kind.clone()),
                 };
             }
         }
     }
 
     /// Waits for the reply to the oldest in-flight command.
-    pub(super) async fn next_reply(&mut self, store: &Store) -> Option<Resp> {
-        let (outcome, reply_kind) = match self.in_flight.pop_front()? {
-            InFlightCommand::Completed(result, reply_kind) => {
-                (result.map(outcome_of_read), reply_kind)
+    pub(super) async fn next_reply(
+        &mut self,
+        context: &RedisContext,
+        version: RespVersion,
+    ) -> Option<Resp> {
+        let store = &context.store;
+        let (result, read, reply_kind) = match self.in_flight.pop_front()? {
+            InFlightCommand::Completed(result, step, kind) => (result, Some(step.key), kind),
+            InFlightCommand::Deferred(step, kind) => {
+                (store.read_step(None, &step).await, Some(step.key), kind)
             }
-            InFlightCommand::Deferred(step, reply_kind) => {
-                let read = store.read_after(None, step.key, step.return_previous);
-                (read.await.map(outcome_of_read), reply_kind)
-            }
-            InFlightCommand::Read(read, _, reply_kind) => {
-                (read.await.map(outcome_of_read), reply_kind)
-            }
-            InFlightCommand::Write(step, reply_kind) => (step.await, reply_kind),
+            InFlightCommand::Read(read, step, kind) => (read.await, Some(step.key), kind),
+            InFlightCommand::Write(write, kind) => (write.await, None, kind),
         };
-        Some(outcome.map_or_else(Resp::from, |outcome| {
-            let bytes = outcome.previous.as_ref().map_or(0, |it| it.bytes.len());
-            if bytes > LARGE_VALUE_BYTES {
-                self.len_max = self.len_max.min(BATCH_BYTES.div_ceil(bytes));
-            }
-            reply_kind.build(std::iter::once(outcome))
-        }))
+        let outcome = match result {
+            Ok(outcome) => outcome,
+            Err(error) => return Some(error.into()),
+        };
+        if let bytes @ LARGE_VALUE_BYTES.. = outcome.returned_bytes() {
+            self.len_max = self.len_max.min(BATCH_BYTES.div_ceil(bytes));
+        }
+        let Some(key) = read.filter(|_| outcome.rest().is_some()) else {
+            return Some(reply_kind.build(std::iter::once(outcome)));
+        };
+        let memory = context.memory.tracker(MemoryCategory::Ports);
+        let reply =
+            Box::pin(read_pages(store, (&key, &reply_kind), outcome, version, memory)).await;
+        Some(reply.unwrap_or_else(|error| error))
     }
 }

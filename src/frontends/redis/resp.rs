@@ -7,6 +7,7 @@ mod tests;
 use std::borrow::Cow;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub use reader::{Args, RequestReader, RespLimits, RespRequest};
@@ -48,7 +49,7 @@ pub enum ProtocolError {
 }
 
 /// A reply to a command.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Resp {
     /// A simple string, such as `OK`.
     Status(Cow<'static, str>),
@@ -72,6 +73,18 @@ pub enum Resp {
     Map(Vec<Resp>),
     /// An out-of-band push to a subscriber.
     Push(Vec<Resp>),
+    /// A floating-point number as text. In RESP2 it is a bulk string.
+    Double(String),
+    /// Alternating names and values. In RESP3 each pair is an array.
+    Pairs(Vec<Resp>),
+    /// A large reply that is already encoded for its connection, in parts.
+    Encoded(Vec<Bytes>),
+}
+
+impl From<Option<Bytes>> for Resp {
+    fn from(bytes: Option<Bytes>) -> Self {
+        bytes.map_or(Self::Nil, Self::Bulk)
+    }
 }
 
 impl Resp {
@@ -114,27 +127,59 @@ impl Resp {
             + match self {
                 Self::Status(text) | Self::Error(text) => text.len(),
                 Self::Bulk(bytes) => bytes.len(),
-                Self::Verbatim(text) => text.len(),
-                Self::Array(items) | Self::Set(items) | Self::Map(items) | Self::Push(items) => {
-                    items.iter().map(Self::encoded_size).sum()
-                }
+                Self::Verbatim(text) | Self::Double(text) => text.len(),
+                Self::Encoded(parts) => parts.iter().map(Bytes::len).sum(),
+                Self::Array(items)
+                | Self::Set(items)
+                | Self::Map(items)
+                | Self::Push(items)
+                | Self::Pairs(items) => items.iter().map(Self::encoded_size).sum(),
                 Self::Integer(_) | Self::Nil | Self::NilArray => 0,
             }
+    }
+
+    /// The type byte, the announced length and the items, if the reply is an aggregate.
+    fn aggregate(&self, version: RespVersion) -> Option<(u8, usize, &[Self])> {
+        let (type_byte, items_per_entry, items) = match self {
+            Self::Array(items) => (b'*', 1, items),
+            Self::Set(items) => (b'~', 1, items),
+            Self::Push(items) => (b'>', 1, items),
+            Self::Map(items) => (b'%', 2, items),
+            Self::Pairs(items) => (b'*', 2, items),
+            _ => return None,
+        };
+        Some(match version {
+            RespVersion::Two => (b'*', items.len(), items),
+            RespVersion::Three => (type_byte, items.len() / items_per_entry, items),
+        })
+    }
+
+    /// Encodes an aggregate without its header, and returns the type byte and the length for that.
+    pub(crate) fn write_items(
+        &self,
+        version: RespVersion,
+        out: &mut BytesMut,
+    ) -> Option<(u8, usize)> {
+        let (type_byte, len, items) = self.aggregate(version)?;
+        let nests_pairs = version == RespVersion::Three && matches!(self, Self::Pairs(_));
+        for (index, item) in items.iter().enumerate() {
+            if nests_pairs && index.is_multiple_of(2) {
+                write_header(b'*', 2, out);
+            }
+            item.write(version, out);
+        }
+        Some((type_byte, len))
     }
 
     /// Encodes the reply and appends it to `out`.
     pub fn write(&self, version: RespVersion, out: &mut BytesMut) {
         let is_resp3 = version == RespVersion::Three;
-        let mut write_aggregate = |type_byte: u8, count: usize, items: &[Resp]| {
-            write_header(if is_resp3 { type_byte } else { b'*' }, count, out);
-            items.iter().for_each(|item| item.write(version, out));
-        };
+        if let Some((type_byte, len, _)) = self.aggregate(version) {
+            write_header(type_byte, len, out);
+        }
         match self {
-            Self::Array(items) => write_aggregate(b'*', items.len(), items),
-            Self::Set(items) => write_aggregate(b'~', items.len(), items),
-            Self::Push(items) => write_aggregate(b'>', items.len(), items),
-            Self::Map(items) => {
-                write_aggregate(b'%', items.len() / if is_resp3 { 2 } else { 1 }, items)
+            Self::Array(_) | Self::Set(_) | Self::Push(_) | Self::Map(_) | Self::Pairs(_) => {
+                self.write_items(version, out);
             }
             Self::Status(text) => write_line(b'+', text, out),
             Self::Error(text) => write_line(b'-', text, out),
@@ -149,7 +194,9 @@ impl Resp {
                     out.extend_from_slice(part);
                 }
             }
-            Self::Verbatim(text) => write_bulk(text.as_bytes(), out),
+            Self::Double(text) if is_resp3 => write_line(b',', text, out),
+            Self::Verbatim(text) | Self::Double(text) => write_bulk(text.as_bytes(), out),
+            Self::Encoded(parts) => parts.iter().for_each(|part| out.extend_from_slice(part)),
             Self::Nil | Self::NilArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Nil => out.extend_from_slice(b"$-1\r\n"),
             Self::NilArray => out.extend_from_slice(b"*-1\r\n"),

@@ -1,7 +1,8 @@
-//! Lua scripting: `EVAL` and related commands. A script runs on its client's node, with optimistic concurrency control:
-//! its writes are committed only if the values that it read are unchanged. Otherwise it runs again. Its messages are
-//! published after the commit.
+//! Lua scripting: `EVAL` and related commands. A script on one slot runs on the node of the slot's owner, once. Any other
+//! script runs on its client's node, with optimistic concurrency control: its writes are committed only if the values
+//! that it read are unchanged. Otherwise it runs again. The messages of a script are published after its commit.
 //!
+//! - `remote.rs`: scripts on the owner's node.
 //! - `compile.rs`: turns a source into a script.
 //! - `registry.rs`: finds scripts, in this node's cache (`cache.rs`) or in the cluster (`shared.rs`).
 //! - `contention.rs`: serializes scripts on the same key, to reduce conflicts.
@@ -19,6 +20,7 @@ mod json;
 mod library;
 mod pattern;
 mod registry;
+mod remote;
 mod sandbox;
 mod shared;
 #[cfg(test)]
@@ -32,9 +34,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::errors::OOM;
+use super::remote::{RemoteReply, RemoteRequest, Work, run_at_owner};
 use super::resp::{Resp, parse_integer};
-use super::values::{ValueOverlay, WatchedKeys, watched_in_same_slots};
-use attempt::{ScriptAttempt, ScriptCall};
+use super::values::{ValueOverlay, WatchedKeys, is_one_slot, watched_in_same_slots};
+pub(crate) use attempt::KeyLoader;
+use attempt::{Listing, ScriptAttempt, ScriptCall};
 pub use budget::{SCRIPT_INSTRUCTIONS_MAX, SCRIPT_MEMORY_BYTES_MAX};
 pub use compile::SCRIPT_BYTES_MAX;
 use compile::{DeclaredAccess, Script, ScriptHash};
@@ -43,9 +47,10 @@ use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_ports::PortRights;
 use orbweb_protocol::time::WallClock;
-use orbweb_protocol::value::{KeySpace, ValueKey};
+use orbweb_protocol::value::{ValueGuard, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use registry::ScriptRegistry;
+pub(crate) use remote::{CompiledScripts, RemoteCall, ScriptEffects};
 use shared::Retention;
 use threads::LuaThreads;
 
@@ -154,10 +159,12 @@ impl Scripts {
             self.registry.add(args[0], Retention::Low).await?
         };
         let may_write = may_write(&script, name)?;
-        let key = |name: &&[u8]| ValueKey::new(KeySpace::Database(caller.database), name);
+        let groups = self.store.groups().clone();
+        let key = |name: &&[u8]| groups.key(caller.database, name);
         let keys = keys.iter().map(key).collect::<Result<_, _>>().map_err(StoreError::from)?;
         let argv = argv.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-        self.execute(ScriptCall { script, keys, argv, caller, may_write }.into(), watched).await
+        self.execute(ScriptCall { script, keys, argv, caller, may_write, groups }.into(), watched)
+            .await
     }
 
     async fn execute(
@@ -165,27 +172,80 @@ impl Scripts {
         call: Arc<ScriptCall>,
         watched: &mut WatchedKeys,
     ) -> Result<ScriptOutcome, Resp> {
+        let mut key = call.keys.first().cloned().filter(|_| is_one_slot(&self.store, &call.keys));
+        if call.keys.is_empty() {
+            // The first key that the script uses decides where it runs.
+            let (mut attempt, reply) =
+                self.run_once(&call, ValueOverlay::default(), Vec::new()).await?;
+            key = attempt.missing_keys.first().cloned();
+            if !attempt.must_restart() {
+                return self.finish(Some(attempt.take_effects(reply?)), watched).await;
+            }
+        }
+        if let Some(key) = key.filter(|_| !self.store.has_older_nodes()) {
+            match self.run_remotely(&call, &key, watched).await? {
+                RemoteReply::Script(effects) => return self.finish(Some(effects), watched).await,
+                RemoteReply::WatchedKeyChanged => return self.finish(None, watched).await,
+                RemoteReply::Failed(error) => return Err(error),
+                _ => {}
+            }
+        }
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut permit = self.queues.acquire(call.keys.first(), deadline).await?;
         let result = self.run_until_committed(&call, watched, &mut permit, deadline).await;
         permit.release().await;
-        let Some((attempt, reply)) = result? else {
+        let (effects, _memory) = result?.unzip();
+        self.finish(effects, watched).await
+    }
+
+    async fn run_remotely(
+        &self,
+        call: &ScriptCall,
+        key: &ValueKey,
+        watched: &WatchedKeys,
+    ) -> Result<RemoteReply, Resp> {
+        let request = |with_source| {
+            let watched =
+                watched_in_same_slots(watched, [key].into_iter(), &self.store).into_iter();
+            RemoteRequest {
+                work: Work::Script(RemoteCall::new(call, with_source)),
+                watched: watched
+                    .map(|(key, &version)| ValueGuard { key: key.clone(), version })
+                    .collect(),
+                group: key.group(),
+            }
+        };
+        let _memory = reserve_memory(&self.memory, call.argv.iter().map(Bytes::len).sum())?;
+        match run_at_owner(&self.store, key, &request(false)).await? {
+            RemoteReply::NeedsSource => run_at_owner(&self.store, key, &request(true)).await,
+            reply => Ok(reply),
+        }
+    }
+
+    /// Publishes the messages of a committed script. It has no `effects` if a watched key has changed.
+    async fn finish(
+        &self,
+        effects: Option<ScriptEffects>,
+        watched: &mut WatchedKeys,
+    ) -> Result<ScriptOutcome, Resp> {
+        let Some(ScriptEffects { reply, messages, unknown_command, written }) = effects else {
             return Ok(ScriptOutcome { reply: None, unknown_command: None });
         };
-        for message in &attempt.messages {
+        written.iter().for_each(|key| _ = watched.remove(key));
+        for message in messages {
             self.bus.wait_for_capacity().await;
             self.bus.publish(message.space, &message.name, &message.payload)?;
         }
-        Ok(ScriptOutcome { reply: Some(reply), unknown_command: attempt.unknown_command })
+        Ok(ScriptOutcome { reply: Some(reply), unknown_command })
     }
 
     async fn run_until_committed(
         &self,
         call: &Arc<ScriptCall>,
-        watched: &mut WatchedKeys,
+        watched: &WatchedKeys,
         permit: &mut KeyPermit<'_>,
         deadline: Instant,
-    ) -> Result<Option<(ScriptAttempt, Resp)>, Resp> {
+    ) -> Result<Option<(ScriptEffects, Option<MemoryTracker>)>, Resp> {
         while Instant::now() < deadline {
             let mut values = ValueOverlay::default();
             let (loaded, is_uncontended) =
@@ -200,13 +260,10 @@ impl Scripts {
                 if attempt.values.conflicts_with(watched) {
                     return Ok(None);
                 }
-                attempt.memory_tracker = reserve_memory(&self.memory, attempt.size_bytes())?;
-                let values = std::mem::take(&mut attempt.values);
-                let written: Vec<_> =
-                    values.written().filter(|key| watched.contains_key(key)).cloned().collect();
-                if values.commit(&self.store).await? {
-                    written.iter().for_each(|key| _ = watched.remove(key));
-                    return Ok(Some((attempt, reply)));
+                let memory = reserve_memory(&self.memory, attempt.size_bytes())?;
+                let effects = attempt.take_effects(reply);
+                if attempt.values.commit(&self.store).await? {
+                    return Ok(Some((effects, memory)));
                 }
             }
             permit.acquire_lease(deadline).await;
@@ -220,25 +277,44 @@ impl Scripts {
         call: &Arc<ScriptCall>,
         mut values: ValueOverlay,
     ) -> Result<(ScriptAttempt, Resp), Resp> {
+        let mut listings = Vec::new();
         for _ in 0..=RESTARTS_MAX {
-            let _memory = reserve_memory(&self.memory, values.size_bytes())?;
-            let mut attempt =
-                ScriptAttempt::new(call.clone(), values.clone(), self.bus.clone(), self.wall_clock);
-            let (attempt, reply) = self
-                .threads
-                .run(move || {
-                    let reply = sandbox::run(&mut attempt);
-                    (attempt, reply)
-                })
-                .await?;
-            if attempt.missing_keys.is_empty() {
+            let (attempt, reply) = self.run_once(call, values.clone(), listings).await?;
+            if !attempt.must_restart() {
                 return Ok((attempt, reply?));
             }
             values.load(&self.store, &attempt.missing_keys).await?;
+            listings = attempt.listings;
+            if let Some(listing) = attempt.missing_listing {
+                let args: Vec<_> = listing.args.iter().map(Vec::as_slice).collect();
+                let reply = listing
+                    .command
+                    .execute((&self.store, &self.bus), listing.database, &args)
+                    .await;
+                listings.push((listing, reply.unwrap_or_else(|error| error)));
+            }
         }
         Err(Resp::error(format!(
             "ERR the script uses more than {RESTARTS_MAX} keys that aren't declared; pass them in KEYS"
         )))
+    }
+
+    /// Runs a script until it ends, or needs something that isn't loaded.
+    async fn run_once(
+        &self,
+        call: &Arc<ScriptCall>,
+        values: ValueOverlay,
+        listings: Vec<(Listing, Resp)>,
+    ) -> Result<(ScriptAttempt, Result<Resp, Resp>), Resp> {
+        let _memory = reserve_memory(&self.memory, values.size_bytes())?;
+        let mut attempt =
+            ScriptAttempt::new(call.clone(), values, self.bus.clone(), self.wall_clock);
+        attempt.listings = listings;
+        let run = move || {
+            let reply = sandbox::run(&mut attempt);
+            (attempt, reply)
+        };
+        self.threads.run(run).await
     }
 }
 

@@ -2,6 +2,7 @@
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
+use super::blocking::WaitQueues;
 use super::commands::CommandCounts;
 use super::context::RedisContext;
 use super::glob;
@@ -19,6 +20,7 @@ pub struct RedisService {
     pub(super) unknown_commands: UnknownCommands,
     pub(super) scripts: Scripts,
     pub(super) info: InfoState,
+    pub(super) wait_queues: WaitQueues,
 }
 
 impl RedisService {
@@ -39,6 +41,7 @@ impl RedisService {
             unknown_commands: unknown,
             scripts,
             info: InfoState::default(),
+            wait_queues: WaitQueues::default(),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use super::blocking::BlockedPop;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
 use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH};
 use super::pipeline::RedisPipeline;
@@ -19,11 +20,12 @@ use super::resp::{Resp, RespLimits, RespVersion};
 use super::script::{ScriptCaller, ScriptOutcome};
 use super::service::RedisService;
 use super::values::{
-    ValueCall, ValuePlan, WatchedKeys, plan_in_steps, reserve_for_keys, run_plans,
+    ValueCall, ValuePlan, WatchedKeys, plan_in_steps, reserve_for_keys, run_alone, take_members,
 };
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
+use orbweb_protocol::value::{ValueEdit, ValueStep};
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 use transaction::RedisTransaction;
 
@@ -52,10 +54,11 @@ pub struct RedisSession {
 }
 
 /// The result of handling a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RequestOutcome {
     /// The request has been answered or is in flight.
     Accepted,
+    /// The request is a pop that waits for members. Later requests wait for its reply.
+    Blocked(Box<BlockedPop>),
     /// The request must be retried after the current batch has completed.
     WaitForBatch,
     /// The request must be retried when the bus has capacity.
@@ -121,7 +124,7 @@ impl RedisSession {
         };
         let mut reply = None;
         let outcome = self.dispatch(command, args, out, &mut reply).await;
-        if outcome == RequestOutcome::Accepted {
+        if matches!(outcome, RequestOutcome::Accepted | RequestOutcome::Blocked(_)) {
             self.unreported_commands += 1;
             self.service.command_counts.increment(command);
         }
@@ -165,11 +168,17 @@ impl RedisSession {
                 if !is_idle {
                     return RequestOutcome::WaitForBatch;
                 }
-                Box::pin(self.run_on_keys(command, args)).await.unwrap_or_else(|error| error)
+                match Box::pin(Self::plan_keys(&self.service, command, self.value_call(args))).await
+                {
+                    Ok((plan, memory)) => {
+                        return Box::pin(Self::run_plan(&self.service, plan, memory, reply)).await;
+                    }
+                    Err(error) => error,
+                }
             }
             CommandKind::Read(plan) | CommandKind::Write(plan) => {
-                match plan(&self.value_call(args)) {
-                    Ok(ValuePlan::Steps(mut steps, reply_kind)) if steps.len() == 1 => {
+                match ValuePlan::new(plan, &self.value_call(args)) {
+                    Ok(ValuePlan::Steps(mut steps, reply_kind)) if is_one_request(&steps) => {
                         return accepted_if(self.pipeline.try_start(
                             &context.store,
                             steps.remove(0),
@@ -178,8 +187,8 @@ impl RedisSession {
                     }
                     _ if !is_idle => return RequestOutcome::WaitForBatch,
                     Ok(plan) => {
-                        Box::pin(self.run_plan(plan, context.memory.tracker(MemoryCategory::Ports)))
-                            .await
+                        let memory = context.memory.tracker(MemoryCategory::Ports);
+                        return Box::pin(Self::run_plan(&self.service, plan, memory, reply)).await;
                     }
                     Err(error) => error,
                 }
@@ -226,7 +235,8 @@ impl RedisSession {
             }
             CommandKind::LocalAsync(reply) => reply(self, args).await,
             CommandKind::ClusterWide(cluster_command) => {
-                cluster_command.execute(&self.service.context, self.database, args).await
+                let context = &self.service.context;
+                cluster_command.execute((&context.store, &context.bus), self.database, args).await
             }
             CommandKind::Publish(space) => {
                 self.service.context.bus.wait_for_capacity().await;
@@ -240,23 +250,46 @@ impl RedisSession {
         reply.unwrap_or_else(|error| error)
     }
 
-    fn value_call<'a>(&self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
+    fn value_call<'a>(&'a self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
         let now_ms = (self.service.context.wall_clock)().as_millis().try_into().unwrap_or(i64::MAX);
-        ValueCall { args, database: self.database, now_ms }
-    }
-
-    /// Runs a key-value command with several keys.
-    async fn run_on_keys(&self, command: &RedisCommand, args: &[&[u8]]) -> Result<Resp, Resp> {
-        let memory = reserve_for_keys(&self.service.context.memory, command.key_count(args.len()))?;
-        let plan = plan_in_steps(command, &self.value_call(args)).await?;
-        Ok(self.run_plan(plan, memory).await)
-    }
-
-    async fn run_plan(&self, plan: ValuePlan, mut memory: MemoryTracker) -> Resp {
-        match run_plans(&self.service.context.store, &[plan], &[], &mut memory).await {
-            Ok(result) => result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil),
-            Err(error) => error,
+        ValueCall {
+            args,
+            database: self.database,
+            now_ms,
+            groups: self.service.context.store.groups(),
         }
+    }
+
+    /// Plans a key-value command with several keys, and reserves their memory.
+    async fn plan_keys(
+        service: &RedisService,
+        command: &RedisCommand,
+        call: ValueCall<'_>,
+    ) -> Result<(ValuePlan, MemoryTracker), Resp> {
+        let memory = reserve_for_keys(&service.context.memory, command.key_count(call.args.len()))?;
+        Ok((plan_in_steps(command, &call).await?, memory))
+    }
+
+    /// Runs a plan outside the pipeline, and sets the reply unless it blocks.
+    async fn run_plan(
+        service: &Arc<RedisService>,
+        plan: ValuePlan,
+        memory: MemoryTracker,
+        reply: &mut Option<Resp>,
+    ) -> RequestOutcome {
+        let context = &service.context;
+        let Some(pop) = plan.pop() else {
+            *reply = Some(run_alone(&context.store, &plan, memory).await);
+            return RequestOutcome::Accepted;
+        };
+        *reply = take_members(&context.store, &context.memory, &plan, &pop, &pop.sources).await;
+        if let (None, Some(timeout)) = (&reply, pop.timeout) {
+            return RequestOutcome::Blocked(
+                BlockedPop::new(service.clone(), plan, pop, timeout).into(),
+            );
+        }
+        reply.get_or_insert(pop.nothing());
+        RequestOutcome::Accepted
     }
 
     /// Runs a script command. Returns `None` if the script used a watched key that has changed.
@@ -343,4 +376,9 @@ impl RedisSession {
             self.service.unknown_commands.record(name, &self.entry);
         }
     }
+}
+
+/// Whether a plan with these steps needs one request, or one to begin with if it only reads.
+fn is_one_request(steps: &[ValueStep]) -> bool {
+    matches!(steps, [step] if !matches!(&step.edit, ValueEdit::Collection(op) if op.needs_steps()))
 }

@@ -6,18 +6,27 @@
 //!
 //! - `strings.rs`, `expiry.rs` and `keyspace.rs` implement the commands. `decimal.rs` does the arithmetic for
 //!   `INCRBYFLOAT`.
-//! - `reply.rs` builds the reply from the outcomes of the steps.
+//! - `collections.rs` has the commands of hashes, sets, lists and sorted sets.
+//! - `reply.rs` builds the reply from the outcomes of the steps, and `paged.rs` one that needs several pages.
 //! - `many_keys.rs` bounds the memory and the time of a command with many keys.
 //! - `batch.rs` runs plans together. `commit.rs` runs steps under version guards, slot by slot.
+//!   `parts.rs` has what a batch consists of, and `procedures.rs` runs a single plan.
 mod batch;
+pub(super) mod collections;
 mod commit;
 mod decimal;
 pub(super) mod expiry;
 pub(super) mod keyspace;
 mod many_keys;
 mod overlay;
+mod paged;
+mod parts;
+mod procedures;
 mod reply;
+mod retry;
 pub(super) mod strings;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
@@ -25,16 +34,27 @@ use smallvec::{SmallVec, smallvec};
 use super::errors::integer_arg;
 use super::resp::Resp;
 pub(super) use batch::{PlanReplies, run_plans};
-pub(super) use commit::{outcome_of_read, read_keys};
+use collections::OpResult;
+pub(super) use collections::pop::Pop;
+pub(super) use commit::read_keys;
 pub(super) use many_keys::{plan_in_steps, reserve_for_keys};
 use orbweb_protocol::value::{
-    KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
+    KeyGroups, KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
 };
-pub use overlay::{ConflictRetry, ValueOverlay, WatchedKeys, watched_in_same_slots};
+pub use overlay::{ValueOverlay, WatchedKeys, watched_in_same_slots};
+pub(super) use paged::read_pages;
+use parts::SavedCall;
+pub(super) use parts::{PartResult, PlanPart, run_parts};
+use procedures::Procedure;
+use procedures::run_op;
+pub(super) use procedures::{is_one_slot, run_alone, take_members};
 pub use reply::ReplyKind;
+pub use retry::ConflictRetry;
 
 /// The number of databases, as in Redis' default configuration.
-pub const DATABASES: u8 = 16;
+pub const DATABASES: u8 = KeySpace::DATABASES;
+
+type PlanResult = Result<ValuePlan, Resp>;
 
 /// Builds the plan of a command, or returns the error reply for invalid arguments.
 pub type Planner = fn(&ValueCall<'_>) -> Result<ValuePlan, Resp>;
@@ -48,11 +68,13 @@ pub struct ValueCall<'a> {
     pub database: u8,
     /// The current Unix time in milliseconds.
     pub now_ms: i64,
+    /// The groups that determine the slots of keys.
+    pub groups: &'a KeyGroups,
 }
 
 impl ValueCall<'_> {
     fn key(&self, index: usize) -> Result<ValueKey, Resp> {
-        Ok(ValueKey::new(KeySpace::Database(self.database), self.args[index])?)
+        Ok(self.groups.key(self.database, self.args[index])?)
     }
 
     /// Copies the argument, so that a stored value doesn't keep the input buffer alive.
@@ -95,7 +117,15 @@ pub enum ValuePlan {
     Steps(SmallVec<[ValueStep; 1]>, ReplyKind),
     /// For logic that steps can't express: the keys are read, and the results are written unless a key has changed
     /// meanwhile.
-    ReadModifyWrite(Vec<ValueKey>, Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>),
+    ReadModifyWrite(Vec<ValueKey>, Box<Computation>),
+}
+
+/// The logic of a read-modify-write plan.
+pub struct Computation {
+    compute: Box<dyn Fn(&mut ValueOverlay) -> Resp + Send + Sync>,
+    /// The command, for the node or the thread that runs it.
+    call: SavedCall,
+    procedure: Option<Procedure>,
 }
 
 impl ValuePlan {
@@ -107,10 +137,36 @@ impl ValuePlan {
         keys: Vec<ValueKey>,
         compute: impl Fn(&mut ValueOverlay) -> Result<Resp, Resp> + Send + Sync + 'static,
     ) -> Self {
+        let compute = Box::new(move |values: &mut _| compute(values).unwrap_or_else(|error| error));
         Self::ReadModifyWrite(
             keys,
-            Box::new(move |values| compute(values).unwrap_or_else(|error| error)),
+            Computation { compute, call: SavedCall::default(), procedure: None }.into(),
         )
+    }
+
+    /// Builds the plan of a command that will run in a batch or alone, and not in a script.
+    pub(super) fn new(planner: Planner, call: &ValueCall<'_>) -> PlanResult {
+        let mut plan = planner(call)?;
+        if let Self::ReadModifyWrite(_, computation) = &mut plan {
+            computation.call = SavedCall::new(call);
+        }
+        Ok(plan)
+    }
+
+    fn with_procedure(mut self, procedure: Procedure) -> Self {
+        if let Self::ReadModifyWrite(_, computation) = &mut self {
+            computation.procedure = Some(procedure);
+        }
+        self
+    }
+
+    fn procedure(&self) -> Option<&Procedure> {
+        if let Self::ReadModifyWrite(_, it) = self { it.procedure.as_ref() } else { None }
+    }
+
+    /// The pop, if the plan is one that may use several keys, or block.
+    pub(super) fn pop(&self) -> Option<Arc<Pop>> {
+        if let Procedure::Pop(pop) = self.procedure()? { Some(pop.clone()) } else { None }
     }
 
     /// The plan of a command with invalid arguments.
@@ -136,7 +192,7 @@ impl ValuePlan {
             Self::Steps(steps, reply_kind) => {
                 reply_kind.build(steps.iter().map(|step| values.run(step)))
             }
-            Self::ReadModifyWrite(_, compute) => compute(values),
+            Self::ReadModifyWrite(_, computation) => (computation.compute)(values),
         }
     }
 }

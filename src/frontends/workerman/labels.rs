@@ -7,12 +7,15 @@ pub(super) const LOGGED_BYTES_MAX: usize = 64;
 /// The metric label of a store error.
 pub(super) fn error_label(error: StoreError) -> &'static str {
     match error {
-        StoreError::Limit(_) | StoreError::TooLarge => "too_long",
+        StoreError::Limit(_) | StoreError::TooLarge | StoreError::TooManyMembers(_) => "too_long",
         StoreError::NoMemory => "no_memory",
         StoreError::NoDisk => "no_disk",
         StoreError::NoReplica => "no_replica",
-        StoreError::NotServing => "not_serving",
-        StoreError::Busy | StoreError::ReadTimeout | StoreError::OutcomeUnknown => "no_answer",
+        StoreError::NotServing | StoreError::NeedsUpgrade => "not_serving",
+        StoreError::Busy
+        | StoreError::ReadTimeout
+        | StoreError::OutcomeUnknown
+        | StoreError::Incomplete(_) => "no_answer",
     }
 }
 

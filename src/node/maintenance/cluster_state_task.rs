@@ -12,7 +12,7 @@ use super::missing_values::MissingValuesLog;
 use super::replication_monitor::{Notice, ReplicationMonitor};
 use super::restart_quorum::StableMembership;
 use orbweb_client::mailbox::EngineSender;
-use orbweb_client::store::Outage;
+use orbweb_client::store::ClusterConditions;
 use orbweb_delivery::event::{Event, StateMachineStatus};
 use orbweb_engine::LinkNotification;
 use orbweb_membership::{ClusterStateBuilder, Snapshot};
@@ -79,8 +79,12 @@ impl ClusterStateTask {
         }
     }
 
-    /// Runs until membership or the state machines stop. Keeps `outage` up to date for the store.
-    pub async fn run(mut self, mut snapshots: watch::Receiver<Arc<Snapshot>>, outage: Arc<Outage>) {
+    /// Runs until membership or the state machines stop. Keeps `conditions` up to date for the store.
+    pub async fn run(
+        mut self,
+        mut snapshots: watch::Receiver<Arc<Snapshot>>,
+        conditions: Arc<ClusterConditions>,
+    ) {
         let mut missing_values = MissingValuesLog::default();
         let mut lost_replicas = LostReplicas::default();
         let mut ticker = interval(CHECK_INTERVAL);
@@ -99,6 +103,7 @@ impl ClusterStateTask {
             }
             let snapshot = snapshots.borrow().clone();
             let status = self.status.load();
+            self.peers.require_newest_version(status.value_counts.needing_version_5 > 0);
             // `repaired`: this node has no claim in progress, and each of its slots has as many replicas as the view
             // allows.
             let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
@@ -122,7 +127,7 @@ impl ClusterStateTask {
                 }
             }
             let cluster_state = self.cluster_state.load();
-            outage.observe(snapshot.me.incarnation, &cluster_state, now);
+            conditions.observe(snapshot.me.incarnation, &cluster_state, now);
             let notices =
                 self.replication_monitor.observe(cluster_state.serving, status.replication, now);
             notices.into_iter().for_each(Notice::log);

@@ -1,16 +1,16 @@
 //! Settings of the key-value store: `[values]`.
-use orbweb_protocol::value::{CacheRule, ValueSettings};
+use orbweb_protocol::value::{CacheRule, KeyGroups, KeySpace, ValueSettings};
 
 use super::declaration::declare_settings;
 use super::size::ByteSize;
 
-/// The number of databases that clients can select.
-const DATABASES: u8 = 16;
+/// The maximum number of key groups. Each key of a request is compared with each of them.
+const GROUPS_MAX: usize = 64;
 /// The maximum number of caches. Eviction compares a key with each of them.
 const CACHES_MAX: usize = 256;
 
 declare_settings! {
-    /// The memory for values, and which of them are caches.
+    /// The memory for values, which of them are caches, and which are in one slot.
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct ValuesConfig in "values." {
         /// Memory limit for the values and jobs on this node, including replicas. It is a share of `memory_max`, and
@@ -26,6 +26,16 @@ declare_settings! {
             allowed("a list of up to 256 strings, each DATABASE or DATABASE:PREFIX, with a database from 0 to 15 and no `*`"),
             check(|caches| caches.len() <= CACHES_MAX && caches.iter().all(|it| parse_cache(it).is_some())),
             cluster_wide;
+        /// Patterns in which `*` matches any text. The keys that match one pattern are in one slot, so that a transaction
+        /// or a script changes them atomically. The patterns of common queue libraries are built in. Must be the same on
+        /// all nodes. Patterns can be appended; to remove one, restore a backup.
+        pub groups: Vec<String> = Vec::new() =>
+            allowed("a list of up to 64 patterns of 1 to 256 bytes, such as \"cart:*\""),
+            check(|groups| groups.len() <= GROUPS_MAX && groups.iter().all(|it| (1..=256).contains(&it.len()))),
+            cluster_wide;
+        /// Whether the name of each expired key is published to `__keyevent@DB__:expired`, as Redis does with
+        /// `notify-keyspace-events KEx`. Must be the same on all nodes.
+        pub notify_expired: bool = false => cluster_wide;
     }
 }
 
@@ -35,13 +45,19 @@ impl ValuesConfig {
         ValueSettings {
             bytes_max: self.memory_max.map(|size| size.0),
             caches: self.caches.iter().filter_map(|cache| parse_cache(cache)).collect(),
+            reports_expiry: self.notify_expired,
         }
+    }
+
+    /// The operator's key groups and the built-in ones.
+    pub fn key_groups(&self) -> KeyGroups {
+        KeyGroups::new(&self.groups)
     }
 }
 
 /// A prefix that ends with `*` is refused: it was meant as a pattern, and would match nothing.
 fn parse_cache(text: &str) -> Option<CacheRule> {
     let (database, prefix) = text.split_once(':').unwrap_or((text, ""));
-    let database = database.parse().ok().filter(|database| *database < DATABASES)?;
+    let database = database.parse().ok().filter(|database| *database < KeySpace::DATABASES)?;
     (!prefix.ends_with('*')).then(|| CacheRule { database, prefix: prefix.to_owned().into() })
 }

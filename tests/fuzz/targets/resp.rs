@@ -64,7 +64,12 @@ fn execute(args: &[&[u8]], values: &mut ValueOverlay) -> (&'static str, u8) {
     let found = commands::lookup(args);
     let reply = match found.as_ref().map(|command| command.kind) {
         Ok(CommandKind::Read(plan) | CommandKind::Write(plan)) => {
-            let plan = plan(&ValueCall { args, database: 0, now_ms: 1_800_000_000_000 });
+            let plan = plan(&ValueCall {
+                args,
+                database: 0,
+                now_ms: 1_800_000_000_000,
+                groups: orbweb_protocol::value::KeyGroups::NONE,
+            });
             plan.map_or_else(|error| error, |plan| plan.run_on(values))
         }
         Ok(_) => {
@@ -90,6 +95,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         "set k 1.5e3 ex 10\nincrbyfloat k -.25E-2\nexpire k -9223372036854775808 lt\npexpiretime k\n",
         "setrange k 5 abc\ngetrange k -9223372036854775808 9223372036854775807\nappend k x\n",
         "msetnx a 1 b 2\nrename a c\ncopy b c db 1 replace\nmove b 15\ndecrby c 7\nmget a b c\n",
+        "hset h a 1 b x\nhincrby h a 9\nhincrbyfloat h a .5\nhrandfield h -3 withvalues\nhscan h 0 match a*\n",
+        "rpush l a b a\nlinsert l after a c\nlpos l a rank -1 count 0\nlmove l m left right\nlmpop 2 l m left count 9\n",
+        "zadd z ch 1 a inf b\nsadd s a 7\nzunionstore u 2 z s weights 0 2\nzrange u (0 inf byscore limit 1 -1\nspop s 5\n",
         "psubscribe *[^a-c\\]]?* name\nclient nothing\nnothing \"a\\r\\nb\"\n",
     ]
     .map(|seed| seed.as_bytes().to_vec())

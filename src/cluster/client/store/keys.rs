@@ -49,7 +49,7 @@ impl Store {
     ) -> Result<KeyPage, StoreError> {
         let mut page = KeyPage { keys: Vec::new(), next: cursor };
         let Some(first) = u16::try_from(cursor >> 32).ok() else { return Ok(KeyPage::default()) };
-        let rest = first.saturating_add(SLOT_BATCH_MIN).min(self.0.slots);
+        let rest = first.saturating_add(SLOT_BATCH_MIN).min(self.inner.slots);
         // In a large database, the first few slots fill the page, and no summary is needed.
         let first_slots: Vec<_> = (first..rest).map(Slot).collect();
         if self.fill_page(&mut page, space, &first_slots, min_keys).await? {
@@ -60,7 +60,8 @@ impl Store {
             summaries.iter().any(|summary| summary.with_keys.contains(*slot))
                 || !summaries.iter().any(|summary| summary.served.contains(*slot))
         };
-        let other_slots: Vec<_> = (rest..self.0.slots).map(Slot).filter(may_have_keys).collect();
+        let other_slots: Vec<_> =
+            (rest..self.inner.slots).map(Slot).filter(may_have_keys).collect();
         let is_full = self.fill_page(&mut page, space, &other_slots, min_keys).await?;
         Ok(KeyPage { next: if is_full { page.next } else { 0 }, ..page })
     }
@@ -87,7 +88,9 @@ impl Store {
                 if slot_page.next == 0 {
                     (page.next, slots) = (page.next + (1 << 32), &slots[1..]);
                 }
-                if page.keys.len() >= min_keys.max(1) && page.next >> 32 < u64::from(self.0.slots) {
+                if page.keys.len() >= min_keys.max(1)
+                    && page.next >> 32 < u64::from(self.inner.slots)
+                {
                     return Ok(true);
                 }
                 if slot_page.next > 0 {
@@ -126,7 +129,7 @@ impl Store {
         for (space, count) in summaries.iter().flat_map(|summary| &summary.counts) {
             *counts.entry(*space).or_default() += *count;
         }
-        (0..self.0.slots).map(Slot).all(has_one_owner).then_some(counts)
+        (0..self.inner.slots).map(Slot).all(has_one_owner).then_some(counts)
     }
 
     /// Counts the keys of a key space.

@@ -51,7 +51,14 @@ fn sole_owner() -> SharedStateMachine {
 fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pending_read() {
     let (machine, (sender, _mailbox)) = (sole_owner(), EngineSender::channel());
     let local = LocalReader { state_machine: machine.clone(), clock: || NOW };
-    let store = Store::new(sender.clone(), Some(local), Arc::default(), ShardId(0), SLOTS);
+    let store = Store::new(
+        sender.clone(),
+        Some(local),
+        Arc::default(),
+        ShardId(0),
+        SLOTS,
+        KeyGroups::default(),
+    );
     let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key");
     let first = store.read(key.clone());
     let _second = store.read_after(Some(&first), key.clone(), true);
@@ -75,7 +82,7 @@ fn deletion() -> ValueStep {
 async fn only_a_write_can_have_an_unknown_outcome() {
     let ((sender, _mailbox), (replies, mailbox)) =
         (EngineSender::channel(), ShardSender::channel());
-    let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS);
+    let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS, KeyGroups::default());
     let (read, write) = (store.read(deletion().key), store.run_step(deletion()));
     let refused = store.run_step(deletion());
     for (number, code) in
@@ -92,19 +99,21 @@ async fn only_a_write_can_have_an_unknown_outcome() {
 
 #[test]
 fn a_member_fails_fast_after_a_prolonged_outage() {
-    let ((sender, _mailbox), outage) = (EngineSender::channel(), Arc::<Outage>::default());
-    let store = Store::new(sender, None, outage.clone(), ShardId(0), SLOTS);
+    let ((sender, _mailbox), conditions) =
+        (EngineSender::channel(), Arc::<ClusterConditions>::default());
+    let store =
+        Store::new(sender, None, conditions.clone(), ShardId(0), SLOTS, KeyGroups::default());
     let serving = ClusterState::clone(lock(&sole_owner()).ownership().cluster_state());
     let not_serving = ClusterState { serving: Serving::No, ..serving.clone() };
     let error = |me, cluster_state: &ClusterState, ms| {
-        outage.observe(Incarnation(me), cluster_state, Millis(ms));
+        conditions.observe(Incarnation(me), cluster_state, Millis(ms));
         store.run_step(deletion()).now_or_never().and_then(Result::err)
     };
     assert_eq!(error(1, &not_serving, 0), None);
     assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS - 1), None);
     assert_eq!(error(1, &not_serving, OWNER_TIMEOUT_MS), Some(StoreError::NotServing));
     assert_eq!(error(1, &serving, 10_000), None);
-    assert_eq!(error(1, &not_serving, 10_100), None, "the outage timer restarts");
+    assert_eq!(error(1, &not_serving, 10_100), None, "the conditions timer restarts");
     assert_eq!(
         error(2, &not_serving, 60_000),
         None,

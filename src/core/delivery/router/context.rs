@@ -34,11 +34,13 @@ impl Context<'_> {
         channel: &Channel,
         kind: &RequestKind,
     ) -> Result<Slot, ErrorCode> {
+        let needs_version_5 = || match kind {
+            RequestKind::Operation(body) => body.needs_version_5(),
+            RequestKind::Read(query) => query.needs_version_5(),
+            _ => false,
+        };
         let slot = match kind {
-            RequestKind::Operation(OperationBody::Restore(_))
-            | RequestKind::Read(Query::Export(_))
-                if self.ownership.cluster_state().has_older_nodes =>
-            {
+            _ if self.ownership.cluster_state().has_older_nodes && needs_version_5() => {
                 return Err(ErrorCode::NotAvailable);
             }
             RequestKind::Read(Query::Export(query)) => Some(query.slot),

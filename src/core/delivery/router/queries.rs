@@ -12,6 +12,7 @@ use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::ValueQuery;
 
 /// The maximum number of pending queries of local clients.
 pub const QUERIES_MAX: usize = 65_536;
@@ -409,7 +410,10 @@ impl Queries {
         self.pending.len() + self.coalesced
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.pending.is_empty()
+    /// Whether no query is pending, except those of clients that block until a collection has members.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending
+            .values()
+            .all(|it| matches!(it.query, Query::Values(ValueQuery::AwaitMembers(..))))
     }
 }

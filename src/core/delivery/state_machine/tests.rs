@@ -4,6 +4,7 @@ mod await_applied;
 mod backup;
 mod branches;
 mod claims;
+mod collections;
 mod control;
 mod disk_sync;
 mod handover;
@@ -97,6 +98,8 @@ struct Mesh {
     new_epochs: usize,
     /// Webhook events for the backend, with the nodes that dispatched them.
     webhook_batches: Vec<(Incarnation, EventBatch)>,
+    /// The scripts that nodes must run.
+    scripts: Vec<(Incarnation, orbweb_protocol::value::ScriptJob)>,
     /// Nodes that may exit.
     drained: Vec<Incarnation>,
     /// Nodes to which owners sent publications.
@@ -138,6 +141,7 @@ impl Mesh {
             advanced_positions: vec![],
             new_epochs: 0,
             webhook_batches: vec![],
+            scripts: vec![],
             drained: vec![],
             delivery_targets: vec![],
             announced_to: vec![],
@@ -258,6 +262,7 @@ impl Mesh {
                         queue.push_back((node, Event::Request(barrier)));
                     }
                     Action::DispatchWebhooks(batch) => self.webhook_batches.push((node, batch)),
+                    Action::RunScript(job) => self.scripts.push((node, job)),
                     Action::Drained => self.drained.push(node),
                     _ => {}
                 }

@@ -6,6 +6,7 @@
 //! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
 //! tombstones prevent deleted values from reappearing.
 mod changes;
+mod collections;
 mod deltas;
 mod entry;
 mod eviction;
@@ -19,10 +20,12 @@ mod tests;
 use bytes::Bytes;
 
 use crate::data::lazy_box::HasEmpty;
+use crate::data::slot_data::SNAPSHOT_PART_BYTES;
 use changes::BufferedChanges;
 use entry::LastChange;
 use eviction::UsedAt;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
+use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{TableVersion, ValueHistory, ValueSnapshot, ValuesSnapshot};
@@ -30,8 +33,8 @@ use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
-    KeyCount, KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState,
-    ValueVersion,
+    CollectionCount, KeyCount, KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey,
+    ValueResponse, ValueState, ValueVersion,
 };
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 
@@ -62,7 +65,10 @@ pub struct ValueTable {
     tombstone_index: DeadlineIndex,
     /// The number of entries in `live`.
     counts: SmallMap<KeySpace, KeyCount>,
-    /// The last change that removed an expired or evicted value.
+    collection_counts: SmallMap<CollectionKind, CollectionCount>,
+    /// The number of entries in `live` that nodes of protocol version 4 can't store.
+    needing_version_5: u64,
+    /// The last change that removed a value without a tombstone: an expired, evicted or empty one.
     last_removal: Stamp,
     /// No key without an entry was changed after this stamp.
     last_forgotten: Option<Stamp>,
@@ -86,6 +92,8 @@ impl HasEmpty for ValueTable {
         expiry_index: SmallMap::new(),
         tombstone_index: SmallMap::new(),
         counts: SmallMap::new(),
+        collection_counts: SmallMap::new(),
+        needing_version_5: 0,
         last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
         last_forgotten: None,
         keep_tombstones_until: Millis(0),
@@ -261,7 +269,7 @@ impl ValueTable {
         ValueResponse::Keys { keys, next: None }
     }
 
-    /// The last change of each key.
+    /// The last change of each key. A large collection has several entries.
     pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ValueSnapshot> {
         let to_snapshot = move |key: &ValueKey, last: &LastChange, value| ValueSnapshot {
             key: key.clone(),
@@ -272,11 +280,10 @@ impl ValueTable {
             in_transaction: last.in_transaction,
         };
         // The owner's clock may be behind, and its next delta needs the bytes of a value that has expired here.
-        let expired = |last: &LastChange| {
-            self.has_history().then(|| StoredValue { bytes: last.bytes(), ttl_ms: Some(0) })
-        };
-        let live = self.live.iter().map(move |(key, last)| {
-            to_snapshot(key, last, last.value(key, now).or_else(|| expired(last)))
+        let expired = |last: &LastChange| self.has_history().then(|| last.content(Some(0)));
+        let live = self.live.iter().flat_map(move |(key, last)| {
+            let parts = into_parts(last.value(key, now).or_else(|| expired(last)));
+            parts.map(move |part| to_snapshot(key, last, part))
         });
         live.chain(self.tombstones.iter().map(move |(key, last)| to_snapshot(key, last, None)))
     }
@@ -284,6 +291,16 @@ impl ValueTable {
     fn last(&self, key: &ValueKey) -> Option<&LastChange> {
         self.live.get(key).or_else(|| self.tombstones.get(key))
     }
+}
+
+/// Splits a large collection, so that each part fits into a part of a snapshot.
+fn into_parts(value: Option<StoredValue>) -> impl Iterator<Item = Option<StoredValue>> {
+    let ttl_ms = value.as_ref().and_then(|value| value.ttl_ms);
+    let collection = value.as_ref().and_then(|value| value.collection.as_deref());
+    let large = collection.filter(|collection| collection.bytes() > SNAPSHOT_PART_BYTES);
+    let parts = large.map_or(Vec::new(), |collection| collection.split(SNAPSHOT_PART_BYTES / 2));
+    let whole = parts.is_empty().then_some(value);
+    parts.into_iter().map(move |part| Some(StoredValue::collection(part, ttl_ms))).chain(whole)
 }
 
 // Mutations.
@@ -309,7 +326,14 @@ impl ValueTable {
         if *committed {
             self.committed = self.committed.max(*stamp);
         }
+        let part = value.as_ref().and_then(|value| value.collection.as_deref());
         match self.last(key).map(|last| last.stamp) {
+            Some(known)
+                if known == *stamp
+                    && let Some(part) = part =>
+            {
+                return self.append_part(key, part, now);
+            }
             Some(known) if known >= *stamp && !is_disabled(Rule::LaterValueWins) => return,
             Some(_) => drop(self.remove(key)),
             None if value.is_none() && *deleted_ms >= TOMBSTONE_TTL_MS && !self.has_history() => {
@@ -317,11 +341,26 @@ impl ValueTable {
             }
             None => {}
         }
-        let (bytes, expires_at) = match value {
-            Some(StoredValue { bytes, ttl_ms }) => (bytes.clone(), ttl_ms.map(|ms| now + ms)),
-            None => (Bytes::new(), Some(now - *deleted_ms)),
+        let last = match value {
+            Some(StoredValue { collection: Some(collection), ttl_ms, .. }) => {
+                LastChange::of_collection(
+                    *stamp,
+                    collection.clone(),
+                    ttl_ms.map(|ms| now + ms),
+                    now,
+                )
+            }
+            Some(StoredValue { bytes, ttl_ms, .. }) => LastChange::new(
+                *stamp,
+                bytes.clone(),
+                ttl_ms.map(|ms| now + ms),
+                *in_transaction,
+                now,
+            ),
+            None => {
+                LastChange::new(*stamp, Bytes::new(), Some(now - *deleted_ms), *in_transaction, now)
+            }
         };
-        let last = LastChange::new(*stamp, bytes, expires_at, *in_transaction, now);
         self.insert(key.clone(), last, value.is_some());
     }
 
@@ -329,6 +368,7 @@ impl ValueTable {
         self.bytes += last.memory_size(&key);
         self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
         if is_live {
+            self.count_collection(&key, &last, true);
             let deadline = last.deadline(&key);
             *self.counts.get_or_default(key.space()) +=
                 KeyCount { keys: 1, with_ttl: deadline.is_some().into() };
@@ -344,6 +384,7 @@ impl ValueTable {
 
     fn remove(&mut self, key: &ValueKey) -> Option<LastChange> {
         let last = if let Some(last) = self.live.remove(key) {
+            self.count_collection(key, &last, false);
             let deadline = last.deadline(key);
             if let Some(count) = self.counts.get_mut(&key.space()) {
                 count.keys -= 1;

@@ -5,10 +5,11 @@ use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
 use crate::slot::state::Role;
+use crate::slot::values::OwnedValues;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ValueKey, ValueState};
+use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueState};
 
 /// Where a request can be served.
 enum Route {
@@ -46,6 +47,33 @@ impl Ownership {
         let serves =
             is_preferred_owner && !must_wait && matches!(self.route(slot, now), Route::Serve);
         self.slots.get(slot).filter(|_| serves)?.current_value(key, &self.node, now)
+    }
+
+    /// The state of a key for a running script: committed or not, because the script's result follows it in the log.
+    pub fn value_for_script(&self, slot: Slot, key: &ValueKey, now: Millis) -> ValueState {
+        self.slots.data(slot).map(|data| data.values.state(key, now)).unwrap_or_default()
+    }
+
+    /// Executes the result of a script, if this node still owns its slot.
+    pub fn finish_script(
+        &mut self,
+        job: &ScriptJob,
+        result: ScriptResult,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        self.detect_stall(now);
+        let serves = matches!(self.route(job.slot, now), Route::Serve);
+        if let Some(mut owned) = self.slots.owned(job.slot) {
+            match serves {
+                true => OwnedValues(&mut owned).finish_script(
+                    job.operation,
+                    result,
+                    &mut self.node.context(now, out),
+                ),
+                false => drop(owned.state.script.take()),
+            }
+        }
     }
 
     /// Serves or redirects the parked requests of a slot, in order.

@@ -302,13 +302,14 @@ impl Slots {
         let usage = &mut node.memory.usage;
         let mut breakdown =
             MemoryBreakdown { presence: usage.breakdown.presence, ..MemoryBreakdown::default() };
-        usage.streams = 0;
+        (usage.streams, usage.value_counts) = Default::default();
         let data_bytes =
             node.slots_with_data.iter().filter_map(|slot| self.data(*slot)).map(|data| {
                 usage.streams += data.stream_count() as u64;
                 let [streams, users] = data.stream_and_user_bytes();
                 breakdown.streams += streams as u64;
                 breakdown.users += users as u64;
+                data.values.add_counts_to(&mut usage.value_counts);
                 breakdown.values += data.values.bytes() as u64;
                 data.bytes() as u64
             });

@@ -78,7 +78,7 @@ impl FollowerState {
             }
             Change::User { user, stamped, .. } => ChangeTarget::User(user.clone(), stamped.clone()),
             Change::Values { change, .. } => {
-                ChangeTarget::Values(UncommittedValues::new(change.clone(), self.index))
+                ChangeTarget::Values(UncommittedValues::new(change.clone(), self.index, Vec::new()))
             }
             _ => return,
         };

@@ -7,11 +7,12 @@ use crate::cluster::state::ClusterState;
 use crate::data::slot_data::{DataSize, SlotData};
 use crate::slot::node_state::NodeState;
 use crate::slot::owned::{OwnedSlot, OwnerState};
+use crate::slot::values::Growth;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::ValueSettings;
+use orbweb_protocol::value::{ValueCounts, ValueSettings};
 
 /// The default share of values, in quarters of the memory for data. The rest stays for streams and users.
 const VALUES_SHARE: u64 = 3;
@@ -25,6 +26,8 @@ pub struct MemoryUsage {
     pub breakdown: MemoryBreakdown,
     /// The number of streams at the last measurement.
     pub streams: u64,
+    /// The values at the last measurement.
+    pub value_counts: ValueCounts,
     /// The replication logs of this node's slots, including committed changes that followers still need, and the parked
     /// requests.
     pub queued_bytes: u64,
@@ -58,6 +61,7 @@ impl Default for MemoryUsage {
             stored_bytes,
             breakdown: MemoryBreakdown::default(),
             streams: 0,
+            value_counts: ValueCounts::default(),
             queued_bytes,
             max_bytes: u64::MAX,
             values_max_bytes: u64::MAX,
@@ -158,18 +162,20 @@ impl OwnerState {
         self.check_level(slot, if is_large { Headroom::Low } else { Headroom::Exhausted }, node)
     }
 
-    /// Like [`Self::check_capacity`], for a write of values. It needs memory only if it `grows` the data.
+    /// Like [`Self::check_capacity`], for a write of values. Members may move until no memory is left at all, so that
+    /// workers can empty the queue that has filled a node.
     pub(crate) fn check_value_capacity(
         &self,
         slot: Slot,
-        grows: bool,
+        growth: Growth,
         node: &mut NodeState,
     ) -> Option<ErrorCode> {
-        self.check_level(
-            slot,
-            if grows { Headroom::ValuesFull } else { Headroom::DiskFailed },
-            node,
-        )
+        let refused_at = match growth {
+            Growth::None => Headroom::DiskFailed,
+            Growth::ByMove => Headroom::Exhausted,
+            Growth::Yes => Headroom::ValuesFull,
+        };
+        self.check_level(slot, refused_at, node)
     }
 
     fn check_level(

@@ -3,6 +3,7 @@ use crate::slot::subscribers::GatewayNodes;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::value::{ScriptJob, ValueKey};
 
 /// A frame to send. This node itself may be one of the receivers.
 #[derive(Debug)]
@@ -24,6 +25,10 @@ pub struct Output {
     pub caught_up: bool,
     /// Webhook events for the backend.
     pub webhook_batches: Vec<EventBatch>,
+    /// Scripts that the node must run.
+    pub scripts: Vec<ScriptJob>,
+    /// Keys whose expiry is committed.
+    pub expired_keys: Vec<ValueKey>,
     /// The progress of this node's claims, for the diagnostic log.
     pub claim_events: Vec<ClaimEvent>,
 }

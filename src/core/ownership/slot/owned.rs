@@ -8,7 +8,7 @@ use super::node_state::NodeState;
 use super::presence::DisconnectedUser;
 use super::state::data_or_insert;
 use super::subscribers::{GatewayNodes, Subscribers};
-use super::values::{IdleWorkers, OwnerValueState};
+use super::values::{IdleWorkers, OwnerValueState, RunningScript};
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
 use orbweb_protocol::channel::Channel;
@@ -41,8 +41,10 @@ pub(crate) struct OwnerState {
     pub(crate) subscribers: Option<Box<Subscribers>>,
     /// Users without a connection, by inbox.
     pub(crate) disconnected_users: BTreeMap<Channel, DisconnectedUser>,
-    /// The workers that wait for jobs. `None` while there are none.
+    /// The workers that wait for jobs or members. `None` while there are none.
     pub(crate) workers: Option<Box<IdleWorkers>>,
+    /// The script that writes to values wait for.
+    pub(crate) script: Option<Box<RunningScript>>,
     pub(crate) values: OwnerValueState,
 }
 
@@ -60,6 +62,7 @@ impl OwnerState {
             subscribers: None,
             disconnected_users: BTreeMap::new(),
             workers: None,
+            script: None,
             values: OwnerValueState::default(),
         }
     }

@@ -17,10 +17,9 @@ use super::values::OwnedValues;
 pub(super) use operations::PublicationOrigin;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
-use orbweb_protocol::message::{Message, Publication};
+use orbweb_protocol::message::{Message, OperationId, Publication};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
-use orbweb_protocol::value::ValueQuery;
 
 impl OwnerState {
     /// Sends an ephemeral publication, which no history stores, to the gateways that have subscribers.
@@ -68,13 +67,19 @@ impl OwnedSlot<'_> {
                 // This only fans out a message, and reads nothing.
                 PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
                 // This reads nothing either: the worker takes its job with an operation.
-                PeerFrame::Query { query: Query::Values(ValueQuery::Reserve(_)), .. } => false,
+                PeerFrame::Query { query: Query::Values(query), .. } if query.is_wait() => false,
                 PeerFrame::Query { query: Query::Values(_) | Query::Export(_), .. } => {
                     !OwnedValues(self).accepts_reads(request.received_at, cx)
                 }
-                PeerFrame::Operation(Operation { body: OperationBody::Values(_), .. }) => {
+                PeerFrame::Operation(Operation {
+                    body: OperationBody::Values(values),
+                    number,
+                    ..
+                }) => {
+                    let id = OperationId { gateway: request.from, number: *number };
                     !self.state.accepts_operations(self.id, cx)
                         || !OwnedValues(self).accepts_writes(cx)
+                        || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }
                 PeerFrame::Query { .. } => {
                     !self.state.ensure_lease(self.id, request.received_at, cx)

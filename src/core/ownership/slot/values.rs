@@ -4,9 +4,11 @@
 mod draft;
 mod execution;
 mod inheritance;
+mod member_draft;
 mod reads;
 mod removal;
 mod replicas;
+mod scripts;
 mod workers;
 
 use std::sync::Arc;
@@ -18,15 +20,17 @@ use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::values::{REPLY_TTL_MS, ValueTable};
+pub(crate) use execution::Growth;
 use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueRequest};
+use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest};
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValueSource};
+pub(crate) use scripts::RunningScript;
 pub(crate) use workers::IdleWorkers;
 
 /// An operation whose sequence number the owner has checked.
@@ -128,24 +132,34 @@ impl OwnedValues<'_, '_> {
             return Err(Self::missing_replica_error(cx.node));
         } else if !self.0.state.accepts_changes() {
             return Err(ErrorCode::TooManyRequests);
+        } else if cx.node.cluster.has_older_nodes && request.needs_version_5() {
+            return Err(ErrorCode::NotAvailable);
         }
+        let script = self.take_script_result(id);
         let mut execution = self.start_execution(cx);
-        let reply = execution.execute(request).ok_or(ErrorCode::LimitExceeded)?;
-        if request.may_grow() {
-            let refusal = self.0.state.check_value_capacity(self.0.id, execution.grows(), cx.node);
+        let reply = match script {
+            Some(script) => execution.run(&script.transaction).map(|reply| match reply {
+                ValueReply::Executed(_) => ValueReply::Script(script.reply),
+                conflict => conflict,
+            }),
+            None => execution.execute(request),
+        };
+        let reply = reply.ok_or(ErrorCode::LimitExceeded)?;
+        if let Some(growth) = execution.growth() {
+            let refusal = self.0.state.check_value_capacity(self.0.id, growth, cx.node);
             refusal.map_or(Ok(()), Err)?;
         }
-        let mut change = execution.into_change();
+        let (mut change, expired) = execution.into_change();
         if change.size_bytes() > TRANSACTION_BYTES_MAX {
             return Err(ErrorCode::LimitExceeded);
         }
-        let ready_queues: SmallVec<[_; 1]> =
-            change.values.iter().filter_map(workers::ready_queue).collect();
+        let has_workers = self.0.state.workers.is_some();
+        let ready: SmallVec<[_; 1]> = workers::ready(&change).take_while(|_| has_workers).collect();
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        self.log(change, lowest, cx);
+        self.log_with_expired(change, expired, lowest, cx);
         self.0.add_waiter_to_last(id);
-        ready_queues.iter().for_each(|queue| self.wake_worker(queue, cx));
+        ready.iter().for_each(|awaited| self.wake_workers(awaited, cx));
         Ok(())
     }
 
@@ -156,15 +170,27 @@ impl OwnedValues<'_, '_> {
             allows_deltas: self.table().has_history() && !cx.node.cluster.has_older_nodes,
             is_partial: cx.node.registry.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
+            reports_expiry: cx.node.memory.value_settings.reports_expiry,
         };
         Execution::new(self.table(), mode, Stamp { epoch, index }, cx.now)
     }
 
     /// Applies and logs a change of values. `lowest`: the number of the gateway's oldest pending operation.
     pub(super) fn log(&mut self, change: ValuesSnapshot, lowest: u64, cx: &mut SlotContext<'_>) {
+        self.log_with_expired(change, Vec::new(), lowest, cx);
+    }
+
+    /// Like [`Self::log`], and notifies the node of the `expired` keys once the change is committed.
+    fn log_with_expired(
+        &mut self,
+        change: ValuesSnapshot,
+        expired: Vec<ValueKey>,
+        lowest: u64,
+        cx: &mut SlotContext<'_>,
+    ) {
         let (change, (_, index)) = (Arc::new(change), self.0.state.peek_index(self.0.epoch));
         let link = self.table().next_link(index).filter(|_| !cx.node.cluster.has_older_nodes);
-        let target = ChangeTarget::Values(UncommittedValues::new(change.clone(), index));
+        let target = ChangeTarget::Values(UncommittedValues::new(change.clone(), index, expired));
         self.0.apply_change(
             Change::Values { change, lowest_pending: lowest, link },
             Some(target),

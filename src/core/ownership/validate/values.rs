@@ -37,6 +37,8 @@ pub(super) fn check_snapshot(
             let is_within_limits =
                 appended.len() <= VALUE_BYTES_MAX && *ttl_ms <= Some(VALUE_TTL_MS_MAX);
             ensure(is_within_limits, InvalidFrame::Value)?;
+        } else if let ValueDelta::Members { ttl_ms, .. } = delta {
+            ensure(*ttl_ms <= Some(VALUE_TTL_MS_MAX), InvalidFrame::Value)?;
         }
     }
     snapshot.values.iter().try_for_each(|ValueSnapshot { key, stamp, value, .. }| {

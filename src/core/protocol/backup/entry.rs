@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 use thiserror::Error;
 
 use crate::channel::Channel;
+use crate::collection::{CollectionKind, Pair};
 use crate::message::Message;
 use crate::user::{TOKEN_ID_BYTES_MAX, TokenRevocation, UserChange};
 use crate::value::{KeySpace, QueueName, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueKey};
@@ -78,11 +79,24 @@ pub enum Entry {
     },
 }
 
-/// The content of a value, by its type. A new type, such as a hash or a list, is a new variant.
+/// The content of a value, by its type.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Content {
     /// A string of bytes.
     String(Bytes),
+    /// Members of a collection, as [`crate::collection`] defines them. A large collection has several adjacent entries.
+    Members(CollectionKind, Vec<Pair>),
+}
+
+impl Content {
+    fn size_bytes(&self) -> usize {
+        match self {
+            Self::String(bytes) => bytes.len(),
+            Self::Members(_, members) => {
+                members.iter().map(|(name, value)| name.len() + value.len() + OVERHEAD_BYTES).sum()
+            }
+        }
+    }
 }
 
 /// An entry that no cluster can have produced.
@@ -94,9 +108,7 @@ impl Entry {
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let content = match self {
-            Self::Value { key, content: Content::String(bytes), .. } => {
-                key.name().len() + bytes.len()
-            }
+            Self::Value { key, content, .. } => key.name().len() + content.size_bytes(),
             Self::Job { queue, bytes } => queue.name().len() + bytes.len(),
             Self::Publication { channel, message, .. } => {
                 channel.as_str().len() + message.size_bytes()
@@ -123,9 +135,13 @@ impl Entry {
     /// Checks an untrusted entry against the limits that all data in a cluster meets.
     pub fn check(&self) -> Result<(), InvalidEntry> {
         match self {
-            Self::Value { key, content: Content::String(bytes), ttl_ms } => {
+            Self::Value { key, content, ttl_ms } => {
                 ensure(key.space() != KeySpace::Jobs, "a value has the key of a job")?;
-                ensure(bytes.len() <= VALUE_BYTES_MAX, "a value is too large")?;
+                let is_valid = match content {
+                    Content::String(bytes) => bytes.len() <= VALUE_BYTES_MAX,
+                    Content::Members(kind, members) => members.iter().all(|it| kind.accepts(it)),
+                };
+                ensure(is_valid, "a value is too large, or has a malformed member")?;
                 ensure(*ttl_ms <= Some(VALUE_TTL_MS_MAX), "the TTL of a value is too long")
             }
             Self::Job { bytes, .. } => ensure(bytes.len() <= VALUE_BYTES_MAX, "a job is too large"),

@@ -2,6 +2,7 @@
 //! keeps no state between two requests, so the next owner can continue.
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -39,6 +40,15 @@ pub enum Cursor {
     AfterValue {
         /// Its key.
         key: ValueKey,
+        /// The fingerprint of the slot's values at that time.
+        fingerprint: u64,
+    },
+    /// After a member of a collection.
+    AfterMember {
+        /// The collection's key.
+        key: ValueKey,
+        /// The member's name.
+        name: Bytes,
         /// The fingerprint of the slot's values at that time.
         fingerprint: u64,
     },

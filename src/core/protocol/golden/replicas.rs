@@ -22,7 +22,7 @@ fn table(part: TablePart, records: RecordsPart) -> PeerFrame {
     PeerFrame::Pulled { claim: 4, pull: 6, number: 0, snapshots: vec![snapshot], last: true }
 }
 
-fn tail() -> SlotTail {
+pub(super) fn tail() -> SlotTail {
     let link = Some(ChangeLink { previous: 7, index: 10, merge_id: None });
     let changes = [
         Change::TakeOverValues { epoch: EPOCH, base: 99 },

@@ -16,7 +16,7 @@ fn queue() -> QueueName {
 }
 
 fn stored() -> Option<StoredValue> {
-    Some(StoredValue { bytes: BYTES, ttl_ms: Some(60_000) })
+    Some(StoredValue::string(BYTES, Some(60_000)))
 }
 
 pub(super) fn bodies() -> Vec<OperationBody> {
@@ -52,7 +52,7 @@ pub(super) fn outcomes() -> Vec<Outcome> {
     ];
     let replies = [
         ValueReply::Executed(
-            statuses.into_iter().map(|status| StepOutcome { status, previous: stored() }).collect(),
+            statuses.into_iter().map(|status| StepOutcome::new(status, stored())).collect(),
         ),
         ValueReply::Conflict,
         ValueReply::Queued(queue().job_key(STAMP)),

@@ -1,17 +1,36 @@
 //! Downgrades frames for a cluster with nodes of version 4, which close the link if they read an unknown field.
 use std::sync::Arc;
 
-use super::{Change, Operation, OperationBody, PeerFrame, Query, Response, ValuesSnapshot};
-use crate::value::{ValueEdit, ValueQuery, ValueRequest, ValueResponse};
+use super::{
+    Change, Operation, OperationBody, Outcome, PeerFrame, Query, Response, ValueSnapshot,
+    ValuesSnapshot,
+};
+use crate::codes::ErrorCode;
+use crate::value::{StepOutcome, ValueEdit, ValueQuery, ValueReply, ValueRequest, ValueResponse};
+
+impl Query {
+    /// Whether version 4 has no equivalent of this query.
+    pub fn needs_version_5(&self) -> bool {
+        matches!(self, Self::Export(_)) || matches!(self, Self::Values(it) if it.needs_version_5())
+    }
+}
+
+impl OperationBody {
+    /// Whether version 4 has no equivalent of this operation.
+    pub fn needs_version_5(&self) -> bool {
+        matches!(self, Self::Restore(_))
+            || matches!(self, Self::Values(it) if it.request.needs_version_5())
+    }
+}
 
 impl PeerFrame {
     /// Whether version 4 has no equivalent of this request, so that it must not be sent.
-    pub fn is_backup_request(&self) -> bool {
-        matches!(
-            self,
-            Self::Query { query: Query::Export(_), .. }
-                | Self::Operation(Operation { body: OperationBody::Restore(_), .. })
-        )
+    pub fn needs_version_5(&self) -> bool {
+        match self {
+            Self::Query { query, .. } => query.needs_version_5(),
+            Self::Operation(Operation { body, .. }) => body.needs_version_5(),
+            _ => false,
+        }
     }
 
     /// Removes the fields that version 5 added to the frames of earlier versions.
@@ -40,6 +59,17 @@ impl PeerFrame {
             }
             Self::Response { response: Response::Value(ValueResponse::State(state)), .. } => {
                 state.version.absent_at = None;
+                state.value.take_if(|value| value.kind().is_some());
+            }
+            Self::Response {
+                response: Response::Value(ValueResponse::Keys { keys, .. }), ..
+            } => {
+                keys.retain(|key| key.group().is_none());
+            }
+            Self::Result { outcome, .. } => {
+                if matches!(outcome, Outcome::Values(reply) if needs_version_5(reply)) {
+                    *outcome = Outcome::Failed(ErrorCode::Internal);
+                }
             }
             Self::Follow { slots } => slots.iter_mut().for_each(|slot| slot.urgent = false),
             Self::Promise(response) => response.replica_sets.clear(),
@@ -59,7 +89,9 @@ fn downgrade_request(request: &mut Arc<ValueRequest>) {
 fn downgrade_change(logged: &mut Arc<Change>) {
     match &**logged {
         Change::Values { change, lowest_pending, link }
-            if link.is_some() || change.values.iter().any(|it| it.in_transaction) =>
+            if link.is_some()
+                || change.values.iter().any(|it| it.in_transaction || it.needs_version_5())
+                || change.replies.iter().flat_map(|it| &it.reply).any(needs_version_5) =>
         {
             let (mut change, lowest_pending) = (change.clone(), *lowest_pending);
             downgrade_values(Arc::make_mut(&mut change));
@@ -83,5 +115,15 @@ fn downgrade_change(logged: &mut Arc<Change>) {
 /// The owner sends new snapshots to make up for the deltas.
 fn downgrade_values(snapshot: &mut ValuesSnapshot) {
     snapshot.deltas.clear();
+    snapshot.values.retain(|value| !ValueSnapshot::needs_version_5(value));
+    snapshot.replies.iter_mut().for_each(|it| _ = it.reply.take_if(|reply| needs_version_5(reply)));
     snapshot.values.iter_mut().for_each(|value| value.in_transaction = false);
+}
+
+fn needs_version_5(reply: &ValueReply) -> bool {
+    let has_collection = |outcome: &StepOutcome| {
+        outcome.output.is_some() || outcome.previous.as_ref().is_some_and(|it| it.kind().is_some())
+    };
+    matches!(reply, ValueReply::Script(_))
+        || matches!(reply, ValueReply::Executed(outcomes) if outcomes.iter().any(has_collection))
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+use crate::collection::{CollectionKind, MemberChange};
 use crate::ids::Epoch;
 use crate::message::OperationId;
 use crate::user::Stamp;
@@ -18,7 +19,8 @@ pub struct ValueSnapshot {
     pub key: ValueKey,
     /// The stamp of the change. Of two changes of a key, the later one wins.
     pub stamp: Stamp,
-    /// The value; `None` if it was deleted or has expired. For a job, `ttl_ms` is the remaining time of its lease.
+    /// The value; `None` if it was deleted or has expired. For a job, `ttl_ms` is the remaining time of its lease. A
+    /// large collection comes in consecutive parts with the same key and stamp.
     pub value: Option<StoredValue>,
     /// Milliseconds since the value was deleted or expired.
     pub deleted_ago_ms: u64,
@@ -30,10 +32,15 @@ pub struct ValueSnapshot {
 }
 
 impl ValueSnapshot {
+    /// Whether version 4 can't store it.
+    pub fn needs_version_5(&self) -> bool {
+        self.key.group().is_some() || self.value.as_ref().is_some_and(|it| it.kind().is_some())
+    }
+
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.key.name().len()
-            + self.value.as_ref().map_or(0, |it| it.bytes.len())
+            + self.value.as_ref().map_or(0, StoredValue::size_bytes)
             + STEP_OVERHEAD_BYTES
     }
 }
@@ -61,19 +68,53 @@ pub enum ValueDelta {
         /// Whether a tombstone is needed, because unreachable nodes may have an earlier value.
         needs_tombstone: bool,
     },
+    /// Changes the members of a collection, and sets its TTL. If no member is left, the key is removed without a
+    /// tombstone: it doesn't override the members that the other side of a partition has added.
+    Members {
+        /// The key.
+        key: ValueKey,
+        /// The type.
+        kind: CollectionKind,
+        /// The members that the changes apply to.
+        base: MemberBase,
+        /// The changes, in order.
+        changes: Vec<MemberChange>,
+        /// The new TTL; `None` = the collection never expires.
+        ttl_ms: Option<u64>,
+    },
+}
+
+/// The members that a collection has before a change.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum MemberBase {
+    /// Those that the key has.
+    Stored,
+    /// None, because the key had no value.
+    New,
+    /// None, because the change also deletes the key's value.
+    Replaced,
+    /// Those that another key had before the change.
+    CopyOf(ValueKey),
 }
 
 impl ValueDelta {
     /// The key.
     pub fn key(&self) -> &ValueKey {
-        let (Self::Update { key, .. } | Self::Remove { key, .. }) = self;
+        let (Self::Update { key, .. } | Self::Remove { key, .. } | Self::Members { key, .. }) =
+            self;
         key
     }
 
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
-        let appended = if let Self::Update { appended, .. } = self { appended.len() } else { 0 };
-        self.key().name().len() + appended + STEP_OVERHEAD_BYTES
+        let content = match self {
+            Self::Update { appended, .. } => appended.len(),
+            Self::Remove { .. } => 0,
+            Self::Members { changes, .. } => {
+                changes.iter().map(|change| change.payload_bytes() + STEP_OVERHEAD_BYTES).sum()
+            }
+        };
+        self.key().name().len() + content + STEP_OVERHEAD_BYTES
     }
 }
 

@@ -26,6 +26,8 @@ pub struct ValueSettings {
     pub bytes_max: Option<u64>,
     /// The keys that may be evicted.
     pub caches: Vec<CacheRule>,
+    /// Whether an owner reports the keys that expire to its node.
+    pub reports_expiry: bool,
 }
 
 /// The memory that values use on a node, and how many keys the node has removed as their owner.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use super::{GroupId, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::ids::Slot;
 use crate::user::Stamp;
 
@@ -46,16 +46,36 @@ pub enum KeySpace {
     Jobs,
 }
 
+impl KeySpace {
+    /// The number of databases that clients can select. Frontends keep their own data in higher ones.
+    pub const DATABASES: u8 = 16;
+
+    /// Large collections on their way to another key. Backups omit them.
+    pub const UPLOADS: Self = Self::Database(252);
+    /// A marker for each key group whose keys are all in its slot. Backups omit them.
+    pub const GROUP_MARKERS: Self = Self::Database(253);
+
+    /// Whether it is a database that clients can select.
+    pub fn is_database(self) -> bool {
+        matches!(self, Self::Database(..Self::DATABASES))
+    }
+}
+
 /// The key of a value: arbitrary bytes. If they contain a hash tag, `{tag}`, only the tag determines the slot. So keys
-/// with the same tag can be changed in one transaction.
+/// with the same tag can be changed in one transaction, and so can the keys of one [group](super::KeyGroups).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
-#[serde(try_from = "(KeySpace, Bytes)")]
+#[serde(try_from = "EncodedKey")]
 pub struct ValueKey {
     space: KeySpace,
     cursor: u32,
     /// Half the size of `Bytes`, with one allocation instead of two. A table stores each key up to twice.
     name: Arc<[u8]>,
+    group: Option<GroupId>,
 }
+
+/// A key as nodes and disks have it. Only version 5 has groups.
+#[derive(Deserialize)]
+struct EncodedKey(KeySpace, Bytes, #[serde(default)] Option<GroupId>);
 
 impl ValueKey {
     /// Validates an untrusted name, and copies it.
@@ -69,7 +89,18 @@ impl ValueKey {
 
     /// The smallest possible key at a cursor.
     pub fn first_at_cursor(space: KeySpace, cursor: u32) -> Self {
-        Self { space, cursor, name: Arc::default() }
+        Self { space, cursor, name: Arc::default(), group: None }
+    }
+
+    /// The key with the same name in a group, or in none. It is another key, in another slot.
+    #[must_use]
+    pub fn in_group(self, group: Option<GroupId>) -> Self {
+        Self { group, ..self }
+    }
+
+    /// The group.
+    pub fn group(&self) -> Option<GroupId> {
+        self.group
     }
 
     /// The key space.
@@ -89,12 +120,17 @@ impl ValueKey {
 
     /// The slot in a cluster of `slots` slots.
     pub fn slot(&self, slots: u16) -> Slot {
-        Slot::for_bytes(self.queue_name().unwrap_or_else(|| hash_tag(&self.name)), slots)
+        match self.group {
+            Some(group) => Slot::for_bytes(&group.to_bytes(), slots),
+            None => {
+                Slot::for_bytes(self.queue_name().unwrap_or_else(|| hash_tag(&self.name)), slots)
+            }
+        }
     }
 
-    /// The part of the name that determines the slot, unless this is the key of a job.
-    pub fn tag(&self) -> &[u8] {
-        hash_tag(&self.name)
+    /// What determines the slot, unless this is the key of a job: the group, or else a part of the name.
+    pub fn tag(&self) -> (Option<GroupId>, &[u8]) {
+        (self.group, if self.group.is_some() { &[] } else { hash_tag(&self.name) })
     }
 
     /// The queue, if this is the key of a job.
@@ -108,18 +144,18 @@ impl ValueKey {
     }
 
     fn unchecked(space: KeySpace, name: &[u8]) -> Self {
-        let mut key = Self { space, cursor: 0, name: name.into() };
+        let mut key = Self { space, cursor: 0, name: name.into(), group: None };
         // The low bits of the hash determine the slot, so many keys of one slot share them.
         key.cursor = (xxh3_64(key.queue_name().unwrap_or(&key.name)) >> 32) as u32;
         key
     }
 }
 
-impl TryFrom<(KeySpace, Bytes)> for ValueKey {
+impl TryFrom<EncodedKey> for ValueKey {
     type Error = ValueLimitError;
 
-    fn try_from((space, name): (KeySpace, Bytes)) -> Result<Self, ValueLimitError> {
-        Self::new(space, &name)
+    fn try_from(EncodedKey(space, name, group): EncodedKey) -> Result<Self, ValueLimitError> {
+        Ok(Self::new(space, &name)?.in_group(group))
     }
 }
 
@@ -133,7 +169,10 @@ impl Serialize for ValueKey {
                 serializer.serialize_bytes(self.0)
             }
         }
-        (self.space, Name(&self.name)).serialize(serializer)
+        match self.group {
+            Some(group) => (self.space, Name(&self.name), group).serialize(serializer),
+            None => (self.space, Name(&self.name)).serialize(serializer),
+        }
     }
 }
 
@@ -141,6 +180,10 @@ impl fmt::Debug for ValueKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}/{}", self.space, self.name.escape_ascii())
     }
+}
+
+pub(super) fn has_hash_tag(name: &[u8]) -> bool {
+    hash_tag(name).len() < name.len()
 }
 
 /// The bytes between the first `{` and the next `}`, if there are any. Otherwise the whole name.

@@ -1,18 +1,61 @@
 //! One step of a transaction, on one value. [`ValueStep::run`] defines its semantics. Owners call it, and so can any
 //! code that evaluates steps on values that it has read.
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::key::ValueKey;
-use super::{STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
+use super::{STEP_OVERHEAD_BYTES, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
+use crate::collection::{
+    Collection, CollectionKind, CollectionOp, CollectionOutput, Edits, Evaluation, MemberStamp,
+    OverBudget, PAGE_BYTES,
+};
 
 /// A value with its TTL.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StoredValue {
-    /// The content.
+    /// The content of a string.
     pub bytes: Bytes,
     /// Milliseconds until the value expires; `None` = never.
     pub ttl_ms: Option<u64>,
+    /// The content of a collection (version 5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collection: Option<Arc<Collection>>,
+}
+
+impl StoredValue {
+    /// Creates a string.
+    pub fn string(bytes: Bytes, ttl_ms: Option<u64>) -> Self {
+        Self { bytes, ttl_ms, collection: None }
+    }
+
+    /// Creates a collection.
+    pub fn collection(collection: impl Into<Arc<Collection>>, ttl_ms: Option<u64>) -> Self {
+        Self { bytes: Bytes::new(), ttl_ms, collection: Some(collection.into()) }
+    }
+
+    /// The type of a collection; `None` for a string.
+    pub fn kind(&self) -> Option<CollectionKind> {
+        self.collection.as_deref().map(Collection::kind)
+    }
+
+    /// The name of the type.
+    pub fn type_name(&self) -> &'static str {
+        self.kind().map_or("string", CollectionKind::name)
+    }
+
+    /// Only the type and the TTL.
+    #[must_use]
+    pub fn metadata(&self) -> Self {
+        let collection = self.kind().map(|kind| Collection::new(kind).into());
+        Self { bytes: Bytes::new(), ttl_ms: self.ttl_ms, collection }
+    }
+
+    /// The approximate size of the content in bytes.
+    pub fn size_bytes(&self) -> usize {
+        self.collection.as_deref().map_or(self.bytes.len(), Collection::bytes)
+    }
 }
 
 /// The TTL that a step sets.
@@ -70,17 +113,37 @@ pub enum ValueEdit {
     // Version 5.
     /// No change: the step returns the length of the value.
     Length,
+    /// Read or change the members of a collection. The TTL is unchanged. A collection without members is removed.
+    Collection(Box<CollectionOp>),
+    /// Replace the value with the collection that another key had before the transaction, without a TTL. Only an owner
+    /// can run this.
+    CopyCollection(ValueKey),
+}
+
+impl From<CollectionOp> for ValueEdit {
+    fn from(op: CollectionOp) -> Self {
+        Self::Collection(Box::new(op))
+    }
 }
 
 impl ValueEdit {
     /// The size of the edit's payload in bytes.
     pub fn size_bytes(&self) -> usize {
-        if let Self::Set(bytes, _) | Self::Append(bytes) = self { bytes.len() } else { 0 }
+        match self {
+            Self::Set(bytes, _) | Self::Append(bytes) => bytes.len(),
+            Self::Collection(op) => op.size_bytes(),
+            Self::CopyCollection(source) => source.name().len(),
+            _ => 0,
+        }
     }
 
     /// Whether the edit may create a value or make one larger.
     pub fn may_grow(&self) -> bool {
-        matches!(self, Self::Set(..) | Self::Add(_) | Self::Append(_))
+        match self {
+            Self::Set(..) | Self::Add(_) | Self::Append(_) | Self::CopyCollection(_) => true,
+            Self::Collection(op) => op.may_grow(),
+            _ => false,
+        }
     }
 }
 
@@ -89,7 +152,7 @@ impl ValueEdit {
 pub struct ValueStep {
     /// The key.
     pub key: ValueKey,
-    /// The change is made only if this condition is met.
+    /// The change is made only if this condition is met. Operations on collections have none.
     pub condition: Condition,
     /// The change.
     pub edit: ValueEdit,
@@ -100,16 +163,23 @@ pub struct ValueStep {
 /// The status of a finished step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StepStatus {
-    /// The change was made. The number is the sum after `Add`, the length after `Append` or `Length`, and otherwise 0.
+    /// The change was made. The number is the sum after `Add`, the length after `Append` or `Length`, the number of
+    /// an operation on a collection, and otherwise 0.
     Done(i64),
-    /// The condition wasn't met, or there was no value to delete or to set a TTL on.
+    /// The condition wasn't met, or there was nothing to change.
     Skipped,
     /// `Add` found a value that isn't an integer.
     NotANumber,
     /// The sum doesn't fit into 64 bits.
     Overflow,
-    /// `Append` would make the value too long.
+    /// `Append` would make the value too long, or an operation on a collection exceeds a limit.
     TooLong,
+
+    // Version 5.
+    /// The value has another type than the step needs.
+    WrongType,
+    /// A list has no element at this index.
+    OutOfRange,
 }
 
 /// The outcome of a step.
@@ -119,9 +189,51 @@ pub struct StepOutcome {
     pub status: StepStatus,
     /// The value before the step. Its bytes are omitted unless [`ValueStep::return_previous`] is set.
     pub previous: Option<StoredValue>,
+    /// What an operation on a collection returns (version 5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Box<CollectionOutput>>,
 }
 
 impl StepOutcome {
+    /// Creates an outcome without members.
+    pub fn new(status: StepStatus, previous: Option<StoredValue>) -> Self {
+        Self { status, previous, output: None }
+    }
+
+    /// The approximate size of the returned value or members in bytes.
+    pub fn returned_bytes(&self) -> usize {
+        self.previous.as_ref().map_or(0, |value| value.bytes.len())
+            + self.output.as_deref().map_or(0, CollectionOutput::size_bytes)
+    }
+
+    /// The operation that continues the step, if it has reached its budget.
+    pub fn rest(&self) -> Option<&CollectionOp> {
+        self.output.as_ref()?.rest.as_ref()
+    }
+
+    /// Reads one page of the collection in a value.
+    pub fn of_page(op: &CollectionOp, value: Option<&StoredValue>) -> Self {
+        let result = Self::of_op(op, value, MemberStamp::default(), PAGE_BYTES);
+        result.map_or(Self::new(StepStatus::TooLong, None), |(outcome, _)| outcome)
+    }
+
+    /// Runs an operation on the collection in a value, and returns the changes without applying them.
+    pub fn of_op(
+        op: &CollectionOp,
+        value: Option<&StoredValue>,
+        stamp: MemberStamp,
+        budget: usize,
+    ) -> Result<(Self, Edits), OverBudget> {
+        let (previous, empty) = (value.map(StoredValue::metadata), Collection::new(op.kind()));
+        if value.is_some_and(|value| value.kind() != Some(op.kind())) {
+            return Ok((Self::new(StepStatus::WrongType, previous), Edits::default()));
+        }
+        let collection = value.and_then(|value| value.collection.as_deref()).unwrap_or(&empty);
+        let Evaluation { status, output, edits } = op.run(collection, stamp, budget)?;
+        let output = (output != CollectionOutput::default()).then(|| Box::new(output));
+        Ok((Self { status, previous, output }, edits))
+    }
+
     /// Whether the change was made.
     pub fn is_done(&self) -> bool {
         matches!(self.status, StepStatus::Done(_))
@@ -146,6 +258,13 @@ impl ValueStep {
         Self { return_previous: true, ..self }
     }
 
+    /// The key, and the source of a copy.
+    pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
+        let source =
+            if let ValueEdit::CopyCollection(source) = &self.edit { Some(source) } else { None };
+        std::iter::once(&self.key).chain(source)
+    }
+
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         let compared = if let Condition::Equals(bytes) = &self.condition { bytes.len() } else { 0 };
@@ -154,23 +273,54 @@ impl ValueStep {
 
     /// Whether the step is a write.
     pub fn writes(&self) -> bool {
-        !matches!(self.edit, ValueEdit::ReadOnly | ValueEdit::Length)
+        match &self.edit {
+            ValueEdit::ReadOnly | ValueEdit::Length => false,
+            ValueEdit::Collection(op) => op.writes(),
+            _ => true,
+        }
+    }
+
+    /// Whether the step fails on a collection.
+    pub fn needs_string(&self) -> bool {
+        self.return_previous
+            || matches!(self.edit, ValueEdit::Add(_) | ValueEdit::Append(_) | ValueEdit::Length)
     }
 
     /// Runs the step on a value. The value was written if the step [`writes`](Self::writes) and its outcome [is
     /// done](StepOutcome::is_done).
     pub fn run(&self, value: &mut Option<StoredValue>) -> StepOutcome {
-        let previous = value.as_ref().map(|it| StoredValue {
-            bytes: if self.return_previous { it.bytes.clone() } else { Bytes::new() },
-            ttl_ms: it.ttl_ms,
-        });
+        if let ValueEdit::Collection(op) = &self.edit {
+            return run_on_collection(op, value);
+        }
+        let is_collection = value.as_ref().is_some_and(|value| value.kind().is_some());
+        let returns_bytes = self.return_previous && !is_collection;
+        let previous =
+            value.as_ref().map(|it| if returns_bytes { it.clone() } else { it.metadata() });
         let status = match self.condition.is_met(value.as_ref()) {
+            _ if is_collection && self.needs_string() => StepStatus::WrongType,
             true => self.edit.apply(value),
             false => StepStatus::Skipped,
         };
         value.take_if(|value| value.ttl_ms == Some(0));
-        StepOutcome { status, previous }
+        StepOutcome::new(status, previous)
     }
+}
+
+/// Runs an operation and applies its changes. Their stamps are placeholders.
+fn run_on_collection(op: &CollectionOp, value: &mut Option<StoredValue>) -> StepOutcome {
+    let stamp = MemberStamp::default();
+    let Ok((outcome, edits)) = StepOutcome::of_op(op, value.as_ref(), stamp, TRANSACTION_BYTES_MAX)
+    else {
+        return StepOutcome::new(StepStatus::TooLong, None);
+    };
+    if !edits.changes.is_empty() {
+        let collection = &mut value.get_or_insert_default().collection;
+        let collection =
+            Arc::make_mut(collection.get_or_insert_with(|| Collection::new(op.kind()).into()));
+        edits.changes.iter().for_each(|change| collection.apply(change, stamp));
+        value.take_if(|_| edits.len == 0);
+    }
+    outcome
 }
 
 impl Condition {
@@ -179,7 +329,9 @@ impl Condition {
             Self::Always => true,
             Self::Absent => value.is_none(),
             Self::Present => value.is_some(),
-            Self::Equals(bytes) => value.is_some_and(|value| value.bytes == *bytes),
+            Self::Equals(bytes) => {
+                value.is_some_and(|it| it.kind().is_none() && it.bytes == *bytes)
+            }
             Self::TtlWithin { min_ms, max_ms } => value.is_some_and(|value| {
                 (*min_ms..=*max_ms).contains(&value.ttl_ms.unwrap_or(u64::MAX))
             }),
@@ -204,18 +356,18 @@ impl ValueEdit {
         let (bytes, ttl, number) = match (self, previous) {
             (Self::ReadOnly, _) => return StepStatus::Done(0),
             (Self::Length, _) => return StepStatus::Done(previous.map_or(0, Bytes::len) as i64),
-            (Self::Delete | Self::SetTtl(_), None) => return StepStatus::Skipped,
+            (Self::Delete | Self::SetTtl(_), None)
+            | (Self::Collection(_) | Self::CopyCollection(_), _) => return StepStatus::Skipped,
             (Self::Delete, Some(_)) => (Bytes::new(), Ttl::Ms(0), 0),
-            (Self::SetTtl(ttl), Some(bytes)) | (Self::Set(bytes, ttl), _) => {
-                (bytes.clone(), *ttl, 0)
+            (Self::SetTtl(ttl), Some(_)) => {
+                value.iter_mut().for_each(|value| value.ttl_ms = ttl.resolve(ttl_ms));
+                return StepStatus::Done(0);
             }
-            (Self::Add(operand), _) => {
-                let Some(number) = previous.map_or(Some(0), |bytes| parse_integer(bytes)) else {
-                    return StepStatus::NotANumber;
-                };
-                let Some(sum) = number.checked_add(*operand) else { return StepStatus::Overflow };
-                (sum.to_string().into(), Ttl::Unchanged, sum)
-            }
+            (Self::Set(bytes, ttl), _) => (bytes.clone(), *ttl, 0),
+            (Self::Add(operand), _) => match add_to_integer(previous.map(|it| &it[..]), *operand) {
+                Ok(sum) => (sum.to_string().into(), Ttl::Unchanged, sum),
+                Err(status) => return status,
+            },
             (Self::Append(operand), _) => {
                 let length = previous.map_or(0, Bytes::len) + operand.len();
                 if length > VALUE_BYTES_MAX {
@@ -225,7 +377,7 @@ impl ValueEdit {
                 return StepStatus::Done(length as i64);
             }
         };
-        *value = Some(StoredValue { bytes, ttl_ms: ttl.resolve(ttl_ms) });
+        *value = Some(StoredValue::string(bytes, ttl.resolve(ttl_ms)));
         StepStatus::Done(number)
     }
 }
@@ -242,6 +394,12 @@ pub fn append_bytes(bytes: &mut Bytes, suffix: &[u8]) {
     }
     buffer.extend_from_slice(suffix);
     *bytes = buffer.into();
+}
+
+/// Adds to a decimal integer. A missing one counts as 0.
+pub(crate) fn add_to_integer(previous: Option<&[u8]>, operand: i64) -> Result<i64, StepStatus> {
+    let number = previous.map_or(Some(0), parse_integer).ok_or(StepStatus::NotANumber)?;
+    number.checked_add(operand).ok_or(StepStatus::Overflow)
 }
 
 /// Parses an integer in canonical form: without a plus sign, spaces or leading zeros.

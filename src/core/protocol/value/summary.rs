@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::KeySpace;
+use crate::collection::CollectionKind;
 use crate::ids::Slot;
 
 /// A number of keys.
@@ -22,6 +23,26 @@ impl AddAssign for KeyCount {
         self.keys = self.keys.saturating_add(other.keys);
         self.with_ttl = self.with_ttl.saturating_add(other.with_ttl);
     }
+}
+
+/// The collections of one type.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CollectionCount {
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of their members.
+    pub members: u64,
+}
+
+/// The values that a node stores, by type.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ValueCounts {
+    /// The number of all values and jobs.
+    pub all: u64,
+    /// The collections among them, in the order of [`CollectionKind::ALL`].
+    pub collections: [CollectionCount; CollectionKind::ALL.len()],
+    /// The number of keys that version 4 can't store: collections, and keys in groups.
+    pub needing_version_5: u64,
 }
 
 /// A set of slots, with one bit for each.

@@ -7,7 +7,7 @@ fn key(name: &str) -> ValueKey {
 }
 
 fn value(bytes: &'static str, ttl_ms: Option<u64>) -> Option<StoredValue> {
-    Some(StoredValue { bytes: bytes.into(), ttl_ms })
+    Some(StoredValue::string(bytes.into(), ttl_ms))
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn keys_values_and_transactions_have_limits() {
     assert_eq!(ValueRequest::Run(set(over).into()).check(), Err(ValueLimitError::Value(over)));
     let two = Transaction { guards: vec![], steps: smallvec![set(VALUE_BYTES_MAX); 2] };
     assert!(matches!(ValueRequest::Run(two).check(), Err(ValueLimitError::Transaction(_))));
-    let mut full = Some(StoredValue { bytes: vec![0; VALUE_BYTES_MAX].into(), ttl_ms: None });
+    let mut full = Some(StoredValue::string(vec![0; VALUE_BYTES_MAX].into(), None));
     let append = ValueStep::new(key("k"), ValueEdit::Append("x".into()));
     assert_eq!(append.run(&mut full).status, StepStatus::TooLong);
 }

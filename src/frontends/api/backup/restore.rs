@@ -8,10 +8,11 @@ use orbweb_delivery::event::RequestKind;
 use orbweb_protocol::backup::api::{RestoreRequest, RestoreResponse, WRITES_MAX, Write};
 use orbweb_protocol::backup::{Content, Entry, Restore};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::collection::{CollectionKind, CollectionOp, MemberOp, Pair};
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::peer::OperationBody;
 use orbweb_protocol::user::{Stamp, UserChange};
-use orbweb_protocol::value::{Condition, Ttl, ValueEdit, ValueKey, ValueStep};
+use orbweb_protocol::value::{Condition, Transaction, Ttl, ValueEdit, ValueKey, ValueStep};
 
 /// How many operations are pending at once. They are sent in order, so a stream keeps its order.
 const OPERATIONS_AT_ONCE: usize = 256;
@@ -38,6 +39,9 @@ impl Api {
             Entry::Value { key, content: Content::String(bytes), ttl_ms } => {
                 return self.add_value(key, bytes, ttl_ms.map_or(Ttl::Infinite, Ttl::Ms)).await;
             }
+            Entry::Value { key, content: Content::Members(kind, members), ttl_ms } => {
+                return self.add_members(key, kind, members, ttl_ms).await;
+            }
             Entry::Job { queue, bytes } => {
                 // No owner has term 0, so restored jobs precede all jobs that the cluster has accepted itself.
                 let epoch = Epoch { term: 0, owner: Incarnation(backup) };
@@ -60,8 +64,40 @@ impl Api {
     /// Each value is an operation of its own. Values that share one would count as a transaction when replicas are
     /// merged.
     async fn add_value(&self, key: ValueKey, bytes: Bytes, ttl: Ttl) -> Result<bool, ApiError> {
+        let key = self.values.0.groups().place(key);
         let step = ValueStep::new(key, ValueEdit::Set(bytes, ttl)).only_if(Condition::Absent);
         Ok(self.values.0.run_step(step).await?.is_done())
+    }
+
+    /// Adds the members that a collection lacks, and its TTL unless it has one.
+    async fn add_members(
+        &self,
+        key: ValueKey,
+        kind: CollectionKind,
+        members: Vec<Pair>,
+        ttl_ms: Option<u64>,
+    ) -> Result<bool, ApiError> {
+        let store = &self.values.0;
+        let key = store.groups().place(key);
+        let mut transaction = Transaction::from(ValueStep::new(
+            key.clone(),
+            CollectionOp::Any(kind, MemberOp::Insert(members)).into(),
+        ));
+        if let Some(ttl_ms) = ttl_ms {
+            if store
+                .read_after(None, key.clone(), false)
+                .await?
+                .value
+                .is_some_and(|it| it.kind() != Some(kind))
+            {
+                return Ok(false);
+            }
+            let has_no_ttl = Condition::TtlWithin { min_ms: u64::MAX, max_ms: u64::MAX };
+            transaction
+                .steps
+                .push(ValueStep::new(key, ValueEdit::SetTtl(Ttl::Ms(ttl_ms))).only_if(has_no_ttl));
+        }
+        Ok(store.run(transaction).await?.is_some_and(|outcomes| outcomes[0].is_done()))
     }
 
     async fn send_restore(

@@ -39,6 +39,14 @@ pub(super) const METHODS: &[ApiMethod] = &[
         run: run!(values.get),
     },
     ApiMethod {
+        name: "value_info",
+        right: Read,
+        summary: "Returns the type, size and TTL of a key's value in each database of the Redis port.",
+        params: &[KEY_PARAM],
+        result: INFO_RESULT,
+        run: run!(values.info),
+    },
+    ApiMethod {
         name: "value_set",
         right: Manage,
         summary: "Sets a value.",
@@ -101,6 +109,22 @@ object! {
 }
 
 object! {
+    /// The value of a key in one database.
+    ValueInfo, VALUE_INFO:
+    database: u8 = required(Unsigned, "The number of the database.");
+    kind: String = required(Text, "`string`, `hash`, `set`, `list` or `zset`.");
+    length: u64 = required(Unsigned, "The bytes of a string, or the number of members.");
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64> = optional(Unsigned, "The remaining TTL in milliseconds, if the value has one.");
+}
+
+object! {
+    /// Result of `value_info`.
+    InfoResult, INFO_RESULT:
+    values: Vec<ValueInfo> = required(List(&Object(VALUE_INFO), KeySpace::DATABASES as usize), "One entry for each database that has the key.");
+}
+
+object! {
     /// Result of `value_set` and `value_delete`.
     WriteResult, WRITE_RESULT:
     done: bool = required(Bool, "False if the condition didn't hold, or if there was no value to remove.");
@@ -131,19 +155,49 @@ pub(crate) fn authorize_reading(key: &ApiKey, method: &str, body: &[u8]) -> Resu
 
 impl ApiValues {
     async fn get(&self, mut fields: Params<'_>) -> Result<GetResult, ApiError> {
-        let key = parse_key(&mut fields)?;
+        let key = self.parse_key(&mut fields)?;
         fields.reject_unknown()?;
-        let Some(StoredValue { bytes, ttl_ms }) = self.0.read(key).await?.value else {
+        let Some(StoredValue { bytes, ttl_ms, collection }) = self.0.read(key).await?.value else {
             return Ok(GetResult { found: false, value: None, b64value: None, ttl_ms: None });
         };
+        if let Some(collection) = collection {
+            let kind = collection.kind().name();
+            return Err(ApiError::BadRequest(format!(
+                "the value is a {kind}; read it through the Redis port"
+            )));
+        }
         charge_read_budget(bytes.len())?;
         let value = str::from_utf8(&bytes).ok().map(str::to_owned);
         let b64value = value.is_none().then(|| STANDARD.encode(&bytes));
         Ok(GetResult { found: true, value, b64value, ttl_ms })
     }
 
+    async fn info(&self, mut fields: Params<'_>) -> Result<InfoResult, ApiError> {
+        let name: String = fields.required("key")?;
+        fields.reject_unknown()?;
+        let (counts, mut values) = (self.0.key_counts().await, Vec::new());
+        let has_keys =
+            |it: &u8| counts.as_ref().is_none_or(|all| all.contains_key(&KeySpace::Database(*it)));
+        for database in (0..KeySpace::DATABASES).filter(has_keys) {
+            let key = self.0.groups().key(database, name.as_bytes()).map_err(StoreError::from)?;
+            let state = self.0.read_after(None, key, false).await?.without_bytes();
+            values.extend(state.value.map(|value| ValueInfo {
+                database,
+                kind: value.type_name().into(),
+                length: state.omitted_bytes.unwrap_or(0).into(),
+                ttl_ms: value.ttl_ms,
+            }));
+        }
+        Ok(InfoResult { values })
+    }
+
+    fn parse_key(&self, fields: &mut Params<'_>) -> Result<ValueKey, ApiError> {
+        let name: String = fields.required("key")?;
+        Ok(self.0.groups().key(0, name.as_bytes()).map_err(StoreError::from)?)
+    }
+
     async fn set(&self, mut fields: Params<'_>) -> Result<WriteResult, ApiError> {
-        let (key, ttl) = (parse_key(&mut fields)?, parse_ttl(&mut fields)?);
+        let (key, ttl) = (self.parse_key(&mut fields)?, parse_ttl(&mut fields)?);
         let value = parse_bytes(&mut fields, "value", "b64value")?;
         let if_absent = fields.optional("if_absent")?.unwrap_or_default();
         let condition = match parse_condition(&mut fields)? {
@@ -158,7 +212,7 @@ impl ApiValues {
     }
 
     async fn delete(&self, mut fields: Params<'_>) -> Result<WriteResult, ApiError> {
-        let (key, condition) = (parse_key(&mut fields)?, parse_condition(&mut fields)?);
+        let (key, condition) = (self.parse_key(&mut fields)?, parse_condition(&mut fields)?);
         fields.reject_unknown()?;
         let outcome =
             self.0.run_step(ValueStep::new(key, ValueEdit::Delete).only_if(condition)).await?;
@@ -166,7 +220,7 @@ impl ApiValues {
     }
 
     async fn add(&self, mut fields: Params<'_>) -> Result<AddResult, ApiError> {
-        let (key, by) = (parse_key(&mut fields)?, fields.required("by")?);
+        let (key, by) = (self.parse_key(&mut fields)?, fields.required("by")?);
         let zero = ValueEdit::Set(Bytes::from_static(b"0"), parse_ttl(&mut fields)?);
         fields.reject_unknown()?;
         let create = ValueStep::new(key.clone(), zero).only_if(Condition::Absent);
@@ -191,11 +245,6 @@ fn charge_read_budget(bytes: usize) -> Result<(), ApiError> {
     Err(ApiError::LimitExceeded(format!(
         "one request may read {VALUES_READ_BYTES_MAX} bytes of values: read this value in a separate request"
     )))
-}
-
-fn parse_key(fields: &mut Params<'_>) -> Result<ValueKey, ApiError> {
-    let name: String = fields.required("key")?;
-    Ok(ValueKey::new(KeySpace::Database(0), name.as_bytes()).map_err(StoreError::from)?)
 }
 
 /// A TTL of 0 is refused, so that a lock whose TTL was rounded down to 0 isn't held forever.
@@ -236,7 +285,9 @@ fn mutually_exclusive(one: &str, other: &str) -> ApiError {
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Limit(_) | StoreError::TooLarge => Self::LimitExceeded(error.to_string()),
+            StoreError::Limit(_) | StoreError::TooLarge | StoreError::TooManyMembers(_) => {
+                Self::LimitExceeded(error.to_string())
+            }
             StoreError::Busy => Self::Busy,
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),
@@ -244,7 +295,8 @@ impl From<StoreError> for ApiError {
             StoreError::NotServing | StoreError::ReadTimeout => {
                 Self::Unreachable(error.to_string())
             }
-            StoreError::OutcomeUnknown => Self::Timeout,
+            StoreError::NeedsUpgrade => Self::Refused(ErrorCode::NotAvailable),
+            StoreError::OutcomeUnknown | StoreError::Incomplete(_) => Self::Timeout,
         }
     }
 }

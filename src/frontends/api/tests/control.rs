@@ -47,7 +47,7 @@ pub(super) fn control_reply(command: &ControlCommand) -> Reply {
             let found = ChannelSummary { channel: channel(), clients: 3 };
             (ControlResult::Channels(Some(vec![found])), vec!["n2".to_owned()])
         }
-        ControlCommand::Keys(_) => unreachable!("only the store asks for keys"),
+        ControlCommand::Keys(_) => (ControlResult::Keys(Box::default()), vec![]),
         ControlCommand::Count => (ControlResult::Count { users: 2, subscriptions: 5 }, vec![]),
     };
     Reply::Control { results: vec![(NODE, found)], unresponsive }

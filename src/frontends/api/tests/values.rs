@@ -10,13 +10,13 @@ impl FakeStore {
     /// Returns the reply if the request is about values.
     pub(super) fn reply(&mut self, kind: &RequestKind) -> Option<Reply> {
         match kind {
-            RequestKind::Read(Query::Values(ValueQuery::Read(key))) => {
+            RequestKind::Read(Query::Values(ValueQuery::Read(key) | ValueQuery::Metadata(key))) => {
                 let value = match key.name() {
                     b"full" => return Some(Reply::Failed(ErrorCode::NoMemory)),
                     b"silent" => return Some(Reply::Failed(ErrorCode::Internal)),
                     b"long" => {
                         let bytes = vec![255; VALUES_READ_BYTES_MAX + 1].into();
-                        Some(StoredValue { bytes, ttl_ms: None })
+                        Some(StoredValue::string(bytes, None))
                     }
                     _ => self.0.get(key).cloned().flatten(),
                 };

@@ -5,8 +5,21 @@ use crate::resp::Resp;
 use crate::session::transaction::TransactionCommand;
 use orbweb_ports::PortRights;
 
-/// The writes whose reply reveals only whether the key exists. All others also need `read`.
-const BLIND_WRITES: [&str; 17] = [
+/// The writes whose reply reveals only whether the key or the member exists, or how many there are. All others also
+/// need `read`.
+const BLIND_WRITES: &[&str] = &[
+    "hset",
+    "hmset",
+    "hsetnx",
+    "hdel",
+    "sadd",
+    "srem",
+    "lpush",
+    "rpush",
+    "lpushx",
+    "rpushx",
+    "ltrim",
+    "zrem",
     "set",
     "setnx",
     "setex",

@@ -10,14 +10,23 @@ use crate::cluster_wide::ClusterWideCommand;
 use crate::pubsub::PubSubType;
 use crate::session::transaction::{self, TransactionCommand};
 use crate::session::{client, connection_commands, info, sentinel};
+use crate::values::collections::algebra::Operator::{Difference, Intersection, Union};
+use crate::values::collections::algebra::Output::{Count, Members, Store};
+use crate::values::collections::algebra::{self, of_sets, of_sorted_sets};
+use crate::values::collections::ranges::RangeBy::{Name, Rank, Score};
+use crate::values::collections::ranges::{self, zrange};
+use crate::values::collections::{self, hashes, lists, pop, sets, sorted_sets};
 use crate::values::expiry::{self, EX, EXAT, PX, PXAT};
 use crate::values::{keyspace, strings};
 use orbweb_client::bus::BusSpace::{Redis, RedisSharded};
+use orbweb_protocol::collection::CollectionKind::{Hash, List, Set, SortedSet};
+use orbweb_protocol::collection::End::{Back, Front};
 
 const NO_KEY: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
 const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
 const TWO_KEYS: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
 const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const KEYS_AND_TIMEOUT: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 const KEY_VALUE_PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
 /// A command that has keys among its arguments, at these positions.
@@ -57,6 +66,100 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyed("incrbyfloat", 3, ONE_KEY, Write(strings::incrbyfloat)),
     keyed("append", 3, ONE_KEY, Write(strings::append)),
     keyed("setrange", 4, ONE_KEY, Write(strings::setrange)),
+    // Hashes
+    keyed("hset", -4, ONE_KEY, Write(hashes::hset)),
+    keyed("hmset", -4, ONE_KEY, Write(hashes::hmset)),
+    keyed("hsetnx", 4, ONE_KEY, Write(hashes::hsetnx)),
+    keyed("hincrby", 4, ONE_KEY, Write(hashes::hincrby)),
+    keyed("hincrbyfloat", 4, ONE_KEY, Write(hashes::hincrbyfloat)),
+    keyed("hdel", -3, ONE_KEY, Write(|call| collections::remove(call, Hash))),
+    keyed("hget", 3, ONE_KEY, Read(hashes::hget)),
+    keyed("hmget", -3, ONE_KEY, Read(hashes::hmget)),
+    keyed("hgetall", 2, ONE_KEY, Read(hashes::hgetall)),
+    keyed("hkeys", 2, ONE_KEY, Read(hashes::hkeys)),
+    keyed("hvals", 2, ONE_KEY, Read(hashes::hvals)),
+    keyed("hlen", 2, ONE_KEY, Read(|call| collections::len(call, Hash))),
+    keyed("hexists", 3, ONE_KEY, Read(|call| collections::contains(call, Hash))),
+    keyed("hstrlen", 3, ONE_KEY, Read(hashes::hstrlen)),
+    keyed("hrandfield", -2, ONE_KEY, Read(hashes::hrandfield)),
+    keyed("hscan", -3, ONE_KEY, Read(|call| collections::scan(call, Hash))),
+    // Sets
+    keyed("sadd", -3, ONE_KEY, Write(sets::sadd)),
+    keyed("srem", -3, ONE_KEY, Write(|call| collections::remove(call, Set))),
+    keyed("spop", -2, ONE_KEY, Write(sets::spop)),
+    keyed("smove", 4, TWO_KEYS, Write(sets::smove)),
+    keyed("smembers", 2, ONE_KEY, Read(sets::smembers)),
+    keyed("scard", 2, ONE_KEY, Read(|call| collections::len(call, Set))),
+    keyed("sismember", 3, ONE_KEY, Read(|call| collections::contains(call, Set))),
+    keyed("smismember", -3, ONE_KEY, Read(sets::smismember)),
+    keyed("srandmember", -2, ONE_KEY, Read(sets::srandmember)),
+    keyed("sscan", -3, ONE_KEY, Read(|call| collections::scan(call, Set))),
+    keyed("sunion", -2, ALL_KEYS, Read(|call| of_sets(call, Union, Members))),
+    keyed("sinter", -2, ALL_KEYS, Read(|call| of_sets(call, Intersection, Members))),
+    keyed("sdiff", -2, ALL_KEYS, Read(|call| of_sets(call, Difference, Members))),
+    keyed("sunionstore", -3, ALL_KEYS, Write(|call| of_sets(call, Union, Store))),
+    keyed("sinterstore", -3, ALL_KEYS, Write(|call| of_sets(call, Intersection, Store))),
+    keyed("sdiffstore", -3, ALL_KEYS, Write(|call| of_sets(call, Difference, Store))),
+    keyless("sintercard", -3, Read(algebra::sintercard)),
+    // Lists
+    keyed("lpush", -3, ONE_KEY, Write(|call| lists::push(call, Front, false))),
+    keyed("rpush", -3, ONE_KEY, Write(|call| lists::push(call, Back, false))),
+    keyed("lpushx", -3, ONE_KEY, Write(|call| lists::push(call, Front, true))),
+    keyed("rpushx", -3, ONE_KEY, Write(|call| lists::push(call, Back, true))),
+    keyed("lpop", -2, ONE_KEY, Write(|call| lists::pop(call, Front))),
+    keyed("rpop", -2, ONE_KEY, Write(|call| lists::pop(call, Back))),
+    keyed("lset", 4, ONE_KEY, Write(lists::lset)),
+    keyed("linsert", 5, ONE_KEY, Write(lists::linsert)),
+    keyed("lrem", 4, ONE_KEY, Write(lists::lrem)),
+    keyed("ltrim", 4, ONE_KEY, Write(lists::ltrim)),
+    keyed("llen", 2, ONE_KEY, Read(|call| collections::len(call, List))),
+    keyed("lrange", 4, ONE_KEY, Read(lists::lrange)),
+    keyed("lindex", 3, ONE_KEY, Read(lists::lindex)),
+    keyed("lpos", -3, ONE_KEY, Read(lists::lpos)),
+    keyed("blpop", -3, KEYS_AND_TIMEOUT, Write(|call| pop::blocking(call, List, Front))),
+    keyed("brpop", -3, KEYS_AND_TIMEOUT, Write(|call| pop::blocking(call, List, Back))),
+    keyless("lmpop", -4, Write(|call| pop::many(call, List, false))),
+    keyless("blmpop", -5, Write(|call| pop::many(call, List, true))),
+    keyed("lmove", 5, TWO_KEYS, Write(pop::lmove)),
+    keyed("blmove", 6, TWO_KEYS, Write(pop::lmove)),
+    keyed("rpoplpush", 3, TWO_KEYS, Write(pop::rpoplpush)),
+    keyed("brpoplpush", 4, TWO_KEYS, Write(pop::rpoplpush)),
+    // Sorted sets
+    keyed("zadd", -4, ONE_KEY, Write(sorted_sets::zadd)),
+    keyed("zincrby", 4, ONE_KEY, Write(sorted_sets::zincrby)),
+    keyed("zrem", -3, ONE_KEY, Write(|call| collections::remove(call, SortedSet))),
+    keyed("zpopmin", -2, ONE_KEY, Write(|call| sorted_sets::zpop(call, Front))),
+    keyed("zpopmax", -2, ONE_KEY, Write(|call| sorted_sets::zpop(call, Back))),
+    keyed("bzpopmin", -3, KEYS_AND_TIMEOUT, Write(|call| pop::blocking(call, SortedSet, Front))),
+    keyed("bzpopmax", -3, KEYS_AND_TIMEOUT, Write(|call| pop::blocking(call, SortedSet, Back))),
+    keyless("zmpop", -4, Write(|call| pop::many(call, SortedSet, false))),
+    keyless("bzmpop", -5, Write(|call| pop::many(call, SortedSet, true))),
+    keyed("zcard", 2, ONE_KEY, Read(|call| collections::len(call, SortedSet))),
+    keyed("zscore", 3, ONE_KEY, Read(sorted_sets::zscore)),
+    keyed("zmscore", -3, ONE_KEY, Read(sorted_sets::zmscore)),
+    keyed("zrank", -3, ONE_KEY, Read(|call| sorted_sets::zrank(call, false))),
+    keyed("zrevrank", -3, ONE_KEY, Read(|call| sorted_sets::zrank(call, true))),
+    keyed("zrandmember", -2, ONE_KEY, Read(sorted_sets::zrandmember)),
+    keyed("zscan", -3, ONE_KEY, Read(|call| collections::scan(call, SortedSet))),
+    keyed("zrange", -4, ONE_KEY, Read(|call| zrange(call, None))),
+    keyed("zrevrange", -4, ONE_KEY, Read(|call| zrange(call, Some((Rank, true))))),
+    keyed("zrangebyscore", -4, ONE_KEY, Read(|call| zrange(call, Some((Score, false))))),
+    keyed("zrevrangebyscore", -4, ONE_KEY, Read(|call| zrange(call, Some((Score, true))))),
+    keyed("zrangebylex", -4, ONE_KEY, Read(|call| zrange(call, Some((Name, false))))),
+    keyed("zrevrangebylex", -4, ONE_KEY, Read(|call| zrange(call, Some((Name, true))))),
+    keyed("zrangestore", -5, TWO_KEYS, Write(ranges::zrangestore)),
+    keyed("zcount", 4, ONE_KEY, Read(|call| ranges::count(call, Score))),
+    keyed("zlexcount", 4, ONE_KEY, Read(|call| ranges::count(call, Name))),
+    keyed("zremrangebyrank", 4, ONE_KEY, Write(|call| ranges::remove(call, Rank))),
+    keyed("zremrangebyscore", 4, ONE_KEY, Write(|call| ranges::remove(call, Score))),
+    keyed("zremrangebylex", 4, ONE_KEY, Write(|call| ranges::remove(call, Name))),
+    keyless("zunion", -3, Read(|call| of_sorted_sets(call, Union, Members))),
+    keyless("zinter", -3, Read(|call| of_sorted_sets(call, Intersection, Members))),
+    keyless("zdiff", -3, Read(|call| of_sorted_sets(call, Difference, Members))),
+    keyed("zunionstore", -4, ONE_KEY, Write(|call| of_sorted_sets(call, Union, Store))),
+    keyed("zinterstore", -4, ONE_KEY, Write(|call| of_sorted_sets(call, Intersection, Store))),
+    keyed("zdiffstore", -4, ONE_KEY, Write(|call| of_sorted_sets(call, Difference, Store))),
+    keyless("zintercard", -3, Read(|call| of_sorted_sets(call, Intersection, Count))),
     // Expiry
     keyed("ttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, EX))),
     keyed("pttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, PX))),

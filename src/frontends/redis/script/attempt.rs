@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::ScriptCaller;
 use super::compile::Script;
+use super::remote::ScriptEffects;
+use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::{self, CommandKind, LookupError};
 use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
 use crate::resp::Resp;
 use crate::values::{ValueCall, ValueOverlay, ValuePlan, parse_database};
 use orbweb_client::bus::{Bus, BusError, BusSpace, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use orbweb_protocol::time::WallClock;
-use orbweb_protocol::value::{KeySpace, ValueKey};
-use orbweb_runtime::memory::MemoryTracker;
+use orbweb_protocol::value::{KeyGroups, ValueKey, ValueState};
 
 /// Maximum size of the values and messages that one script buffers until it finishes. Every write counts.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
@@ -28,9 +30,22 @@ pub(super) struct ScriptCall {
     pub(super) argv: Vec<Bytes>,
     pub(super) caller: ScriptCaller,
     pub(super) may_write: bool,
+    pub(super) groups: KeyGroups,
+}
+
+/// Reads a key on the node of its owner. It returns `None` for a key of another slot.
+pub(crate) type KeyLoader = Box<dyn Fn(&ValueKey) -> Option<ValueState> + Send + Sync>;
+
+/// A call of `KEYS`, `SCAN` or `DBSIZE` in a script.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Listing {
+    pub(super) command: ClusterWideCommand,
+    pub(super) database: u8,
+    pub(super) args: Vec<Vec<u8>>,
 }
 
 /// A message that is published once the script commits.
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct BufferedMessage {
     pub(super) space: BusSpace,
     pub(super) name: Bytes,
@@ -41,12 +56,16 @@ pub(super) struct BufferedMessage {
 pub(super) struct ScriptAttempt {
     pub(super) call: Arc<ScriptCall>,
     pub(super) values: ValueOverlay,
+    /// On the owner's node, keys are loaded when the script uses them.
+    pub(super) loader: Option<KeyLoader>,
     pub(super) messages: Vec<BufferedMessage>,
     buffered_bytes: usize,
-    /// Tracks the attempt's memory while its writes are committed and its messages are published.
-    pub(super) memory_tracker: Option<MemoryTracker>,
     /// Keys that the script needs but that weren't loaded. If there are any, the attempt is discarded.
     pub(super) missing_keys: Vec<ValueKey>,
+    /// The replies of the listings that earlier attempts have asked for.
+    pub(super) listings: Vec<(Listing, Resp)>,
+    /// A listing that the script needs. If there is one, the attempt is discarded.
+    pub(super) missing_listing: Option<Listing>,
     /// An unsupported command that the script called.
     pub(super) unknown_command: Option<String>,
     /// The CPU time after which the script is aborted.
@@ -70,11 +89,13 @@ impl ScriptAttempt {
             database: call.caller.database,
             call,
             values,
+            loader: None,
             messages,
             buffered_bytes: 0,
-            memory_tracker: None,
             cpu_time_max: super::budget::CPU_TIME_MAX,
             missing_keys,
+            listings: Vec::new(),
+            missing_listing: None,
             unknown_command: None,
             bus,
             now: wall_clock(),
@@ -86,6 +107,21 @@ impl ScriptAttempt {
         let bytes =
             |it: &BufferedMessage| it.name.len() + it.payload.len() + MESSAGE_OVERHEAD_BYTES;
         self.values.size_bytes() + self.messages.iter().map(bytes).sum::<usize>()
+    }
+
+    /// Whether the script has needed something that wasn't loaded.
+    pub(super) fn must_restart(&self) -> bool {
+        !self.missing_keys.is_empty() || self.missing_listing.is_some()
+    }
+
+    /// What remains to be done after the commit.
+    pub(super) fn take_effects(&mut self, reply: Resp) -> ScriptEffects {
+        ScriptEffects {
+            reply,
+            messages: std::mem::take(&mut self.messages),
+            unknown_command: self.unknown_command.take(),
+            written: self.values.written().cloned().collect(),
+        }
     }
 
     /// Executes a command of the script. It must have at least its name.
@@ -118,20 +154,39 @@ impl ScriptAttempt {
             CommandKind::Read(plan) | CommandKind::Write(plan) => {
                 let now_ms = i64::try_from(self.now.as_millis()).unwrap_or(i64::MAX);
                 let writes = matches!(command.kind, CommandKind::Write(_));
-                let plan = plan(&ValueCall { args, database, now_ms });
+                let plan = plan(&ValueCall { args, database, now_ms, groups: &self.call.groups });
                 plan.map_or_else(|error| error, |plan| self.run(&plan, writes))
             }
             CommandKind::Publish(space) => self.publish(space, args[1], args[2]),
+            CommandKind::ClusterWide(
+                command @ (ClusterWideCommand::Keys
+                | ClusterWideCommand::Scan
+                | ClusterWideCommand::DbSize),
+            ) => {
+                let listing = Listing {
+                    command,
+                    database,
+                    args: args.iter().map(|it| it.to_vec()).collect(),
+                };
+                let reply = self.listings.iter().find(|it| it.0 == listing).map(|it| it.1.clone());
+                self.missing_listing = reply.is_none().then_some(listing);
+                reply.unwrap_or(Resp::Nil)
+            }
             _ => self.execute_keyless(command.name, &args[1..]),
         }
     }
 
     fn run(&mut self, plan: &ValuePlan, writes: bool) -> Resp {
-        self.missing_keys.extend(plan.keys().filter(|key| self.values.is_missing(key)).cloned());
+        let load = |key: &ValueKey| self.loader.as_ref()?(key);
+        self.missing_keys
+            .extend(plan.keys().filter(|key| !self.values.load_with(key, load)).cloned());
         if !self.missing_keys.is_empty() {
             // After `SELECT`, the declared names are other keys. One restart loads them all.
-            let space = KeySpace::Database(self.database);
-            let declared = self.call.keys.iter().flat_map(|key| ValueKey::new(space, key.name()));
+            let declared = self
+                .call
+                .keys
+                .iter()
+                .flat_map(|key| self.call.groups.key(self.database, key.name()));
             self.missing_keys.extend(declared.filter(|key| self.values.is_missing(key)));
             return Resp::Nil;
         }

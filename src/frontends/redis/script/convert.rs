@@ -19,9 +19,13 @@ pub(super) fn to_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
         Resp::Error(text) => single_field_table("err", &text),
         Resp::Integer(number) => Ok(Value::Number(number as f64)),
         Resp::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
-        Resp::Verbatim(text) => lua.create_string(text).map(Value::String),
-        Resp::Nil | Resp::NilArray => Ok(Value::Boolean(false)),
-        Resp::Array(items) | Resp::Set(items) | Resp::Map(items) | Resp::Push(items) => {
+        Resp::Verbatim(text) | Resp::Double(text) => lua.create_string(text).map(Value::String),
+        Resp::Nil | Resp::NilArray | Resp::Encoded(_) => Ok(Value::Boolean(false)),
+        Resp::Array(items)
+        | Resp::Set(items)
+        | Resp::Map(items)
+        | Resp::Push(items)
+        | Resp::Pairs(items) => {
             let table = lua.create_table_with_capacity(items.len(), 0)?;
             items.into_iter().try_for_each(|item| table.raw_push(to_lua(lua, item)?))?;
             Ok(Value::Table(table))

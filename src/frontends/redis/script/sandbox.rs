@@ -194,7 +194,7 @@ fn call_command(
     }
     let mut attempt = attempt.borrow_mut();
     let reply = attempt.execute(&args);
-    if !attempt.missing_keys.is_empty() {
+    if attempt.must_restart() {
         budget.exhaust();
     }
     budget.spend(args.len()).map(|()| reply)

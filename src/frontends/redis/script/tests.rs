@@ -21,6 +21,7 @@ fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
         argv: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
         caller: ScriptCaller { database: 0, rights: PortRights::ALL },
         may_write: true,
+        groups: Default::default(),
     };
     ScriptAttempt::new(
         call.into(),

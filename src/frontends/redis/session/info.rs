@@ -43,7 +43,10 @@ pub(crate) async fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Re
         ("databases", &databases),
         ("maxmemory", &memory),
         ("maxmemory-policy", eviction_policy(&session.service)),
-        ("notify-keyspace-events", ""),
+        (
+            "notify-keyspace-events",
+            if session.service.context.notifies_expired { "xKE" } else { "" },
+        ),
         ("save", ""),
         ("timeout", "0"),
     ];

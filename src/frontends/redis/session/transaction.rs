@@ -7,7 +7,7 @@ use crate::commands::{CommandKind, RedisCommand};
 use crate::errors::OOM;
 use crate::resp::{Args, Resp};
 use crate::values::{WatchedKeys, read_keys, reserve_for_keys};
-use orbweb_protocol::value::{KeySpace, ValueKey};
+use orbweb_protocol::value::ValueKey;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
 /// Maximum total size of a connection's queued commands and watched keys.
@@ -163,7 +163,7 @@ pub(super) async fn execute(
 async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> {
     let RedisSession { transaction, service, database, .. } = session;
     let _memory = reserve_for_keys(&service.context.memory, names.len())?;
-    let keys = names.iter().map(|name| ValueKey::new(KeySpace::Database(*database), name));
+    let keys = names.iter().map(|name| service.context.store.groups().key(*database, name));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.retain(|key| !transaction.watched.contains_key(key));
     let new_names: Vec<_> = keys.iter().map(ValueKey::name).collect();

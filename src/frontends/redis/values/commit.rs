@@ -6,7 +6,7 @@ use crate::resp::Resp;
 use orbweb_client::store::Store;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
-    StepOutcome, StepStatus, Transaction, ValueGuard, ValueKey, ValueState, ValueStep,
+    StepOutcome, Transaction, ValueGuard, ValueKey, ValueState, ValueStep,
 };
 
 /// Maximum number of concurrent store requests per command.
@@ -108,14 +108,6 @@ pub(crate) async fn read_keys(
         }
     }
     Ok(())
-}
-
-/// The outcome of a read-only step. Its number is the length of the value, if the bytes were omitted.
-pub(crate) fn outcome_of_read(state: ValueState) -> StepOutcome {
-    StepOutcome {
-        status: StepStatus::Done(state.omitted_bytes.unwrap_or(0).into()),
-        previous: state.value,
-    }
 }
 
 /// The error of a command that has already written to other slots. It starts with `ERR`, because client libraries retry

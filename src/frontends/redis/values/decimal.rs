@@ -1,5 +1,6 @@
 //! The arithmetic of `INCRBYFLOAT`. Redis adds 80-bit floats and prints 17 decimal places, so 0.1 + 0.2 gives 0.3. With
 //! 64-bit floats it wouldn't, so this module uses fixed-point numbers with 17 places unless they overflow.
+use crate::errors::NOT_A_FLOAT;
 use crate::resp::Resp;
 
 const DECIMAL_PLACES: usize = 17;
@@ -22,10 +23,10 @@ pub(super) fn sum(left: &[u8], right: &[u8]) -> Result<String, Resp> {
     Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned())
 }
 
-fn parse_float(arg: &[u8]) -> Result<f64, Resp> {
+pub(super) fn parse_float(arg: &[u8]) -> Result<f64, Resp> {
     let text = str::from_utf8(arg).ok().filter(|text| text.len() < NUMBER_BYTES_MAX);
     let number = text.and_then(|text| text.parse().ok()).filter(|number: &f64| !number.is_nan());
-    number.ok_or(Resp::static_error("ERR value is not a valid float"))
+    number.ok_or(NOT_A_FLOAT)
 }
 
 /// Parses a number into units of the last decimal place.

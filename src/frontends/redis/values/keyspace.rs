@@ -1,10 +1,8 @@
 //! Generic key commands: `EXISTS`, `TYPE`, `DEL`, `RENAME`, `COPY` and `MOVE`.
-use super::{ReplyKind, ValueCall, ValueOverlay, ValuePlan, parse_database};
+use super::{PlanResult, ReplyKind, ValueCall, ValueOverlay, ValuePlan, parse_database};
 use crate::errors::SYNTAX;
 use crate::resp::Resp;
-use orbweb_protocol::value::{KeySpace, Ttl, ValueEdit, ValueKey, ValueStep};
-
-type PlanResult = Result<ValuePlan, Resp>;
+use orbweb_protocol::value::{ValueEdit, ValueKey, ValueStep};
 
 pub(crate) fn exists(call: &ValueCall<'_>) -> PlanResult {
     call.plan_per_key(|key| ValueStep::new(key, ValueEdit::ReadOnly), ReplyKind::ExistingCount)
@@ -32,10 +30,10 @@ impl KeyMove {
     /// Returns whether the destination was written.
     fn apply(&self, values: &mut ValueOverlay) -> bool {
         let may_write = self.from != self.to && (self.replace || values.value(&self.to).is_none());
-        let Some(value) = values.value(&self.from).filter(|_| may_write) else { return false };
-        let ttl = value.ttl_ms.map_or(Ttl::Infinite, Ttl::Ms);
-        let edit = ValueEdit::Set(value.bytes.clone(), ttl);
-        values.run(&ValueStep::new(self.to.clone(), edit));
+        if !may_write || values.value(&self.from).is_none() {
+            return false;
+        }
+        values.copy(&self.from, &self.to);
         if !self.keep_source {
             values.run(&ValueStep::new(self.from.clone(), ValueEdit::Delete));
         }
@@ -76,11 +74,11 @@ pub(crate) fn copy(call: &ValueCall<'_>) -> PlanResult {
             _ => return Err(SYNTAX),
         }
     }
-    let to = ValueKey::new(KeySpace::Database(target_database), call.args[2])?;
+    let to = call.groups.key(target_database, call.args[2])?;
     KeyMove { from: call.key(1)?, to, replace, keep_source: true }.into_plan()
 }
 
 pub(crate) fn move_to(call: &ValueCall<'_>) -> PlanResult {
-    let to = ValueKey::new(KeySpace::Database(parse_database(call.args[2])?), call.args[1])?;
+    let to = call.groups.key(parse_database(call.args[2])?, call.args[1])?;
     KeyMove { from: call.key(1)?, to, replace: false, keep_source: false }.into_plan()
 }

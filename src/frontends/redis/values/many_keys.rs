@@ -1,6 +1,6 @@
 //! Commands with many keys: reserves their memory, and plans them without occupying the thread.
 use super::{ValueCall, ValuePlan};
-use crate::commands::{CommandKind, RedisCommand};
+use crate::commands::RedisCommand;
 use crate::errors::{NO_MEMORY_FOR_REQUEST, SYNTAX};
 use crate::resp::{Args, Resp};
 use orbweb_ports::yield_if_due;
@@ -23,17 +23,15 @@ pub(crate) async fn plan_in_steps(
     command: &RedisCommand,
     call: &ValueCall<'_>,
 ) -> Result<ValuePlan, Resp> {
-    let (CommandKind::Read(plan) | CommandKind::Write(plan)) = command.kind else {
-        return Err(SYNTAX);
-    };
-    if command.key_count(call.args.len()) <= CHUNK_KEYS {
-        return plan(call);
+    let plan = command.planner()?;
+    if command.key_count(call.args.len()) <= CHUNK_KEYS || !command.has_only_keys() {
+        return ValuePlan::new(plan, call);
     }
     let mut whole = None;
     for chunk in call.args[1..].chunks(CHUNK_KEYS * command.args_per_key()) {
         let args: Args<'_> = call.args[..1].iter().chain(chunk).copied().collect();
         let ValuePlan::Steps(steps, reply_kind) = plan(&ValueCall { args: &args, ..*call })? else {
-            return plan(call);
+            return ValuePlan::new(plan, call);
         };
         let capacity = command.key_count(call.args.len());
         whole.get_or_insert_with(|| (Vec::with_capacity(capacity), reply_kind)).0.extend(steps);

@@ -1,12 +1,16 @@
 //! Builds the reply of a command from the outcomes of its steps.
+use std::convert::identity;
+
 use bytes::Bytes;
 
-use crate::errors::NOT_AN_INTEGER;
+use super::collections::{ReplyBuilder, scan_reply};
+use crate::errors::{NOT_AN_INTEGER, OVERFLOW, WRONG_TYPE};
 use crate::resp::Resp;
+use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::value::{StepOutcome, StepStatus, StoredValue, VALUE_BYTES_MAX};
 
 /// The kind of reply to a command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub enum ReplyKind {
     /// `OK` if all writes were applied, otherwise nil.
     OkOrNil,
@@ -33,11 +37,15 @@ pub enum ReplyKind {
         /// The current Unix time for an absolute reply, or 0 for a TTL.
         now_ms: i64,
     },
+    /// The reply to an operation on a collection.
+    Collection(ReplyBuilder),
+    /// A page of a scan of a collection, with the members that match a pattern.
+    Scan(CollectionKind, Option<Bytes>),
 }
 
 impl ReplyKind {
     /// Builds the reply from the outcomes of all steps.
-    pub(crate) fn build(self, outcomes: impl Iterator<Item = StepOutcome>) -> Resp {
+    pub(crate) fn build(&self, outcomes: impl Iterator<Item = StepOutcome>) -> Resp {
         match self {
             Self::OkOrNil => match outcomes.filter(|outcome| !outcome.is_done()).count() {
                 0 => Resp::OK,
@@ -45,31 +53,47 @@ impl ReplyKind {
             },
             Self::WriteCount => Resp::count(outcomes.filter(StepOutcome::is_done).count()),
             Self::ExistingCount => Resp::count(outcomes.filter_map(|it| it.previous).count()),
-            Self::Values => Resp::Array(outcomes.map(|it| Self::Value.build_single(it)).collect()),
+            Self::Values => Resp::Array(outcomes.map(|it| string(it.previous).into()).collect()),
             _ => outcomes.last().map_or(Resp::Nil, |outcome| self.build_single(outcome)),
         }
     }
 
-    fn build_single(self, StepOutcome { status, previous: before }: StepOutcome) -> Resp {
+    fn build_single(&self, outcome: StepOutcome) -> Resp {
+        match self {
+            Self::Collection(build) => outcome.try_into().map_or_else(identity, build),
+            Self::Scan(kind, pattern) => outcome
+                .try_into()
+                .map_or_else(identity, |page| scan_reply(page, *kind, pattern.as_deref())),
+            _ => self.build_from_value(outcome),
+        }
+    }
+
+    fn build_from_value(&self, StepOutcome { status, previous: before, .. }: StepOutcome) -> Resp {
         match (self, before) {
+            (Self::Type, None) => Resp::status("none"),
+            (Self::Type, Some(value)) => Resp::status(value.type_name()),
+            (Self::Expiry { .. }, None) => Resp::Integer(-2),
+            (&Self::Expiry { unit_ms, now_ms }, Some(StoredValue { ttl_ms, .. })) => {
+                let rounded = |ms| (now_ms.saturating_add_unsigned(ms) + unit_ms / 2) / unit_ms;
+                Resp::Integer(ttl_ms.map_or(-1, rounded))
+            }
+            (_, Some(value)) if value.kind().is_some() => WRONG_TYPE,
             (Self::Number, _) => integer_reply(status),
             // A local read, and an owner of release 0.3, return the bytes instead of their length.
             (Self::Length, Some(value)) if !value.bytes.is_empty() => {
                 Resp::count(value.bytes.len())
             }
             (Self::Length, _) => integer_reply(status),
-            (Self::Range(first, last), value) => {
+            (&Self::Range(first, last), value) => {
                 Resp::Bulk(range(&value.unwrap_or_default().bytes, first, last))
-            }
-            (Self::Type, value) => Resp::status(if value.is_some() { "string" } else { "none" }),
-            (Self::Expiry { .. }, None) => Resp::Integer(-2),
-            (Self::Expiry { unit_ms, now_ms }, Some(StoredValue { ttl_ms, .. })) => {
-                let rounded = |ms| (now_ms.saturating_add_unsigned(ms) + unit_ms / 2) / unit_ms;
-                Resp::Integer(ttl_ms.map_or(-1, rounded))
             }
             (_, value) => value.map_or(Resp::Nil, |value| Resp::Bulk(value.bytes)),
         }
     }
+}
+
+fn string(value: Option<StoredValue>) -> Option<Bytes> {
+    value.filter(|value| value.kind().is_none()).map(|value| value.bytes)
 }
 
 fn integer_reply(status: StepStatus) -> Resp {
@@ -77,7 +101,8 @@ fn integer_reply(status: StepStatus) -> Resp {
         StepStatus::Done(number) => Resp::Integer(number),
         StepStatus::Skipped => Resp::Nil,
         StepStatus::NotANumber => NOT_AN_INTEGER,
-        StepStatus::Overflow => Resp::static_error("ERR increment or decrement would overflow"),
+        StepStatus::Overflow => OVERFLOW,
+        StepStatus::WrongType | StepStatus::OutOfRange => WRONG_TYPE,
         StepStatus::TooLong => string_too_long(),
     }
 }

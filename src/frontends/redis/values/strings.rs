@@ -3,15 +3,13 @@ use bytes::Bytes;
 
 use super::expiry::TimeFormat;
 use super::reply::string_too_long;
-use super::{ReplyKind, ValueCall, ValuePlan, decimal};
+use super::{PlanResult, ReplyKind, ValueCall, ValuePlan, decimal};
 use crate::errors::{SYNTAX, wrong_arity};
 use crate::resp::Resp;
 use orbweb_protocol::value::{Condition, Ttl, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueStep};
 
 /// `MSETNX` checks and writes all its keys in one step, so their number is limited.
 const MSETNX_KEYS_MAX: usize = 20_000;
-
-type PlanResult = Result<ValuePlan, Resp>;
 
 fn read_step(key: ValueKey) -> ValueStep {
     ValueStep::new(key, ValueEdit::ReadOnly).returning_previous()
@@ -132,7 +130,7 @@ pub(crate) fn getex(call: &ValueCall<'_>) -> PlanResult {
         // Redis validates the expiry time only if the key exists.
         Err(error) => {
             return Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
-                values.value(&key).map_or(Ok(Resp::Nil), |_| Err(error.clone()))
+                values.string(&key)?.map_or(Ok(Resp::Nil), |_| Err(error.clone()))
             }));
         }
     };
@@ -183,7 +181,7 @@ pub(crate) fn decrby(call: &ValueCall<'_>) -> PlanResult {
 pub(crate) fn incrbyfloat(call: &ValueCall<'_>) -> PlanResult {
     let (key, increment) = (call.key(1)?, call.value(2)?);
     Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
-        let before = values.value(&key).map_or(&b"0"[..], |value| &value.bytes);
+        let before = values.string(&key)?.unwrap_or(b"0");
         let sum = Bytes::from(decimal::sum(before, &increment)?);
         values.run(&ValueStep::new(key.clone(), ValueEdit::Set(sum.clone(), Ttl::Unchanged)));
         Ok(Resp::Bulk(sum))
@@ -205,7 +203,7 @@ pub(crate) fn setrange(call: &ValueCall<'_>) -> PlanResult {
         return Err(string_too_long());
     }
     Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
-        let before = values.value(&key).map_or(&[][..], |value| &value.bytes);
+        let before = values.string(&key)?.unwrap_or_default();
         let mut bytes = vec![0; before.len().max(end)];
         bytes[..before.len()].copy_from_slice(before);
         bytes[offset..end].copy_from_slice(&patch);

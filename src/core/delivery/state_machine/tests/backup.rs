@@ -211,9 +211,9 @@ fn no_request_of_a_backup_reaches_an_older_node() {
     let mut mesh = Mesh::new();
     let nodes @ [.., node] = mesh.roles();
     let requests = [export(alice().slot(SLOTS), Cursor::Start, true), restore_attribute("a", "1")];
-    mesh.drop_if = PeerFrame::is_backup_request;
+    mesh.drop_if = PeerFrame::needs_version_5;
     let pending = requests.clone().map(|request| mesh.start_request(node, alice(), request));
-    mesh.drop_if = |frame| frame.is_backup_request().then(|| panic!("{frame:?}")).is_some();
+    mesh.drop_if = |frame| frame.needs_version_5().then(|| panic!("{frame:?}")).is_some();
     mesh.has_older_nodes = true;
     mesh.set_view(&nodes);
     mesh.run(OPERATION_TIMEOUT_MS + 100);

@@ -70,8 +70,11 @@ impl Mesh {
 
     fn limit_values(&mut self, bytes: u64, cache_prefix: Option<&'static str>) {
         let caches = cache_prefix.map(|prefix| CacheRule { database: 0, prefix: prefix.into() });
-        let settings =
-            ValueSettings { bytes_max: Some(bytes), caches: caches.into_iter().collect() };
+        let settings = ValueSettings {
+            bytes_max: Some(bytes),
+            caches: caches.into_iter().collect(),
+            reports_expiry: false,
+        };
         self.machines.values_mut().for_each(|it| it.set_value_settings(settings.clone()));
         self.run(100);
     }

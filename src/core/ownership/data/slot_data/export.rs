@@ -9,17 +9,18 @@ use super::{ENTRY_OVERHEAD_BYTES, SlotData};
 use crate::data::stream::Stream;
 use orbweb_protocol::backup::{Content, Cursor, Entry, ExportPage, PAGE_BYTES};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::collection::{Collection, Member};
 use orbweb_protocol::peer::FieldSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{TokenRevocation, UserChange};
-use orbweb_protocol::value::{StoredValue, ValueKey};
+use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
 
 impl SlotData {
     /// The page that starts at a cursor.
     pub(crate) fn export(&self, from: &Cursor, now: Millis) -> ExportPage {
         let mut page = PageBuilder { data: self, now, entries: Vec::new(), bytes: 0 };
         let next = page.fill(from).break_value();
-        let values_changed = matches!(from, Cursor::AfterValue { fingerprint, .. }
+        let values_changed = matches!(from, Cursor::AfterValue { fingerprint, .. } | Cursor::AfterMember { fingerprint, .. }
             if *fingerprint != self.values.fingerprint());
         ExportPage { entries: page.entries, next, values_changed }
     }
@@ -38,6 +39,10 @@ impl PageBuilder<'_> {
         match from {
             Cursor::Start => self.add_from_values(None),
             Cursor::AfterValue { key, .. } => self.add_from_values(Some(key)),
+            Cursor::AfterMember { key, name, .. } => {
+                self.add_members(key, Some(name))?;
+                self.add_from_values(Some(key))
+            }
             Cursor::AfterUser(user) => self.add_from_users(Some(user)),
             Cursor::AfterPublication { channel, offset, last } => {
                 if let Some(stream) = self.data.stream(channel) {
@@ -50,14 +55,39 @@ impl PageBuilder<'_> {
 
     fn add_from_values(&mut self, after: Option<&ValueKey>) -> ControlFlow<Cursor> {
         let table = &self.data.values;
-        for key in table.keys_after(after) {
-            let entry = table.value(key, self.now).0.map(|value| value_entry(key, value));
+        let is_data =
+            |key: &&ValueKey| ![KeySpace::UPLOADS, KeySpace::GROUP_MARKERS].contains(&key.space());
+        for key in table.keys_after(after).filter(is_data) {
+            self.add_members(key, None)?;
+            let string = table.value(key, self.now).0.filter(|value| value.kind().is_none());
+            let entry = string.map(|value| value_entry(key, value));
             self.add(entry, || Cursor::AfterValue {
                 key: key.clone(),
                 fingerprint: table.fingerprint(),
             })?;
         }
         self.add_from_users(None)
+    }
+
+    /// Adds the members of a key's collection that follow a name.
+    fn add_members(&mut self, key: &ValueKey, after: Option<&[u8]>) -> ControlFlow<Cursor> {
+        let table = &self.data.values;
+        let value = table.collection(key).and_then(|_| table.value(key, self.now).0);
+        let Some(StoredValue { collection: Some(collection), ttl_ms, .. }) = value else {
+            return Continue(());
+        };
+        let mut members = collection.after(after).peekable();
+        let mut page = Collection::next_page(&mut members, PAGE_BYTES);
+        let Some(name) = page.last().map(Member::name_bytes) else { return Continue(()) };
+        collection.sort_by_insertion(&mut page);
+        let content = Content::Members(collection.kind(), page.iter().map(Member::pair).collect());
+        let next = || Cursor::AfterMember {
+            key: key.clone(),
+            name: name.clone(),
+            fingerprint: table.fingerprint(),
+        };
+        self.add(Some(Entry::Value { key: key.clone(), content, ttl_ms }), next)?;
+        if members.peek().is_some() { Break(next()) } else { Continue(()) }
     }
 
     fn add_from_users(&mut self, after: Option<&Channel>) -> ControlFlow<Cursor> {
@@ -128,7 +158,7 @@ impl PageBuilder<'_> {
     }
 }
 
-fn value_entry(key: &ValueKey, StoredValue { bytes, ttl_ms }: StoredValue) -> Entry {
+fn value_entry(key: &ValueKey, StoredValue { bytes, ttl_ms, .. }: StoredValue) -> Entry {
     match key.queue() {
         // The TTL of a job is its lease, which ends with the worker's cluster.
         Some(queue) => Entry::Job { queue, bytes },

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::ValueTable;
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot};
@@ -85,8 +87,12 @@ impl ValueTable {
             {
                 let stamp = Stamp { epoch: change.epoch, index: link.index };
                 history.add(stamp);
+                let sources: SmallVec<[_; 4]> =
+                    change.deltas.iter().map(|it| self.source_of(it)).collect();
                 self.merge_by_stamps(change, lowest_pending, now);
-                change.deltas.iter().for_each(|delta| self.apply_delta(delta, stamp, now));
+                for (delta, source) in change.deltas.iter().zip(sources) {
+                    self.apply_delta(delta, source, stamp, now);
+                }
             }
             Some(_) if change.epoch < self.epoch || last >= Some(link.index) => {}
             _ => {

@@ -1,8 +1,11 @@
 //! Applies deltas: changes that don't carry the bytes that the table already has.
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{LastChange, ValueTable};
-use orbweb_protocol::peer::ValueDelta;
+use orbweb_protocol::collection::Collection;
+use orbweb_protocol::peer::{MemberBase, ValueDelta};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{VALUE_BYTES_MAX, append_bytes};
@@ -10,13 +13,37 @@ use orbweb_protocol::value::{VALUE_BYTES_MAX, append_bytes};
 impl ValueTable {
     /// Whether the table has the value that a delta refers to.
     pub(super) fn can_apply(&self, delta: &ValueDelta) -> bool {
-        let ValueDelta::Update { key, appended, .. } = delta else { return true };
-        self.live.get(key).is_some_and(|last| last.value_len() + appended.len() <= VALUE_BYTES_MAX)
+        match delta {
+            ValueDelta::Update { key, appended, .. } => self.live.get(key).is_some_and(|last| {
+                last.collection().is_none()
+                    && last.content_bytes() + appended.len() <= VALUE_BYTES_MAX
+            }),
+            ValueDelta::Members { key, kind, base: MemberBase::Stored, .. }
+            | ValueDelta::Members { kind, base: MemberBase::CopyOf(key), .. } => {
+                self.collection(key).is_some_and(|collection| collection.kind() == *kind)
+            }
+            ValueDelta::Members { .. } | ValueDelta::Remove { .. } => true,
+        }
     }
 
-    /// Applies a delta of the change with this stamp.
-    pub(super) fn apply_delta(&mut self, delta: &ValueDelta, stamp: Stamp, now: Millis) {
+    /// Applies a delta of the change with this stamp. `source` is the collection that it copies, if any.
+    pub(super) fn apply_delta(
+        &mut self,
+        delta: &ValueDelta,
+        source: Option<Arc<Collection>>,
+        stamp: Stamp,
+        now: Millis,
+    ) {
         match delta {
+            ValueDelta::Members { key, kind, base, changes, ttl_ms } => {
+                let members = self.take_base((key, *kind), (base, source), stamp);
+                self.apply_members(
+                    (key, members),
+                    changes,
+                    (stamp, ttl_ms.map(|ms| now + ms)),
+                    now,
+                );
+            }
             ValueDelta::Update { key, appended, ttl_ms, in_transaction } => {
                 let Some(mut bytes) = self.remove(key).map(LastChange::into_bytes) else { return };
                 append_bytes(&mut bytes, appended);

@@ -1,12 +1,14 @@
 //! The entry of a key in a value table. Its size is most of what a small value costs, so its fields are compact.
 use std::cell::Cell;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::UsedAt;
 use crate::data::memory_size::ALLOC_OVERHEAD;
+use orbweb_protocol::collection::Collection;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
@@ -19,11 +21,18 @@ const INDEX_ENTRY_BYTES: usize = size_of::<(Millis, ValueKey)>() / 2 * 3;
 /// A read copies a value up to this size, and shares a larger one.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
-/// The bytes of a value. Sharing them costs 64 more bytes.
+/// The content of a value. Sharing it costs 64 more bytes.
 #[derive(Clone, Debug)]
-enum ValueBytes {
+enum Content {
     Copied(Box<[u8]>),
-    Shared(Box<Bytes>),
+    Shared(Box<SharedContent>),
+}
+
+/// Boxed, so that [`Content`] needs no tag.
+#[derive(Clone, Debug)]
+enum SharedContent {
+    String(Bytes),
+    Collection(Arc<Collection>),
 }
 
 /// The last change of a key.
@@ -31,7 +40,7 @@ enum ValueBytes {
 pub(super) struct LastChange {
     pub(super) stamp: Stamp,
     /// Empty in a tombstone.
-    bytes: ValueBytes,
+    content: Content,
     /// One more than [`Self::expires_at`].
     expiry: Option<NonZeroU64>,
     /// See [`orbweb_protocol::peer::ValueSnapshot::in_transaction`].
@@ -48,12 +57,23 @@ impl LastChange {
         in_transaction: bool,
         now: Millis,
     ) -> Self {
-        let bytes = match bytes.len() <= COPIED_BYTES_MAX {
-            true => ValueBytes::Copied(bytes[..].into()),
-            false => ValueBytes::Shared(Box::new(bytes)),
+        let content = match bytes.len() <= COPIED_BYTES_MAX {
+            true => Content::Copied(bytes[..].into()),
+            false => Content::Shared(Box::new(SharedContent::String(bytes))),
         };
         let expiry = expires_at.map(|at| NonZeroU64::MIN.saturating_add(at.0));
-        Self { stamp, bytes, expiry, in_transaction, used_at: Cell::new(UsedAt::new(now)) }
+        Self { stamp, content, expiry, in_transaction, used_at: Cell::new(UsedAt::new(now)) }
+    }
+
+    /// A collection is never rolled back with a transaction, because it is merged member by member.
+    pub(super) fn of_collection(
+        stamp: Stamp,
+        collection: Arc<Collection>,
+        expires_at: Option<Millis>,
+        now: Millis,
+    ) -> Self {
+        let content = Content::Shared(Box::new(SharedContent::Collection(collection)));
+        Self { content, ..Self::new(stamp, Bytes::new(), expires_at, false, now) }
     }
 
     /// When the value expires, or was deleted. For a queued job, when its reservation expires.
@@ -61,30 +81,49 @@ impl LastChange {
         self.expiry.map(|expiry| Millis(expiry.get() - 1))
     }
 
-    pub(super) fn bytes(&self) -> Bytes {
-        match &self.bytes {
-            ValueBytes::Copied(bytes) => Bytes::copy_from_slice(bytes),
-            ValueBytes::Shared(bytes) => Bytes::clone(bytes),
+    /// The content with this TTL.
+    pub(super) fn content(&self, ttl_ms: Option<u64>) -> StoredValue {
+        match &self.content {
+            Content::Copied(bytes) => StoredValue::string(Bytes::copy_from_slice(bytes), ttl_ms),
+            Content::Shared(shared) => match &**shared {
+                SharedContent::String(bytes) => StoredValue::string(bytes.clone(), ttl_ms),
+                SharedContent::Collection(members) => {
+                    StoredValue::collection(members.clone(), ttl_ms)
+                }
+            },
         }
     }
 
+    pub(super) fn collection(&self) -> Option<&Arc<Collection>> {
+        let Content::Shared(shared) = &self.content else { return None };
+        if let SharedContent::Collection(collection) = &**shared { Some(collection) } else { None }
+    }
+
+    pub(super) fn into_collection(self) -> Option<Arc<Collection>> {
+        self.collection().cloned()
+    }
+
+    /// The bytes of a string.
     pub(super) fn into_bytes(self) -> Bytes {
-        match self.bytes {
-            ValueBytes::Copied(bytes) => bytes.into(),
-            ValueBytes::Shared(bytes) => *bytes,
+        match self.content {
+            Content::Copied(bytes) => bytes.into(),
+            Content::Shared(_) => self.content(None).bytes,
         }
     }
 
-    pub(super) fn value_len(&self) -> usize {
-        match &self.bytes {
-            ValueBytes::Copied(bytes) => bytes.len(),
-            ValueBytes::Shared(bytes) => bytes.len(),
+    pub(super) fn content_bytes(&self) -> usize {
+        match &self.content {
+            Content::Copied(bytes) => bytes.len(),
+            Content::Shared(shared) => match &**shared {
+                SharedContent::String(bytes) => bytes.len(),
+                SharedContent::Collection(collection) => collection.bytes() + 4 * ALLOC_OVERHEAD,
+            },
         }
     }
 
     pub(super) fn memory_size(&self, key: &ValueKey) -> usize {
         let index_bytes = if self.expiry.is_some() { INDEX_ENTRY_BYTES } else { 0 };
-        KEY_OVERHEAD_BYTES + index_bytes + key.name().len() + self.value_len()
+        KEY_OVERHEAD_BYTES + index_bytes + key.name().len() + self.content_bytes()
     }
 
     /// When a value expires. A job never does.
@@ -98,7 +137,16 @@ impl LastChange {
         self.value(key, now)
     }
 
+    /// Whether nodes of protocol version 4 can't store it.
+    pub(super) fn needs_version_5(&self, key: &ValueKey) -> bool {
+        key.group().is_some() || self.collection().is_some()
+    }
+
+    /// The entry's share of the fingerprint that nodes of protocol version 4 compare.
     pub(super) fn fingerprint(&self, key: &ValueKey) -> u64 {
+        if self.needs_version_5(key) {
+            return 0;
+        }
         let Stamp { epoch, index } = self.stamp;
         let seed = epoch.term.rotate_left(40) ^ epoch.owner.0 as u64 ^ index;
         xxh3_64_with_seed(key.name(), seed)
@@ -112,6 +160,6 @@ impl LastChange {
             (Some(0), _) => return None,
             (ttl_ms, _) => ttl_ms,
         };
-        Some(StoredValue { bytes: self.bytes(), ttl_ms })
+        Some(self.content(ttl_ms))
     }
 }

@@ -103,9 +103,10 @@ impl ValueTable {
         self.committed = self.committed.max(other.committed);
     }
 
-    /// Merges key by key. The later change of each key wins.
+    /// Merges key by key. The later change of each key wins, except between two collections of one type.
     fn merge_by_key(&mut self, mut other: Self, now: Millis) {
         let fingerprints = (self.fingerprint(), other.fingerprint());
+        self.merge_collections(&mut other, now);
         if self.history.is_some() {
             let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
             ours.iter().for_each(|key| self.forget(key));
@@ -145,12 +146,14 @@ impl ValueTable {
         self.live.iter().chain(&self.tombstones)
     }
 
-    /// The keys whose last change `other` has applied, and has since deleted or rolled back.
+    /// The keys whose last change `other` has applied, and has since deleted or rolled back. For a collection, each
+    /// member has decided that.
     fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
         let is_known = self.is_known_to(other);
         let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
             other.last(key).is_none_or(|theirs| theirs.stamp < last.stamp)
                 && is_known(last)
+                && (last.collection().is_none() || is_disabled(Rule::MergeMembers))
                 && !is_disabled(Rule::HistoryImpliesDeletions)
         };
         self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
@@ -174,7 +177,7 @@ impl ValueTable {
             }
         }
         let has_lost = |key: &&ValueKey| {
-            latest.get(key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
+            latest.get(&key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
                 && !is_disabled(Rule::AtomicRollback)
         };
         concurrent().map(|(key, _)| key).filter(has_lost).cloned().collect()

@@ -22,7 +22,7 @@ fn key(n: usize) -> ValueKey {
 }
 
 fn value(ttl_ms: Option<u64>) -> Option<StoredValue> {
-    Some(StoredValue { bytes: "x".into(), ttl_ms })
+    Some(StoredValue::string("x".into(), ttl_ms))
 }
 
 fn change(key: ValueKey, term: u64, index: u64, value: Option<StoredValue>) -> ValuesSnapshot {

@@ -7,6 +7,7 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Response, ValuesSnapshot};
 use orbweb_protocol::user::Stamp;
+use orbweb_protocol::value::ValueKey;
 
 /// A response for a gateway.
 #[derive(Clone, Debug)]
@@ -29,12 +30,14 @@ impl DeferredResponse {
 pub(crate) struct UncommittedValues {
     change: Arc<ValuesSnapshot>,
     index: u64,
+    /// The expired keys that the change removes, if the node is notified of them.
+    expired: Box<[ValueKey]>,
     pub(crate) responses: Vec<DeferredResponse>,
 }
 
 impl UncommittedValues {
-    pub(crate) fn new(change: Arc<ValuesSnapshot>, index: u64) -> Self {
-        Self { change, index, responses: Vec::new() }
+    pub(crate) fn new(change: Arc<ValuesSnapshot>, index: u64, expired: Vec<ValueKey>) -> Self {
+        Self { change, index, expired: expired.into(), responses: Vec::new() }
     }
 
     /// Marks the change as committed in the data.
@@ -47,6 +50,7 @@ impl UncommittedValues {
     /// Sends the deferred responses, and returns the outcome of the change's operation.
     pub(crate) fn release(self, out: &mut Output) -> Outcome {
         self.responses.into_iter().for_each(|response| response.send(out));
+        out.expired_keys.extend(self.expired);
         let reply = self.change.replies.first().and_then(|first| first.reply.clone());
         reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
     }

@@ -3,6 +3,7 @@ use smallvec::SmallVec;
 
 use super::draft::{Draft, Write};
 use crate::data::values::ValueTable;
+use orbweb_protocol::collection::{CollectionOp, MemberOp};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ValueDelta, ValueSnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
@@ -10,9 +11,25 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
     Condition, JOB_LEASE_MS, KeySpace, LeasedJob, QueueName, STEP_OVERHEAD_BYTES, StepOutcome,
-    StoredValue, TRANSACTION_BYTES_MAX, Transaction, ValueEdit, ValueGuard, ValueKey, ValueReply,
-    ValueRequest, ValueStep,
+    StepStatus, StoredValue, TRANSACTION_BYTES_MAX, Transaction, ValueEdit, ValueGuard, ValueKey,
+    ValueReply, ValueRequest, ValueStep,
 };
+
+/// A request that removes members may add this many times their size, and still counts as moving them.
+const MOVE_FACTOR: usize = 4;
+/// It may also add this many bytes, for the collections that it creates.
+const NEW_KEYS_BYTES: usize = 1 << 10;
+
+/// How a request changes the size of the stored data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Growth {
+    /// It doesn't grow.
+    None,
+    /// It grows a little while members move, as when a worker reserves a job.
+    ByMove,
+    /// It grows.
+    Yes,
+}
 
 /// The conditions that determine how a slot's changes are written.
 #[derive(Clone, Copy)]
@@ -23,6 +40,8 @@ pub(super) struct WriteMode {
     pub(super) is_partial: bool,
     /// Whether expired and evicted values leave tombstones.
     pub(super) needs_tombstones: bool,
+    /// Whether the node is notified of expired keys.
+    pub(super) reports_expiry: bool,
 }
 
 /// The execution of one request.
@@ -37,29 +56,38 @@ pub(super) struct Execution<'a> {
     removed: SmallMap<ValueKey, ()>,
     /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
+    /// Whether a step could have added data.
+    may_grow: bool,
+    /// The keys that the request has found expired.
+    expired: SmallMap<ValueKey, ()>,
 }
 
 impl<'a> Execution<'a> {
     pub(super) fn new(table: &'a ValueTable, mode: WriteMode, stamp: Stamp, now: Millis) -> Self {
         let (written, removed) = (SmallMap::new(), SmallMap::new());
-        Self { table, stamp, now, mode, written, removed, continues_transaction: false }
+        Self {
+            table,
+            stamp,
+            now,
+            mode,
+            written,
+            removed,
+            continues_transaction: false,
+            may_grow: false,
+            expired: SmallMap::new(),
+        }
     }
 
     /// Returns `None` if the reply would be too large.
     pub(super) fn execute(&mut self, request: &ValueRequest) -> Option<ValueReply> {
         Some(match request {
-            ValueRequest::Run(Transaction { guards, steps }) => {
-                let has_changed = |it: &ValueGuard| {
-                    self.table.state(&it.key, self.now).version.has_changed_since(&it.version)
-                };
-                match guards.iter().any(has_changed) && !is_disabled(Rule::CheckGuards) {
-                    true => ValueReply::Conflict,
-                    false => ValueReply::Executed(self.execute_steps(steps)?),
-                }
-            }
+            ValueRequest::Run(transaction) => return self.run(transaction),
+            // Without a result, the sender must run it again.
+            ValueRequest::Script(_) => ValueReply::Conflict,
             ValueRequest::Enqueue { queue, job } => {
                 let key = queue.job_key(self.stamp);
-                let job = Some(StoredValue { bytes: job.clone(), ttl_ms: None });
+                self.may_grow = true;
+                let job = Some(StoredValue::string(job.clone(), None));
                 self.written.insert(key.clone(), Draft::default().set(job));
                 ValueReply::Queued(key)
             }
@@ -67,62 +95,116 @@ impl<'a> Execution<'a> {
         })
     }
 
+    /// Runs a transaction. Returns `None` if the reply would be too large.
+    pub(super) fn run(
+        &mut self,
+        Transaction { guards, steps }: &Transaction,
+    ) -> Option<ValueReply> {
+        let has_changed = |it: &ValueGuard| {
+            self.table.state(&it.key, self.now).version.has_changed_since(&it.version)
+        };
+        if guards.iter().any(has_changed) && !is_disabled(Rule::CheckGuards) {
+            return Some(ValueReply::Conflict);
+        }
+        guards.iter().for_each(|guard| self.remove_if_expired(&guard.key));
+        self.may_grow = steps.iter().any(|step| step.edit.may_grow());
+        self.execute_steps(steps).map(ValueReply::Executed)
+    }
+
     /// Stops as soon as the steps have returned or copied too many bytes, so that the work is bounded.
     fn execute_steps(&mut self, steps: &[ValueStep]) -> Option<SmallVec<[StepOutcome; 1]>> {
         let mut budget = TRANSACTION_BYTES_MAX;
         let outcomes = steps.iter().map(|step| {
-            let outcome = self.execute_step(step);
-            let returned = outcome.previous.as_ref().map_or(0, |value| value.bytes.len());
-            budget = budget.checked_sub(returned + STEP_OVERHEAD_BYTES)?;
+            let outcome = self.execute_step(step, budget)?;
+            budget = budget.checked_sub(outcome.returned_bytes() + STEP_OVERHEAD_BYTES)?;
             Some(outcome)
         });
         outcomes.collect()
     }
 
-    fn execute_step(&mut self, step: &ValueStep) -> StepOutcome {
+    fn execute_step(&mut self, step: &ValueStep, budget: usize) -> Option<StepOutcome> {
+        let (table, stamp, now) = (self.table, self.stamp, self.now);
+        let run = |draft: &mut Draft| match &step.edit {
+            ValueEdit::Collection(op) => {
+                let outcome = draft.run_op(op, stamp.into(), budget).ok()?;
+                let may_continue = matches!(
+                    **op,
+                    CollectionOp::Any(_, MemberOp::RemoveRange { in_steps: true, .. })
+                );
+                (may_continue || outcome.rest().is_none()).then_some(outcome)
+            }
+            ValueEdit::CopyCollection(source) => {
+                let collection = table.value(source, now).0.and_then(|value| value.collection);
+                let copied = collection.map(|collection| draft.copy(source, collection));
+                Some(StepOutcome::new(
+                    copied.map_or(StepStatus::Skipped, |()| StepStatus::Done(0)),
+                    None,
+                ))
+            }
+            _ => Some(draft.run(step)),
+        };
         if let Some(draft) = self.written.get_mut(&step.key) {
-            return draft.run(step);
+            return run(draft);
         }
         let (value, in_transaction) = self.table.value(&step.key, self.now);
+        if value.is_none() {
+            self.remove_if_expired(&step.key);
+        }
         let mut draft = Draft::new(value);
-        let outcome = draft.run(step);
+        let outcome = run(&mut draft)?;
         let deletes_unseen = self.mode.is_partial
             && (&step.edit, &step.condition) == (&ValueEdit::Delete, &Condition::Always);
         if step.writes() && outcome.is_done() || deletes_unseen {
             self.continues_transaction |= in_transaction && draft.exists();
             self.removed.remove(&step.key);
             self.written.insert(step.key.clone(), draft);
-        } else if !draft.exists() && self.table.has_expired(&step.key, self.now) {
-            // No later owner may serve the value again.
-            self.remove(step.key.clone());
         }
-        outcome
+        Some(outcome)
+    }
+
+    /// Once a request has seen a key as expired, no later owner may serve its value again.
+    fn remove_if_expired(&mut self, key: &ValueKey) {
+        if self.table.has_expired(key, self.now) {
+            self.remove(key.clone());
+        }
     }
 
     /// Removes an expired or evicted key.
     pub(super) fn remove(&mut self, key: ValueKey) {
+        if self.mode.reports_expiry && self.table.has_expired(&key, self.now) {
+            self.expired.insert(key.clone(), ());
+        }
         self.removed.insert(key, ());
     }
 
     fn lease_job(&mut self, queue: &QueueName) -> Option<LeasedJob> {
         let key = self.table.next_job(queue, self.now)?.clone();
         let job = self.table.state(&key, self.now).value?;
-        let leased = StoredValue { bytes: job.bytes.clone(), ttl_ms: Some(JOB_LEASE_MS) };
+        let leased = StoredValue::string(job.bytes.clone(), Some(JOB_LEASE_MS));
         let leased = Some(leased).filter(|_| !is_disabled(Rule::JobsAreLeased));
         self.written.insert(key.clone(), Draft::new(Some(job.clone())).set(leased));
         Some(LeasedJob { key, bytes: job.bytes })
     }
 
-    /// Whether the writes make the stored data grow.
-    pub(super) fn grows(&self) -> bool {
+    /// How the writes change the size of the stored data; `None` if no step could have added any.
+    pub(super) fn growth(&self) -> Option<Growth> {
         let growth = |(key, draft): (&ValueKey, &Draft)| {
             draft.growth(key.name().len() + STEP_OVERHEAD_BYTES)
         };
-        self.written.iter().map(growth).sum::<isize>() > 0
+        let removed = self.written.values().map(Draft::removed_member_bytes).sum::<usize>();
+        self.may_grow.then(|| {
+            match usize::try_from(self.written.iter().map(growth).sum::<isize>()) {
+                Ok(0) | Err(_) => Growth::None,
+                Ok(bytes) if removed > 0 && bytes <= MOVE_FACTOR * removed + NEW_KEYS_BYTES => {
+                    Growth::ByMove
+                }
+                Ok(_) => Growth::Yes,
+            }
+        })
     }
 
-    /// The change for the replication log, without the reply.
-    pub(super) fn into_change(self) -> ValuesSnapshot {
+    /// The change for the replication log, without the reply, and the expired keys that the node is notified of.
+    pub(super) fn into_change(self) -> (ValuesSnapshot, Vec<ValueKey>) {
         let Self { stamp, mode, .. } = self;
         let in_transaction = self.written.len() > 1 || self.continues_transaction;
         let snapshot = |key, value, in_transaction| ValueSnapshot {
@@ -137,7 +219,10 @@ impl<'a> Execution<'a> {
         for (key, draft) in self.written {
             match draft.into_write(mode.allows_deltas && key.space() != KeySpace::Jobs) {
                 Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
-                Write::Update(StoredValue { bytes: appended, ttl_ms }) => {
+                Write::Members(members, ttl_ms) => {
+                    change.deltas.push(members.into_delta(key, ttl_ms))
+                }
+                Write::Update(StoredValue { bytes: appended, ttl_ms, .. }) => {
                     change.deltas.push(ValueDelta::Update {
                         key,
                         appended,
@@ -154,6 +239,6 @@ impl<'a> Execution<'a> {
                 false => change.values.push(snapshot(key, None, false)),
             }
         }
-        change
+        (change, self.expired.into_iter().map(|(key, ())| key).collect())
     }
 }

@@ -80,7 +80,7 @@ mod tests {
             key: key.clone(),
             stamp: Stamp { epoch: epoch(1), index: 1 },
             // It fills a change by itself.
-            value: Some(StoredValue { bytes: vec![0; SNAPSHOT_PART_BYTES].into(), ttl_ms: None }),
+            value: Some(StoredValue::string(vec![0; SNAPSHOT_PART_BYTES].into(), None)),
             deleted_ago_ms: 0,
             committed: false,
             in_transaction: false,

@@ -1,6 +1,7 @@
 //! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
 use super::OwnedValues;
+use super::workers::Awaited;
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
 use crate::slot::log::{ChangeTarget, DEFERRED_MAX, DeferredResponse};
@@ -10,7 +11,7 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ValueKey, ValueQuery, ValueResponse, ValueState};
+use orbweb_protocol::value::{StepOutcome, ValueKey, ValueQuery, ValueResponse, ValueState};
 
 impl SlotState {
     /// The state of a key of an owned slot, if the owner may serve it at once.
@@ -65,7 +66,8 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
-        if let ValueQuery::Read(key) | ValueQuery::Metadata(key) = query
+        if let ValueQuery::Read(key) | ValueQuery::Metadata(key) | ValueQuery::Members(key, _) =
+            query
             && !self.log_expiry(key, cx)
         {
             // The gateway retries.
@@ -73,17 +75,26 @@ impl OwnedValues<'_, '_> {
         }
         let table = self.table();
         let (response, is_committed) = match query {
-            ValueQuery::Reserve(queue) => return self.reserve(queue, to, number, cx),
+            ValueQuery::Reserve(queue) => {
+                return self.reserve(&Awaited::Job(queue.clone()), to, number, cx);
+            }
+            ValueQuery::AwaitMembers(key, kind) => {
+                return self.reserve(&Awaited::Members(key.clone(), *kind), to, number, cx);
+            }
             _ if self.0.state.may_miss_values(cx.now) => {
                 (Response::Failed(Self::missing_replica_error(cx.node)), true)
             }
             ValueQuery::Read(key) => {
-                let state = ValueResponse::State(table.state(key, cx.now));
+                let state = ValueResponse::State(table.state(key, cx.now).without_many_members());
                 (Response::Value(state), table.is_committed(key))
             }
             ValueQuery::Metadata(key) => {
                 let state = ValueResponse::State(table.state(key, cx.now).without_bytes());
                 (Response::Value(state), table.is_committed(key))
+            }
+            ValueQuery::Members(key, op) => {
+                let outcome = StepOutcome::of_page(op, table.value(key, cx.now).0.as_ref());
+                (Response::Value(ValueResponse::Outcome(outcome)), table.is_committed(key))
             }
             ValueQuery::List { space, from, .. } => {
                 (Response::Value(table.list(*space, *from, cx.now)), false)

@@ -97,8 +97,8 @@ impl OwnedValues<'_, '_> {
         }
         let mut execution = self.start_execution(cx);
         keys.into_iter().for_each(|key| execution.remove(key));
-        let change = execution.into_change();
-        self.log(change, 0, cx);
+        let (change, expired) = execution.into_change();
+        self.log_with_expired(change, expired, 0, cx);
         count
     }
 }

@@ -1,4 +1,4 @@
-//! The idle workers of a slot's job queues, on all nodes, in order of arrival. Each is a pending query of its gateway
+//! The idle workers of a slot's job queues and collections, in order of arrival. Each is a pending query of its gateway
 //! (its node), and the owner responds when a job is available. Gateways repeat the query every few seconds, also to the
 //! next owner, so none of this is replicated.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -8,13 +8,21 @@ use crate::cluster::state::ClusterState;
 use crate::slot::log::DeferredResponse;
 use crate::slot::node_state::SlotContext;
 use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{Response, ValueSnapshot};
+use orbweb_protocol::peer::{Response, ValueDelta, ValuesSnapshot};
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
-use orbweb_protocol::value::{QueueName, ValueResponse};
+use orbweb_protocol::value::{QueueName, ValueKey, ValueResponse};
 
 /// The maximum number of idle workers per slot. Above it, gateways must retry later.
 const WORKERS_MAX: usize = 65_536;
+
+/// What a worker waits for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Awaited {
+    Job(QueueName),
+    Members(ValueKey, CollectionKind),
+}
 
 /// A gateway's pending query on behalf of a worker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -26,14 +34,14 @@ struct IdleWorker {
 /// The idle workers of one slot.
 #[derive(Debug, Default)]
 pub(crate) struct IdleWorkers {
-    /// The workers of each job queue, with their times of arrival.
-    queues: BTreeMap<QueueName, VecDeque<(IdleWorker, Millis)>>,
+    /// The workers that wait for the same thing, with their times of arrival.
+    queues: BTreeMap<Awaited, VecDeque<(IdleWorker, Millis)>>,
     all: BTreeSet<IdleWorker>,
 }
 
 impl IdleWorkers {
     /// Enqueues a worker, unless it is already queued. Returns false if there is no capacity.
-    fn add(&mut self, queue: &QueueName, worker: IdleWorker, now: Millis) -> bool {
+    fn add(&mut self, queue: &Awaited, worker: IdleWorker, now: Millis) -> bool {
         if self.all.len() < WORKERS_MAX && self.all.insert(worker) {
             self.queues.entry(queue.clone()).or_default().push_back((worker, now));
         }
@@ -41,12 +49,7 @@ impl IdleWorkers {
     }
 
     /// Dequeues the first worker whose gateway still waits.
-    fn pop(
-        &mut self,
-        queue: &QueueName,
-        cluster: &ClusterState,
-        now: Millis,
-    ) -> Option<IdleWorker> {
+    fn pop(&mut self, queue: &Awaited, cluster: &ClusterState, now: Millis) -> Option<IdleWorker> {
         loop {
             let (worker, since) = self.queues.get_mut(queue)?.pop_front()?;
             self.all.remove(&worker);
@@ -70,16 +73,22 @@ impl IdleWorkers {
     }
 }
 
-/// The queue of a job that a change has added or released.
-pub(super) fn ready_queue(change: &ValueSnapshot) -> Option<QueueName> {
-    change.value.as_ref().filter(|job| job.ttl_ms.is_none()).and_then(|_| change.key.queue())
+/// The jobs that a change adds or releases, and the collections that it changes.
+pub(super) fn ready(change: &ValuesSnapshot) -> impl Iterator<Item = Awaited> {
+    let unleased =
+        change.values.iter().filter(|it| it.value.as_ref().is_some_and(|job| job.ttl_ms.is_none()));
+    let collections = change.deltas.iter().filter_map(|delta| match delta {
+        ValueDelta::Members { key, kind, .. } => Some(Awaited::Members(key.clone(), *kind)),
+        _ => None,
+    });
+    unleased.filter_map(|job| job.key.queue().map(Awaited::Job)).chain(collections)
 }
 
 impl OwnedValues<'_, '_> {
     /// Enqueues a gateway's idle worker.
     pub(super) fn reserve(
         &mut self,
-        queue: &QueueName,
+        queue: &Awaited,
         gateway: Incarnation,
         number: u64,
         cx: &mut SlotContext<'_>,
@@ -88,20 +97,26 @@ impl OwnedValues<'_, '_> {
         if workers.add(queue, IdleWorker { gateway, number }, cx.now) {
             // Expiry runs only for slots with data.
             self.0.data_or_insert(&mut cx.node.slots_with_data);
-            return self.wake_worker(queue, cx);
+            return self.wake_workers(queue, cx);
         }
         let response = Response::Failed(ErrorCode::TooManyRequests);
         DeferredResponse { to: gateway, number, response }.send(cx.out);
     }
 
-    /// Notifies the first idle worker if a job is available. The job needn't be committed: the worker's operation that
-    /// takes it comes later in the replication log.
-    pub(super) fn wake_worker(&mut self, queue: &QueueName, cx: &mut SlotContext<'_>) {
-        if self.table().next_job(queue, cx.now).is_some()
-            && let Some(workers) = &mut self.0.state.workers
-            && let Some(IdleWorker { gateway, number }) =
-                workers.pop(queue, &cx.node.cluster, cx.now)
-        {
+    /// Notifies the first idle worker of a job, and all that wait for members: each node has one query for all of its
+    /// clients, and these may have left. The change needn't be committed: the worker's operation that takes the job or
+    /// the member comes later in the replication log.
+    pub(super) fn wake_workers(&mut self, awaited: &Awaited, cx: &mut SlotContext<'_>) {
+        let count = match awaited {
+            Awaited::Job(queue) => self.table().next_job(queue, cx.now).is_some().into(),
+            Awaited::Members(key, kind) if self.table().has_members(key, *kind, cx.now) => {
+                WORKERS_MAX
+            }
+            Awaited::Members(..) => 0,
+        };
+        let Some(workers) = &mut self.0.state.workers else { return };
+        let idle = std::iter::from_fn(|| workers.pop(awaited, &cx.node.cluster, cx.now));
+        for IdleWorker { gateway, number } in idle.take(count) {
             let response = Response::Value(ValueResponse::JobAvailable);
             DeferredResponse { to: gateway, number, response }.send(cx.out);
         }

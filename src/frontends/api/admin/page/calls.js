@@ -54,6 +54,7 @@
 /** @typedef {{ nodes: NodeReport[], warnings?: HealthWarning[], events?: ClusterEvent[], mark: string }} Overview */
 /** @typedef {{ offset: number, data: unknown, info?: { user: string } }} Publication */
 /** @typedef {{ offset: number, publications: Publication[] }} ChannelHistory */
+/** @typedef {{ database: number, kind: string, length: number, ttl_ms?: number }} ValueInfo */
 /** @typedef {{ user: string, client: string, node: string }} Subscriber */
 
 /**

@@ -1,8 +1,8 @@
-// The Find view: looks up a user or a channel.
+// The Find view: looks up a user, a channel or a key.
 import { disconnectUser, sendTestMessage } from "./acts.js";
 import { call, rights } from "./calls.js";
 import { byId, formatBytes, formatCount, formatDuration, html, linkTo, pluralize } from "./dom.js";
-/** @import { Connection, SearchResult, ChannelResult, UserResult, Publication } from "./calls.js" */
+/** @import { Connection, SearchResult, ChannelResult, UserResult, Publication, ValueInfo } from "./calls.js" */
 
 /** @param {string} text */
 function truncate(text) {
@@ -81,10 +81,25 @@ function renderChannel(result) {
 
 /**
  * @param {string} name
- * @param {SearchResult} result
+ * @param {ValueInfo[]} values
  */
-function showSearchResult(name, result) {
-  const parts = [];
+function renderValues(name, values) {
+  const rows = values.map(({ database, kind, length, ttl_ms }) => {
+    const size = kind === "string" ? formatBytes(length) : pluralize(length, "member");
+    const ttl = ttl_ms === undefined ? "no TTL" : `expires in ${formatDuration(ttl_ms / 1000)}`;
+    return html("li", { class: "card" }, `Database ${database}: ${kind === "zset" ? "sorted set" : kind}, ${size}, ${ttl}`);
+  });
+  return html("section", { class: "rows" }, html("h2", {}, name), html("ul", { class: "rows" }, ...rows));
+}
+
+/**
+ * @param {string} name
+ * @param {SearchResult} result
+ * @param {ValueInfo[]} values
+ */
+function showSearchResult(name, result, values) {
+  if (values.length && !result.user && !result.channel) return byId("found").replaceChildren(renderValues(name, values));
+  const parts = values.length ? [renderValues(name, values)] : [];
   if (!result.user && !result.channel) {
     const emptyText = result.missing?.length ? `No responding node knows ${name}.` : `No active user or channel is named ${name}.`;
     parts.push(html("div", { class: "title" }, html("h2", {}, emptyText), ...(result.unused ? testButton(name) : [])));
@@ -116,7 +131,9 @@ export async function search(name) {
   }
   try {
     const result = await call("find", { name });
-    if (field.value === name) showSearchResult(name, result);
+    if (field.value === name) showSearchResult(name, result, []);
+    const { values } = await call("value_info", { key: name }).catch(() => ({ values: [] }));
+    if (field.value === name && values.length) showSearchResult(name, result, values);
   } catch (error) {
     byId("found").replaceChildren(html("p", { class: "bad" }, String(error)));
   }

@@ -95,7 +95,7 @@ fn server(service: &RedisService) -> String {
 fn clients(service: &RedisService) -> String {
     fields! {
         connected_clients: service.context.ports.connection_count(PortProtocol::Redis),
-        blocked_clients: 0,
+        blocked_clients: service.wait_queues.client_count(),
         tracking_clients: 0,
     }
 }

@@ -145,7 +145,7 @@ fn transact(table: &mut ValueTable, names: &[&str]) {
 fn transact_on(table: &mut ValueTable, followers: &mut [&mut ValueTable], names: &[&str]) {
     let (epoch, index) = (table.epoch(), table.next_link(0).expect("a history").previous + 1);
     let stamp = Stamp { epoch, index };
-    let value = Some(StoredValue { bytes: epoch.term.to_string().into(), ttl_ms: None });
+    let value = Some(StoredValue::string(epoch.term.to_string().into(), None));
     let written = names.iter().map(|name| ValueSnapshot {
         key: named(name),
         stamp,

@@ -1,0 +1,175 @@
+//! Work on collections that needs several requests, because no request may be large.
+use super::{Store, StoreError, StoreFuture};
+use orbweb_delivery::event::Reply;
+use orbweb_protocol::collection::{
+    Collection, CollectionKind, CollectionOp, ListOp, MemberChange, MemberOp, MemberStamp,
+    PAGE_BYTES, Parts, RangeRead, Returned, Selection,
+};
+use orbweb_protocol::value::{
+    KeySpace, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit, ValueKey,
+    ValueQuery, ValueResponse, ValueState, ValueStep,
+};
+
+/// An upload that makes no progress expires after this time.
+const UPLOAD_TTL_MS: u64 = 60_000;
+
+impl Store {
+    /// Runs the operation that continues an outcome, if it has one.
+    pub fn continue_step(
+        &self,
+        key: &ValueKey,
+        outcome: &StepOutcome,
+    ) -> Option<StoreFuture<StepOutcome>> {
+        Some(self.start_step(ValueStep::new(key.clone(), outcome.rest()?.clone().into())))
+    }
+
+    fn start_step(&self, step: ValueStep) -> StoreFuture<StepOutcome> {
+        if step.writes() { self.run_step(step) } else { self.read_step(None, &step) }
+    }
+
+    /// Runs a step in as many requests as it needs. Other callers may see the states between them. It fails as soon as
+    /// it has returned more than `bytes_max`.
+    pub async fn run_in_parts(
+        &self,
+        step: ValueStep,
+        bytes_max: usize,
+    ) -> Result<StepOutcome, StoreError> {
+        let op = match step.edit {
+            ValueEdit::Collection(op) => *op,
+            _ => return self.start_step(step).await,
+        };
+        let counts_members = !matches!(op, CollectionOp::List(ListOp::Push { .. }));
+        let mut parts = if op.needs_steps() { op.split() } else { vec![op] }.into_iter();
+        let (mut whole, mut bytes) = (None::<StepOutcome>, 0);
+        while let Some(op) =
+            whole.as_ref().and_then(|it| it.rest().cloned()).or_else(|| parts.next())
+        {
+            let has_written = op.writes() && whole.as_ref().is_some_and(StepOutcome::is_done);
+            let result = self.start_step(ValueStep::new(step.key.clone(), op.into())).await;
+            let part = result.map_err(|error| {
+                if has_written { StoreError::Incomplete(error.cause()) } else { error }
+            })?;
+            bytes += part.returned_bytes();
+            if !matches!(part.status, StepStatus::Done(_) | StepStatus::Skipped) {
+                return Ok(part);
+            } else if bytes > bytes_max {
+                return Err(StoreError::TooManyMembers(bytes_max));
+            }
+            whole = Some(match whole {
+                Some(whole) => append(whole, part, counts_members),
+                None => part,
+            });
+        }
+        Ok(whole.unwrap_or(StepOutcome::new(StepStatus::Skipped, None)))
+    }
+
+    /// Reads a key with all members of its collection, which may need up to `bytes_max`. They are a snapshot only if
+    /// the key still has the returned version afterwards.
+    pub async fn read_whole(
+        &self,
+        key: ValueKey,
+        bytes_max: usize,
+    ) -> Result<ValueState, StoreError> {
+        let state = self.read(key.clone()).await?;
+        self.load_members(&key, state, bytes_max).await
+    }
+
+    /// Adds the members that the response to a read has omitted.
+    pub async fn load_members(
+        &self,
+        key: &ValueKey,
+        mut state: ValueState,
+        bytes_max: usize,
+    ) -> Result<ValueState, StoreError> {
+        let collection = state.value.as_mut().and_then(|value| value.collection.as_mut());
+        let Some(omitted) = collection.filter(|collection| collection.is_empty()) else {
+            return Ok(state);
+        };
+        let mut collection = Collection::new(omitted.kind());
+        let all = MemberOp::Read(RangeRead::new(Selection::ALL, Parts::Both));
+        let first = ValueStep::new(key.clone(), CollectionOp::Any(collection.kind(), all).into());
+        let mut next = Some(self.read_step(None, &first));
+        while let Some(request) = next {
+            let page = request.await?;
+            next = self.continue_step(key, &page);
+            if let Some(Returned::Members(members)) = page.output.and_then(|output| output.returned)
+            {
+                for (name, value) in members {
+                    collection.apply(&MemberChange::Put(name, value), MemberStamp::default());
+                }
+            }
+            if collection.bytes() > bytes_max {
+                return Err(StoreError::TooManyMembers(bytes_max));
+            }
+        }
+        let is_gone = collection.is_empty();
+        *omitted = collection.into();
+        Ok(ValueState { value: state.value.filter(|_| !is_gone), omitted_bytes: None, ..state })
+    }
+
+    /// Returns the steps that replace the value of a key at once. This first uploads a large collection, which the
+    /// steps then copy.
+    pub async fn steps_to_replace(
+        &self,
+        key: ValueKey,
+        value: &StoredValue,
+    ) -> Result<Vec<ValueStep>, StoreError> {
+        let ttl = value.ttl_ms.map_or(Ttl::Infinite, Ttl::Ms);
+        let step = |edit| ValueStep::new(key.clone(), edit);
+        let Some(collection) = value.collection.as_deref() else {
+            return Ok(vec![step(ValueEdit::Set(value.bytes.clone(), ttl))]);
+        };
+        if collection.bytes() <= PAGE_BYTES / 4 {
+            let edits =
+                collection.insertions().map(ValueEdit::from).chain([ValueEdit::SetTtl(ttl)]);
+            return Ok([ValueEdit::Delete].into_iter().chain(edits).map(step).collect());
+        }
+        let upload = self.upload_key(&key)?;
+        for insertion in collection.insertions() {
+            let edits = [insertion.into(), ValueEdit::SetTtl(Ttl::Ms(UPLOAD_TTL_MS))];
+            let steps =
+                edits.into_iter().map(|edit| ValueStep::new(upload.clone(), edit)).collect();
+            self.run(Transaction { guards: Vec::new(), steps }).await?;
+        }
+        let copy = step(ValueEdit::CopyCollection(upload.clone()));
+        Ok(vec![copy, step(ValueEdit::SetTtl(ttl)), ValueStep::new(upload, ValueEdit::Delete)])
+    }
+
+    /// A new key in the slot of another.
+    fn upload_key(&self, key: &ValueKey) -> Result<ValueKey, StoreError> {
+        loop {
+            let upload = ValueKey::new(KeySpace::UPLOADS, &rand::random::<u128>().to_le_bytes())?;
+            if self.slot(&upload) == self.slot(key) {
+                return Ok(upload);
+            }
+        }
+    }
+
+    /// Waits until a key has a collection of this type. Another caller may remove its members first.
+    pub async fn wait_for_members(
+        &self,
+        key: &ValueKey,
+        kind: CollectionKind,
+    ) -> Result<(), StoreError> {
+        let extract =
+            |reply| matches!(reply, Reply::Value(ValueResponse::JobAvailable)).then_some(());
+        loop {
+            match self.query(ValueQuery::AwaitMembers(key.clone(), kind), extract).await {
+                Err(StoreError::ReadTimeout) => {}
+                result => return result,
+            }
+        }
+    }
+}
+
+/// Adds the outcome of the next part. The number is either the sum of all parts' numbers, or the last one.
+fn append(mut whole: StepOutcome, part: StepOutcome, is_sum: bool) -> StepOutcome {
+    whole.status = match (whole.status, part.status) {
+        (StepStatus::Done(first), StepStatus::Done(next)) if is_sum => {
+            StepStatus::Done(first + next)
+        }
+        (status, StepStatus::Skipped) | (_, status) => status,
+    };
+    whole.output.get_or_insert_default().append(part.output.map(|it| *it).unwrap_or_default());
+    whole
+}

@@ -1,0 +1,85 @@
+//! Scripts on the owner's node. The owner passes a script to its node, and parks the request together with all later
+//! writes to the slot's values. When the result arrives, it executes that as the request's transaction.
+//!
+//! The lock only prevents conflicts: the result has a guard for each key that the script has read. A script has no
+//! effect before its result is logged, so the next owner can run it again.
+use super::OwnedValues;
+use crate::slot::node_state::SlotContext;
+use orbweb_protocol::message::OperationId;
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
+use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueRequest};
+
+/// The script that a slot's writes wait for.
+#[derive(Debug)]
+pub(crate) struct RunningScript {
+    operation: OperationId,
+    started_at: Millis,
+    /// Whether the slot's data was merged since. Versions don't show that.
+    is_stale: bool,
+    result: Option<ScriptResult>,
+}
+
+impl RunningScript {
+    /// Discards the result, because the script may have read members that are gone.
+    pub(crate) fn invalidate(&mut self) {
+        self.is_stale = true;
+    }
+}
+
+impl OwnedValues<'_, '_> {
+    /// Whether an operation must wait for a script: that of another operation, or its own, which this starts.
+    pub(in crate::slot) fn awaits_script(
+        &mut self,
+        operation: OperationId,
+        request: &ValueRequest,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        // Its sender has given up by then.
+        self.0.state.script.take_if(|it| cx.now.since(it.started_at) >= OWNER_TIMEOUT_MS);
+        match (&self.0.state.script, request) {
+            (Some(running), _) if running.operation == operation => running.result.is_none(),
+            (Some(_), ValueRequest::Script(_)) => true,
+            (Some(_), _) => !is_disabled(Rule::ScriptLocksSlot),
+            (None, ValueRequest::Script(script))
+                if !self.table().replies().contains(operation)
+                    && !self.0.state.may_miss_values(cx.now) =>
+            {
+                let running =
+                    RunningScript { operation, started_at: cx.now, is_stale: false, result: None };
+                self.0.state.script = Some(Box::new(running));
+                cx.out.scripts.push(ScriptJob {
+                    slot: self.0.id,
+                    operation,
+                    code: script.code.clone(),
+                });
+                true
+            }
+            (None, _) => false,
+        }
+    }
+
+    /// Takes the result of an operation's script, and unlocks the slot. `None` if there is no valid result.
+    pub(super) fn take_script_result(&mut self, operation: OperationId) -> Option<ScriptResult> {
+        let running = self.0.state.script.take_if(|running| running.operation == operation)?;
+        running.result.filter(|_| !running.is_stale)
+    }
+
+    /// Serves the request of a finished script, and then the requests that have waited for it.
+    pub(crate) fn finish_script(
+        &mut self,
+        operation: OperationId,
+        result: ScriptResult,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let running = self.0.state.script.as_mut().filter(|running| running.operation == operation);
+        let Some(running) = running else { return };
+        running.result = Some(result);
+        self.0.serve_parked(cx);
+        // The request may have expired, or may wait for something else. It then needs a new run.
+        self.0.state.script.take_if(|running| running.result.is_some());
+        if self.0.state.script.is_none() {
+            self.0.serve_parked(cx);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Blocking pops. A blocked client waits until one of its keys has members, and then sends an ordinary pop. So a client
+//! that has disconnected takes nothing. The clients of a node that wait for one key are served in order of arrival.
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::resp::Resp;
+use super::service::RedisService;
+use super::values::{Pop, ValuePlan, take_members};
+use orbweb_protocol::collection::CollectionKind;
+use orbweb_protocol::value::ValueKey;
+use orbweb_runtime::tasks::lock;
+
+/// How long a client waits after the cluster has refused to wait, as during a failover.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+type Awaited = (ValueKey, CollectionKind);
+
+/// The blocked clients of a node.
+#[derive(Debug, Default)]
+pub(super) struct WaitQueues {
+    /// The first client of each queue holds its permit. The number counts the clients.
+    by_key: Mutex<HashMap<Awaited, (Arc<Semaphore>, usize)>>,
+    clients: AtomicUsize,
+}
+
+impl WaitQueues {
+    pub(super) fn client_count(&self) -> usize {
+        self.clients.load(Ordering::Relaxed)
+    }
+}
+
+/// A client's position in the queue of one key.
+struct Position {
+    service: Arc<RedisService>,
+    awaited: Awaited,
+    queue: Arc<Semaphore>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Position {
+    fn join(service: Arc<RedisService>, awaited: Awaited) -> Self {
+        let mut queues = lock(&service.wait_queues.by_key);
+        let (queue, clients) =
+            queues.entry(awaited.clone()).or_insert_with(|| (Semaphore::new(1).into(), 0));
+        *clients += 1;
+        let queue = queue.clone();
+        drop(queues);
+        Self { service, awaited, queue, permit: None }
+    }
+
+    /// Waits until the client is the first, and the key has members.
+    async fn wait(&mut self) {
+        if self.permit.is_none() {
+            self.permit = self.queue.clone().acquire_owned().await.ok();
+        }
+        let (key, kind) = &self.awaited;
+        while self.service.context.store.wait_for_members(key, *kind).await.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+impl Drop for Position {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.service.wait_queues.by_key);
+        if let Some((_, clients)) = queues.get_mut(&self.awaited) {
+            *clients -= 1;
+            if *clients == 0 {
+                queues.remove(&self.awaited);
+            }
+        }
+    }
+}
+
+/// A pop that has found no members, and waits for them.
+pub(super) struct BlockedPop {
+    service: Arc<RedisService>,
+    plan: ValuePlan,
+    pop: Arc<Pop>,
+    /// Yields a key whenever it has members.
+    ready_keys: SelectAll<BoxStream<'static, ValueKey>>,
+    deadline: Option<Instant>,
+}
+
+impl BlockedPop {
+    /// A `timeout` of zero is none.
+    pub(super) fn new(
+        service: Arc<RedisService>,
+        plan: ValuePlan,
+        pop: Arc<Pop>,
+        timeout: Duration,
+    ) -> Self {
+        let ready_keys = stream::select_all(pop.sources.iter().map(|key| {
+            let position = Position::join(service.clone(), (key.clone(), pop.kind));
+            let wait = |mut position: Position| async move {
+                position.wait().await;
+                Some((position.awaited.0.clone(), position))
+            };
+            stream::unfold(position, wait).boxed()
+        }));
+        service.wait_queues.clients.fetch_add(1, Ordering::Relaxed);
+        let deadline = Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero());
+        Self { service, plan, pop, ready_keys, deadline }
+    }
+
+    /// Waits for a key with members. `None` after the timeout. Cancel-safe.
+    pub(super) async fn ready_key(&mut self) -> Option<ValueKey> {
+        match self.deadline {
+            Some(deadline) => timeout_at(deadline, self.ready_keys.next()).await.ok()?,
+            None => self.ready_keys.next().await,
+        }
+    }
+
+    /// Returns the reply, unless another client has taken the members first.
+    pub(super) async fn take_from(&mut self, key: ValueKey) -> Option<Resp> {
+        let context = &self.service.context;
+        take_members(&context.store, &context.memory, &self.plan, &self.pop, &[key]).await
+    }
+}
+
+impl Drop for BlockedPop {
+    fn drop(&mut self) {
+        self.service.wait_queues.clients.fetch_sub(1, Ordering::Relaxed);
+    }
+}

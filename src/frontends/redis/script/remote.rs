@@ -1,0 +1,119 @@
+//! Scripts on the node of their slot's owner: what a call carries, and how that node runs it.
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::attempt::{BufferedMessage, KeyLoader, ScriptAttempt, ScriptCall};
+use super::cache::{CachedScript, ScriptCache};
+use super::compile::{Script, ScriptHash};
+use super::shared::Retention;
+use super::{ScriptCaller, sandbox};
+use crate::remote::RemoteReply;
+use crate::resp::Resp;
+use crate::values::ValueOverlay;
+use orbweb_client::bus::Bus;
+use orbweb_ports::PortRights;
+use orbweb_protocol::time::WallClock;
+use orbweb_protocol::value::{KeyGroups, ValueKey};
+use orbweb_runtime::tasks::lock;
+
+/// A [`ScriptCall`] on its way to the owner.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RemoteCall {
+    hash: [u8; 20],
+    /// It is sent only if the owner has asked for it.
+    source: Option<Bytes>,
+    keys: Vec<ValueKey>,
+    argv: Vec<Bytes>,
+    database: u8,
+    /// The rights to publish, to read and to manage.
+    rights: [bool; 3],
+    may_write: bool,
+}
+
+impl RemoteCall {
+    pub(super) fn new(call: &ScriptCall, with_source: bool) -> Self {
+        let ScriptCaller { database, rights: PortRights { publish, read, manage } } = call.caller;
+        Self {
+            hash: call.script.hash.0,
+            source: with_source.then(|| call.script.source.clone()),
+            keys: call.keys.clone(),
+            argv: call.argv.clone(),
+            database,
+            rights: [publish, read, manage],
+            may_write: call.may_write,
+        }
+    }
+}
+
+/// What remains to be done when a script's writes are committed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ScriptEffects {
+    pub(super) reply: Resp,
+    pub(super) messages: Vec<BufferedMessage>,
+    /// An unsupported command that the script called.
+    pub(super) unknown_command: Option<String>,
+    pub(super) written: Vec<ValueKey>,
+}
+
+/// The scripts that this node has run as an owner.
+#[derive(Debug)]
+pub(crate) struct CompiledScripts {
+    cache: Mutex<ScriptCache>,
+    bus: Bus,
+    wall_clock: WallClock,
+}
+
+impl CompiledScripts {
+    pub(crate) fn new(bus: Bus, wall_clock: WallClock) -> Self {
+        Self { cache: Mutex::default(), bus, wall_clock }
+    }
+
+    /// Runs a script on this thread. Returns the reply and the writes.
+    pub(crate) fn run(
+        &self,
+        call: RemoteCall,
+        groups: KeyGroups,
+        values: ValueOverlay,
+        loader: KeyLoader,
+    ) -> Result<(RemoteReply, ValueOverlay), RemoteReply> {
+        let RemoteCall {
+            hash,
+            source,
+            keys,
+            argv,
+            database,
+            rights: [publish, read, manage],
+            may_write,
+        } = call;
+        let caller = ScriptCaller { database, rights: PortRights { publish, read, manage } };
+        let script = self.find(ScriptHash(hash), source)?;
+        let call = ScriptCall { script, keys, argv, caller, may_write, groups };
+        let mut attempt =
+            ScriptAttempt::new(call.into(), values, self.bus.clone(), self.wall_clock);
+        attempt.loader = Some(loader);
+        let reply = sandbox::run(&mut attempt);
+        if attempt.must_restart() {
+            return Err(RemoteReply::Declined);
+        }
+        let effects = attempt.take_effects(reply.map_err(RemoteReply::Failed)?);
+        Ok((RemoteReply::Script(effects), attempt.values))
+    }
+
+    fn find(&self, hash: ScriptHash, source: Option<Bytes>) -> Result<Arc<Script>, RemoteReply> {
+        if let Some(cached) = lock(&self.cache).get(hash) {
+            return Ok(cached.script.clone());
+        }
+        let compiled = Script::compile(source.ok_or(RemoteReply::NeedsSource)?);
+        let script = Arc::new(compiled.map_err(RemoteReply::Failed)?);
+        let cached = CachedScript {
+            script: script.clone(),
+            retention: Retention::Low,
+            share_at: Instant::now(),
+        };
+        lock(&self.cache).insert(cached);
+        Ok(script)
+    }
+}
