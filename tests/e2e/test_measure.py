@@ -39,6 +39,7 @@ RUNS = {
     ],
     "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
     "values --rounds 1 --idle 0 --clients 2 --keys 50": [("ms of failover", r"[\d.]+")],
+    "collections --small 10 --large 100 --changes 50": [("ZADD, two nodes", r"[\d.]+ µs small.* bytes")],
     "keys --sizes 100,300 --idle 0": [
         ("300 keys: bytes for a key", r"-?\d+ for each replica, Redis -?\d+"),
         *((f"300 keys: longest write {when}", r"\d+ ms") for when in ("in a join", "in a drain", "in a kill")),

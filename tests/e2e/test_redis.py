@@ -92,7 +92,8 @@ async def test_the_handshake_and_bad_input_get_the_same_replies_as_from_redis():
         assert b"cmdstat_client|setname:calls=2" in await pair.node("INFO", "commandstats")
         served = {row[0]: row for row in await pair.node("COMMAND")}
         for name, arity, _, *keys in (row[:6] for row in await pair.reference("COMMAND") if row[0] in served):
-            assert served[name][1] == arity, name
+            # Redis 7.2 has added WITHSCORE.
+            assert served[name][1] == arity or name in (b"zrank", b"zrevrank"), name
             assert served[name][3:6] == keys or name in (b"spublish", b"ssubscribe", b"sunsubscribe"), name
 
         for sent in [
@@ -156,14 +157,14 @@ async def test_an_unknown_command_is_logged_once_counted_and_throttled():
         client = await connect(c[0])
         await client.pipeline([["CLIENT", "SETNAME", "worker-1"], ["CLIENT", "SETINFO", "LIB-NAME", "queues"]])
         started = time.monotonic()
-        await client.pipeline([["LPUSH", "jobs", 1]] * 180 + [["hunter2"], ["CONFIG", "hunter2"]] * 50 + [["ZADD"]])
+        await client.pipeline([["XADD", "jobs", 1]] * 180 + [["hunter2"], ["CONFIG", "hunter2"]] * 50 + [["PFADD"]])
         # The rate limit allows a burst of 200 refusals, and then 100 a second.
         assert time.monotonic() - started > 0.7
-        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="lpush") == 180
+        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="xadd") == 180
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100
-        await c[0].wait_for_log("zadd")
+        await c[0].wait_for_log("pfadd")
         assert "hunter2" not in c[0].log, "an unknown word may be a password"
-        (line,) = [line for line in c[0].log.splitlines() if "lpush" in line]
+        (line,) = [line for line in c[0].log.splitlines() if "xadd" in line]
         assert all(arg in line for arg in ("redis.unknown_command", "worker-1", "queues"))
 
 

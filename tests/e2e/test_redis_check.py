@@ -36,15 +36,16 @@ async def test_the_check_reports_unsupported_commands() -> None:
         output = orbweb("redis-check", env={"REDIS_URL": url}).stdout
         assert "clients  shop\nserved   eval incr set\n" in output and "Orbweb supports all" in output, output
 
-        client.eval("return redis.call('zadd', 'delayed', 1, 'job')", 0)
+        client.eval("return redis.call('pfadd', 'visitors', 'ann')", 0)
         client.rpush("jobs", "job")
-        client.blpop("jobs")
+        client.xadd("events", {"job": 1})
+        client.xlen("events")
         done = check(url)
         assert done.returncode == 3, done
         for args in [
-            "MISSING  lists: blpop (1), rpush (1)\n",
-            "Sidekiq",
-            "sorted sets: zadd (1)",
+            "MISSING  streams: xadd (1), xlen (1)\n",
+            "BullMQ",
+            "HyperLogLog: pfadd (1)",
             "doesn't support 3 of",
         ]:
             assert args in done.stdout, done.stdout

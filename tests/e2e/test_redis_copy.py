@@ -30,7 +30,7 @@ async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
         values = {b"k%d" % n: b"v%d" % n for n in range(1500)} | {b"\0\xff\n": b"", b"large": b"x" * (2 << 20)}
         old.mset(values)
         old.set("session", "alice", ex=1440)
-        old.rpush("jobs", 1)
+        old.xadd("jobs", {"job": 1})
         old.setrange("huge", 10 << 20, "x")
         old.set("n" * 20_000, 1)
         old.script_load("return 1")
@@ -39,7 +39,7 @@ async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
 
         done = await copy(*urls)
         assert done.returncode == 3 and "keys done; the source has 1508" in done.stderr, done
-        for line in ['db0 "jobs" (list)', '"huge" (value too large)', "(key too long)", 'db17 "far"', "its 1 scripts"]:
+        for line in ['db0 "jobs" (stream)', '"huge" (value too large)', "(key too long)", 'db17 "far"', "its 1 scripts"]:
             assert line in done.stdout, done.stdout
         assert "Copied 1504 keys, left out 1" in done.stdout
         assert new.mget(list(values)) == list(values.values()) and client(c[1].redis_port, 3).get("three") == b"3"
@@ -68,6 +68,27 @@ async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
         ]:
             done = await copy(source, target)
             assert done.returncode == 1 and error in done.stderr, done
+
+
+async def test_collections_are_copied_whole_and_replace_those_of_the_target() -> None:
+    async with redis_cluster(2) as c, redis_server() as server:
+        old, new, urls = client(server.port), client(c[1].redis_port), (url(server.port), url(c[0].redis_port))
+        old.hset("user:}1", mapping={f"f{n}": n for n in range(1200)})
+        old.sadd("{online}users", *range(1200))
+        old.rpush("queues:default", *range(1000))
+        old.zadd("ranking", {f"m{n}": n / 3 for n in range(1200)})
+        old.expire("ranking", 1440)
+        new.rpush("queues:default", "stale")
+
+        def contents(it: redis.Redis) -> list[object]:
+            ranking = it.zrange("ranking", 0, -1, withscores=True)
+            return [it.hgetall("user:}1"), it.smembers("{online}users"), it.lrange("queues:default", 0, -1), ranking]
+
+        for flags, summary in [((), "Copied 4 keys."), (("--keep-existing",), "Copied 0 keys, kept 4 ")]:
+            done = await copy(*urls, *flags)
+            assert done.returncode == 0 and summary in done.stdout, done
+            assert contents(new) == contents(old) and new.dbsize() == 4
+            assert 1300 < new.ttl("ranking") <= 1440 and new.ttl("queues:default") == -1
 
 
 @contextlib.asynccontextmanager

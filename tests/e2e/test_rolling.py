@@ -43,6 +43,31 @@ async def test_values_survive_an_upgrade_and_a_downgrade(released):
                 assert await count(each) == total
 
 
+@pytest.mark.upgrade
+async def test_keys_that_a_release_has_stored_move_into_their_group(released):
+    async def send(node, *command):
+        await wait_until_serving(node.redis_port)
+        with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+            return await client(*command)
+
+    keys = [f"app_queues:{number}" for number in range(20)]
+    async with redis_cluster(2, peers=True, binary=released) as c:
+        for key in keys:
+            assert await send(c[0], "SET", key, key, "EX", 600) == "OK"
+        for node in c:
+            node.binary = BINARY
+            await restart(c, node)
+            assert await send(node, "MGET", *keys) == [key.encode() for key in keys]
+            if node is c[0]:
+                assert "once all nodes are upgraded" in (await send(node, "HSET", "h", "f", 1)).text
+        assert await send(c[0], "DBSIZE") == len(keys) and await send(c[0], "TTL", keys[0]) > 500
+        assert await send(c[0], "HSET", "h", "f", 1) == 1
+        c[1].kill()
+        c[1].binary = released
+        c[1].launch()
+        await c[0].wait_for_log("no protocol version in common")
+
+
 async def count(node):
     """Increments a value through a node."""
     await wait_until_serving(node.redis_port)

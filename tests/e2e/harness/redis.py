@@ -79,6 +79,8 @@ class RedisClient:
             return RespFrame(line, text if mark == b"+" else RedisError(text))
         if mark == b":":
             return RespFrame(line, int(text))
+        if mark == b",":
+            return RespFrame(line, float(text))
         if mark == b"_" or text == "-1":
             return RespFrame(line, None)
         if mark in b"$=":

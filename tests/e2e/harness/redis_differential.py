@@ -126,3 +126,109 @@ class ValueCommands:
             patterns = ["*", "{a}*", "?", "[b-c]", "[^b]*", "*[1f]", "\\b", ""]
             return [pick([["KEYS", pick(patterns)]] * 4 + [["DBSIZE"], ["FLUSHDB"], ["EXEC"], ["DISCARD"]])]
         return [*commands, *([pick(list(TIME_DEPENDENT)), self.key()] for _ in range(2))]
+
+
+class CollectionCommands(ValueCommands):
+    """Generates commands on hashes, sets, lists and sorted sets. Sets hold integers, because only these have an
+    order."""
+
+    def key(self, kind: str = "") -> Arg:
+        """Mostly a key of this type. Two of each type are in one slot, and two in one key group."""
+        kind = kind if kind and self.random.random() < 0.93 else self.random.choice("hslz")
+        return self.random.choice(["{a}1", "{a}2", "rq:1", "rq:2", "b"]) + kind
+
+    def command(self) -> Command:
+        kind = self.random.choice([self.hashes, self.sets, self.lists, self.lists, self.sorted_sets, self.sorted_sets])
+        command = self.random.choice(self.any_type() if self.random.random() < 0.1 else kind())
+        in_script = self.random.random() < 0.15 and not str(command[0]).startswith(("B", "TTL", "EXPIRE"))
+        if in_script:
+            return ["EVAL", "return redis.pcall(unpack(ARGV))", 0, *command]
+        is_too_long = self.random.random() < 0.02 and not str(command[0]).startswith(("B", "HSCAN"))
+        return [*command, "0"] if is_too_long else command
+
+    def batch(self) -> list[Command]:
+        """Watches nothing: the manual lists two cases in which WATCH differs, and they are frequent here."""
+        batch = super().batch()
+        return self.batch() if batch[0][0] == "WATCH" else batch
+
+    def pick(self, choices: Sequence[Any]) -> Any:  # noqa: ANN401
+        return self.random.choice(choices)
+
+    def some(self, *choices: Sequence[Any]) -> Command:
+        return [self.random.choice(it) for _ in range(self.random.randint(1, 3)) for it in choices]
+
+    def any_type(self) -> list[Command]:
+        pick, key = self.pick, self.key
+        return [
+            [pick(["TYPE", "DEL", "GET", "STRLEN", "INCR", "PERSIST", "EXISTS", "GETDEL"]), key()],
+            [pick(["RENAME", "RENAMENX", "COPY", "MGET"]), key(), key()],
+            ["COPY", key(), key(), "REPLACE"],
+            ["EXPIRE", key(), self.time("EX")],
+            [pick(["SET", "APPEND", "SETNX", "GETSET"]), key(), "text"],
+        ]
+
+    def hashes(self) -> list[Command]:
+        pick, key, fields = self.pick, self.key("h"), ["f", "g", "", b"\0\xff", 1]
+        return [
+            [pick(["HSET", "HSET", "HMSET"]), key, *self.some(fields, VALUES)],
+            ["HSETNX", key, pick(fields), pick(VALUES)],
+            [pick(["HGET", "HEXISTS", "HSTRLEN"]), key, pick(fields)],
+            [pick(["HMGET", "HDEL"]), key, *self.some(fields)],
+            [pick(["HGETALL", "HKEYS", "HVALS", "HLEN"]), key],
+            ["HINCRBY", key, pick(fields), pick(NUMBERS)],
+            ["HINCRBYFLOAT", key, "float", pick([0.5, -0.25, "3e2", "x"])],
+            ["HSCAN", key, 0, *pick([[], ["MATCH", "[fg]"], ["COUNT", 2]])],
+        ]
+
+    def sets(self) -> list[Command]:
+        pick, key, members = self.pick, self.key("s"), [1, 2, 3, 10, -5, 700]
+        keys = [self.key("s") for _ in range(self.random.randint(1, 3))]
+        return [
+            [pick(["SADD", "SADD", "SREM", "SMISMEMBER"]), key, *self.some(members)],
+            ["SADD", key, *self.some(members)],
+            [pick(["SMEMBERS", "SCARD"]), key],
+            ["SISMEMBER", key, pick(members)],
+            ["SMOVE", key, self.key("s"), pick(members)],
+            [pick(["SUNION", "SINTER", "SDIFF"]) + pick(["", "STORE"]), key, *keys],
+            ["SINTERCARD", len(keys), *keys, *pick([[], ["LIMIT", 1], ["LIMIT", -1]])],
+        ]
+
+    def lists(self) -> list[Command]:
+        pick, key, other = self.pick, self.key("l"), self.key("l")
+        elements, indexes, ends = ["a", "b", "", 7], [0, 1, -1, 2, -3, 40, -40], ["LEFT", "right"]
+        return [
+            [pick(["LPUSH", "RPUSH"]) + pick(["", "", "X"]), key, *self.some(elements)],
+            ["RPUSH", key, *self.some(elements)],
+            [pick(["LPOP", "RPOP"]), key, *pick([[], [], [0], [2], [-1]])],
+            [pick(["LRANGE", "LRANGE", "LTRIM"]), key, pick(indexes), pick(indexes)],
+            pick([["LLEN", key], ["LINDEX", key, pick(indexes)]]),
+            [pick(["LSET", "LREM"]), key, pick(indexes), pick(elements)],
+            ["LINSERT", key, pick(["BEFORE", "after", "x"]), pick(elements), pick(elements)],
+            ["LPOS", key, pick(elements), *self.some(["RANK", "COUNT", "MAXLEN"], [1, 2, -1, 3])],
+            pick([["RPOPLPUSH", key, other], ["LMOVE", key, other, pick(ends), pick(ends)]]),
+            ["LMPOP", 2, key, other, pick(ends), *pick([[], ["COUNT", 2], ["COUNT", 0]])],
+            pick([["BLPOP", key, other, 0.001], ["BRPOPLPUSH", key, other, 0.001], ["BRPOP", key, "-1"]]),
+        ]
+
+    def sorted_sets(self) -> list[Command]:
+        pick, key, names = self.pick, self.key("z"), ["a", "b", "c", "", 1]
+        scores, indexes = [1, 2, -3, 0.1, 2.5, 1e20, "inf", "-inf", "x"], [0, 1, -1, -2, 40]
+        bounds = pick([*scores, "(1", "-inf", "-inf"]), pick([*scores, "(2", "+inf", "+inf"])
+        flags = self.random.sample(["NX", "xx", "GT", "LT", "CH", "INCR"], pick([0, 0, 0, 1, 2]))
+        options = pick([[], ["WITHSCORES"], ["LIMIT", pick(indexes), pick(indexes)]])
+        inputs = [2, key, self.key(pick("zzs"))]
+        weights = pick([[], ["WEIGHTS", 2, pick(scores)], ["AGGREGATE", pick(["min", "MAX", "x"])], ["WITHSCORES"]])
+        combine = pick(["ZUNION", "ZINTER", "ZDIFF"])
+        return [
+            ["ZADD", key, *flags, *self.some(scores, names)],
+            ["ZADD", key, *self.some(scores[:-1], names)],
+            ["ZINCRBY", key, pick(scores), pick(names)],
+            pick([["ZSCORE", key, pick(names)], ["ZCARD", key], ["ZCOUNT", key, *bounds]]),
+            [pick(["ZREM", "ZMSCORE"]), key, *self.some(names)],
+            [pick(["ZRANGE", "ZREVRANGE"]), key, pick(indexes), pick(indexes), *options],
+            [pick(["ZRANGEBYSCORE", "ZREVRANGEBYSCORE"]), key, *pick([bounds, bounds[::-1]]), *options],
+            ["ZRANGESTORE", self.key("z"), key, *bounds, "BYSCORE", *pick([options, ["REV"]])],
+            pick([["ZREMRANGEBYSCORE", key, *bounds], ["ZREMRANGEBYRANK", key, pick(indexes), pick(indexes)]]),
+            pick([["ZPOPMIN", key], ["ZPOPMAX", key, 2], ["BZPOPMIN", key, 0.001], ["ZMPOP", *inputs, "MAX"]]),
+            pick([[combine, *inputs, *weights], [f"{combine}STORE", self.key("z"), *inputs, *weights]]),
+        ]

@@ -1,0 +1,57 @@
+<?php
+// Laravel's Redis queue and cache tags, from Debian's packages. Started as `laravel_queue.php ROLE PORT`.
+//   push  pushes a job for each line of its input, and prints the line if the push was acknowledged
+//   work  runs jobs as `queue:work` does, and prints the number of each
+//   tags  flushes a tagged cache, and throws if that fails
+
+use Illuminate\Cache\RedisStore;
+use Illuminate\Cache\Repository;
+use Illuminate\Container\Container;
+use Illuminate\Queue\RedisQueue;
+use Illuminate\Redis\RedisManager;
+
+foreach (['Container', 'Redis', 'Cache', 'Queue'] as $part) {
+    require_once "Illuminate/$part/autoload.php";
+}
+
+class PrintNumber
+{
+    public function fire($job, $number): void
+    {
+        echo "$number\n";
+        $job->delete();
+    }
+}
+
+$redis = new RedisManager(null, 'phpredis', [
+    'options' => ['prefix' => 'shop_database_'],
+    'default' => ['host' => '127.0.0.1', 'port' => (int) $argv[2], 'read_timeout' => 60],
+]);
+$queue = new RedisQueue($redis, 'default', null, retryAfter: 3, blockFor: 1);
+$queue->setContainer(new Container());
+
+if ($argv[1] === 'tags') {
+    $cache = new Repository(new RedisStore($redis, 'cache'));
+    foreach (range(1, 1200) as $number) {
+        $cache->tags(['people', $number % 2 ? 'odd' : 'even'])->put("person:$number", $number, 600);
+    }
+    $cache->tags(['odd'])->flush();
+    $found = [$cache->tags(['people', 'odd'])->get('person:1'), $cache->tags(['people', 'even'])->get('person:2')];
+    exit($found === [null, '2'] ? 0 : throw new Exception(json_encode($found)));
+}
+while ($argv[1] === 'work' || ($line = fgets(STDIN)) !== false) {
+    try {
+        if ($argv[1] === 'work') {
+            $queue->pop()?->fire();
+            continue;
+        }
+        $number = (int) $line;
+        $redis->connection()->client()->clearLastError();
+        $number % 10 ? $queue->push('PrintNumber', $number) : $queue->later(1, 'PrintNumber', $number);
+        // The extension doesn't throw for errors that begin with ERR.
+        echo $redis->connection()->client()->getLastError() ? "failed\n" : $line;
+    } catch (Throwable $error) {
+        fwrite(STDERR, $error->getMessage() . "\n");
+        echo $argv[1] === 'push' ? "failed\n" : '';
+    }
+}
