@@ -186,3 +186,14 @@ async def test_processes_are_counted_and_listed() -> None:
             card = page.locator("#lists section", has_text="Busiest processes")
             for text in (f"{name} on n2", "3 commands", "redis, shop"):
                 await expect(card).to_contain_text(text)
+
+
+async def test_the_search_finds_a_key_in_each_database() -> None:
+    async with redis_cluster(1) as c, opened(c[0]) as page:
+        client = await RedisClient.connect(c[0].redis_port)
+        await client.pipeline([["HSET", "cart", "a", 1, "b", 2], ["SELECT", 3], ["SET", "cart", "x", "EX", 600]])
+        await page.get_by_role("link", name="Find").click()
+        await page.fill("#name", "cart")
+        await page.press("#name", "Enter")
+        for text in ("Database 0: hash, 2 members, no TTL", "Database 3: string"):
+            await expect(page.locator("#found")).to_contain_text(text)

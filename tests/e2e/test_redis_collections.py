@@ -157,3 +157,9 @@ async def test_collections_survive_a_restart_a_new_group_and_a_backup(tmp_path: 
         assert "5 values" in output and await client.pipeline(READ) == FILLED
         assert await client("LRANGE", "long", 0, -1) == [b"%80d" % n for n in range(count)]
         assert await client("TTL", "h") > 500
+
+
+async def test_a_stored_backup_with_each_type_is_restored() -> None:
+    async with redis_cluster(1, more=FEW_SLOTS) as c:
+        await backup.run("restore", pathlib.Path(__file__).parents[1] / "fixtures" / "backup-1-collections.orbweb", c[0])
+        assert await (await connect(c))[0].pipeline(READ) == FILLED
