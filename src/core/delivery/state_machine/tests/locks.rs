@@ -164,11 +164,15 @@ fn a_key_observed_as_expired_does_not_reappear_on_the_next_owner() {
         mesh.start_request(owner, alice(), operation(set));
         mesh.run(3_000);
         mesh.drop_if = |frame| matches!(frame, PeerFrame::Follow { .. });
-        mesh.run(2_100);
+        mesh.run(1_900);
+        // No tick follows the expiry, because that would log it, too.
+        mesh.now += 200;
         mesh.drop_if = |_| false;
+        let number = mesh.start_request(owner, alice(), if reads { read() } else { unlock() });
+        let reply = mesh.replies.remove(&number).expect("a reply");
         match reads {
-            true => assert_eq!(lock_holder(mesh.request(owner, read())), None),
-            false => assert_eq!(is_granted(mesh.request(owner, unlock())), Ok(false)),
+            true => assert_eq!(lock_holder(reply), None),
+            false => assert_eq!(is_granted(reply), Ok(false)),
         }
         mesh.kill(owner);
         mesh.run(1_000);
