@@ -1,18 +1,21 @@
-//! A bounded frame queue for one lane of a link. A push never blocks. The writer takes frames in batches and coalesces
-//! them.
+//! A bounded frame queue for one lane of a link. A push never waits for capacity. Small frames are appended to one
+//! buffer, which the writer passes to QUIC without a copy.
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::sync::Notify;
 
 use orbweb_runtime::tasks::lock;
 
-use super::frames::{LANE_FRAME_BYTES_MAX, WireFrame};
+use super::frames::{FrameError, LANE_FRAME_BYTES_MAX, WireFrame, encode_direct};
+use orbweb_protocol::peer::PeerFrame;
 
 /// Bytes taken from the queue for one write: enough to fill packets. They stop counting towards the queue's limit, but
 /// are small compared with it.
 const WRITE_BYTES: usize = 256 << 10;
+/// A buffer of this size gets no more frames, because growing it would copy too much.
+const CHUNK_BYTES: usize = 32 << 10;
 /// Larger frames are written without a copy. For smaller ones, copying is cheaper.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
@@ -48,8 +51,32 @@ pub(super) struct LinkBacklog {
 
 #[derive(Default)]
 struct FrameQueue {
-    frames: VecDeque<WireFrame>,
+    /// The older bytes, each chunk with the number of frames that end in it.
+    chunks: VecDeque<(Bytes, usize)>,
+    /// The newest frames, and their number.
+    buffer: Vec<u8>,
+    buffered_frames: usize,
+    /// The totals of the chunks and the buffer.
+    frames: usize,
     bytes: usize,
+}
+
+impl FrameQueue {
+    /// Turns the buffer into a chunk.
+    fn seal_buffer(&mut self) {
+        if !self.buffer.is_empty() {
+            let frames = std::mem::take(&mut self.buffered_frames);
+            self.chunks.push_back((std::mem::take(&mut self.buffer).into(), frames));
+        }
+    }
+
+    /// Records that the buffer has one more frame.
+    fn end_buffered_frame(&mut self) {
+        self.buffered_frames += 1;
+        if self.buffer.len() >= CHUNK_BYTES {
+            self.seal_buffer();
+        }
+    }
 }
 
 impl LinkBacklog {
@@ -57,80 +84,75 @@ impl LinkBacklog {
         Self { limits, queue: Mutex::default(), not_empty: Notify::new() }
     }
 
-    /// Appends a frame, or fails if the queue is full. Never blocks.
+    /// Appends an encoded frame, or fails if the queue is full.
     pub(super) fn try_push(&self, frame: WireFrame) -> Result<(), BacklogFull> {
         let mut queue = lock(&self.queue);
-        let bytes = queue.bytes + frame.len();
-        if queue.frames.len() >= self.limits.frames || bytes > self.limits.bytes {
-            return Err(BacklogFull);
-        }
-        let was_empty = queue.frames.is_empty();
-        queue.bytes = bytes;
-        queue.frames.push_back(frame);
-        drop(queue);
-        if was_empty {
-            self.not_empty.notify_one();
+        self.admit(&mut queue, frame.len())?;
+        queue.buffer.extend_from_slice(&frame.head);
+        if frame.body.len() <= COPY_BYTES_MAX {
+            queue.buffer.extend_from_slice(&frame.body);
+            queue.end_buffered_frame();
+        } else {
+            queue.seal_buffer();
+            queue.chunks.push_back((frame.body, 1));
         }
         Ok(())
     }
 
-    /// Waits for frames and takes one write's worth. Returns the chunks and the number of frames. Supports one
-    /// consumer. Cancel safe.
-    pub(super) async fn drain(&self) -> (Vec<Bytes>, usize) {
+    /// Encodes a frame into the queue. After any error, the queue is as it was.
+    pub(super) fn try_encode(
+        &self,
+        frame: &PeerFrame,
+    ) -> Result<Result<(), BacklogFull>, FrameError> {
+        let mut queue = lock(&self.queue);
+        let (len, capacity) = (queue.buffer.len(), queue.buffer.capacity());
+        let result =
+            encode_direct(frame, &mut queue.buffer).map(|bytes| self.admit(&mut queue, bytes));
+        if matches!(result, Ok(Ok(()))) {
+            queue.end_buffered_frame();
+        } else {
+            queue.buffer.truncate(len);
+            queue.buffer.shrink_to(capacity);
+        }
+        result
+    }
+
+    /// Counts a new frame towards the limits, and wakes the writer.
+    fn admit(&self, queue: &mut FrameQueue, bytes: usize) -> Result<(), BacklogFull> {
+        if queue.frames >= self.limits.frames || queue.bytes + bytes > self.limits.bytes {
+            return Err(BacklogFull);
+        }
+        if queue.frames == 0 {
+            self.not_empty.notify_one();
+        }
+        (queue.frames, queue.bytes) = (queue.frames + 1, queue.bytes + bytes);
+        Ok(())
+    }
+
+    /// Waits for frames, and moves one write's worth into the empty `chunks`. Returns the number of frames. Supports
+    /// one consumer. Cancel safe.
+    pub(super) async fn drain(&self, chunks: &mut Vec<Bytes>) -> usize {
         loop {
-            let batch = self.take();
-            if batch.1 > 0 {
-                return batch;
+            let frames = self.take(chunks);
+            if !chunks.is_empty() {
+                return frames;
             }
             self.not_empty.notified().await;
         }
     }
 
-    fn take(&self) -> (Vec<Bytes>, usize) {
-        let mut taken = Vec::new();
-        let mut bytes = 0;
-        let mut queue = lock(&self.queue);
+    fn take(&self, chunks: &mut Vec<Bytes>) -> usize {
+        let (mut queue, mut frames, mut bytes) = (lock(&self.queue), 0, 0);
+        queue.seal_buffer();
         while bytes < WRITE_BYTES
-            && let Some(frame) = queue.frames.pop_front()
+            && let Some((chunk, chunk_frames)) = queue.chunks.pop_front()
         {
-            bytes += frame.len();
-            taken.push(frame);
+            (frames, bytes) = (frames + chunk_frames, bytes + chunk.len());
+            chunks.push(chunk);
         }
-        queue.bytes -= bytes;
-        drop(queue);
-        let frames = taken.len();
-        (coalesce(taken), frames)
+        (queue.frames, queue.bytes) = (queue.frames - frames, queue.bytes - bytes);
+        frames
     }
-}
-
-/// Coalesces small frames. Large frames, and a single frame, are not copied.
-fn coalesce(mut frames: Vec<WireFrame>) -> Vec<Bytes> {
-    if let [single] = &mut frames[..]
-        && single.head.is_empty()
-    {
-        return vec![std::mem::take(&mut single.body)];
-    }
-    let copied = |frame: &WireFrame| match frame.body.len() {
-        large if large > COPY_BYTES_MAX => frame.head.len(),
-        small => frame.head.len() + small,
-    };
-    let capacity = frames.iter().map(copied).sum();
-    let (mut chunks, mut coalesced) = (Vec::new(), BytesMut::with_capacity(capacity));
-    for frame in frames {
-        coalesced.extend_from_slice(&frame.head);
-        if frame.body.len() <= COPY_BYTES_MAX {
-            coalesced.extend_from_slice(&frame.body);
-            continue;
-        }
-        if !coalesced.is_empty() {
-            chunks.push(coalesced.split().freeze());
-        }
-        chunks.push(frame.body);
-    }
-    if !coalesced.is_empty() {
-        chunks.push(coalesced.freeze());
-    }
-    chunks
 }
 
 #[cfg(test)]
@@ -149,15 +171,19 @@ mod tests {
         assert_eq!(backlog.try_push(wire_frame(0, 11)), Err(BacklogFull));
         assert_eq!(backlog.try_push(wire_frame(0, 10)), Ok(()));
         assert_eq!(backlog.try_push(wire_frame(0, 0)), Err(BacklogFull));
-        assert_eq!(backlog.take().1, 2);
+        assert_eq!(backlog.take(&mut Vec::new()), 2);
         assert_eq!(backlog.try_push(wire_frame(0, 100)), Ok(()));
     }
 
     #[test]
     fn small_frames_are_coalesced_in_order_around_large_ones() {
         let large = COPY_BYTES_MAX + 1;
-        let lens =
-            |frames: Vec<WireFrame>| coalesce(frames).iter().map(Bytes::len).collect::<Vec<_>>();
+        let lens = |frames: Vec<WireFrame>| {
+            let (backlog, mut chunks) = (LinkBacklog::new(BacklogLimits::DATA), Vec::new());
+            frames.iter().for_each(|frame| backlog.try_push(frame.clone()).unwrap());
+            assert_eq!(backlog.take(&mut chunks), frames.len());
+            chunks.iter().map(Bytes::len).collect::<Vec<_>>()
+        };
         let mixed =
             vec![wire_frame(0, 5), wire_frame(3, large), wire_frame(0, 7), wire_frame(0, 1)];
         assert_eq!(lens(mixed), [5 + 3, large, 7 + 1]);
@@ -165,11 +191,25 @@ mod tests {
         assert_eq!(lens(vec![wire_frame(3, 5)]), [3 + 5]);
     }
 
+    #[test]
+    fn a_frame_that_is_refused_after_its_encoding_leaves_no_bytes() {
+        let frame = |bytes| PeerFrame::Bus { packet: vec![7; bytes].into() };
+        let backlog = LinkBacklog::new(BacklogLimits { frames: 9, bytes: 100 });
+        assert_eq!(backlog.try_encode(&frame(1)).unwrap(), Ok(()));
+        assert_eq!(backlog.try_encode(&frame(100)).unwrap(), Err(BacklogFull));
+        assert!(backlog.try_encode(&frame(LANE_FRAME_BYTES_MAX)).is_err());
+        assert_eq!(backlog.try_encode(&frame(2)).unwrap(), Ok(()));
+        let (mut chunks, mut expected) = (Vec::new(), Vec::new());
+        for bytes in [1, 2] {
+            encode_direct(&frame(bytes), &mut expected).unwrap();
+        }
+        assert_eq!((backlog.take(&mut chunks), chunks.concat()), (2, expected));
+    }
+
     #[tokio::test]
     async fn a_push_wakes_the_writer() {
-        let backlog = LinkBacklog::new(BacklogLimits::LINK);
-        let (batch, pushed) =
-            tokio::join!(backlog.drain(), async { backlog.try_push(wire_frame(0, 1)) });
-        assert_eq!((batch.1, pushed), (1, Ok(())));
+        let (backlog, mut chunks) = (LinkBacklog::new(BacklogLimits::LINK), Vec::new());
+        let push = async { backlog.try_push(wire_frame(0, 1)) };
+        assert_eq!(tokio::join!(backlog.drain(&mut chunks), push), (1, Ok(())));
     }
 }

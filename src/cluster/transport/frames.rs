@@ -15,7 +15,7 @@ pub(super) const LANE_FRAME_BYTES_MAX: usize = RELAY_HEADER_BYTES + FRAME_BYTES_
 const CHUNKS_MAX: usize = 32;
 
 /// Initial capacity of the encode buffer. Most frames fit, so it rarely grows.
-const INITIAL_CAPACITY: usize = 256;
+const INITIAL_CAPACITY: usize = 512;
 
 const LENGTH_BYTES: usize = 4;
 const DIRECT: u8 = 0;
@@ -83,20 +83,29 @@ impl WireFrame {
     }
 }
 
+/// Appends a peer frame with its length and kind, and returns the size of all three. After an error, `out` may end with
+/// a part of it.
+pub(super) fn encode_direct(frame: &PeerFrame, out: &mut Vec<u8>) -> Result<usize, FrameError> {
+    let start = out.len();
+    out.reserve(INITIAL_CAPACITY.saturating_sub(start));
+    out.put_u32_le(0);
+    out.put_u8(DIRECT);
+    frame.encode(out)?;
+    let payload_len = out.len() - start - LENGTH_BYTES;
+    if payload_len > FRAME_BYTES_MAX {
+        return Err(FrameError::TooLong { bytes: payload_len, limit: FRAME_BYTES_MAX });
+    }
+    out[start..start + LENGTH_BYTES].copy_from_slice(&(payload_len as u32).to_le_bytes());
+    Ok(LENGTH_BYTES + payload_len)
+}
+
 /// A peer frame encoded once for any number of recipients.
 pub(super) struct EncodedFrame(Bytes);
 
 impl EncodedFrame {
     pub(super) fn new(frame: &PeerFrame) -> Result<Self, FrameError> {
-        let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
-        bytes.extend_from_slice(&[0; LENGTH_BYTES + 1]);
-        frame.encode(&mut bytes)?;
-        let payload_len = bytes.len() - LENGTH_BYTES;
-        if payload_len > FRAME_BYTES_MAX {
-            return Err(FrameError::TooLong { bytes: payload_len, limit: FRAME_BYTES_MAX });
-        }
-        bytes[..LENGTH_BYTES].copy_from_slice(&(payload_len as u32).to_le_bytes());
-        bytes[LENGTH_BYTES] = DIRECT;
+        let mut bytes = Vec::new();
+        encode_direct(frame, &mut bytes)?;
         Ok(Self(bytes.into()))
     }
 

@@ -111,10 +111,12 @@ async fn write(
     backlog: &LinkBacklog,
     mut stream: SendStream,
 ) -> Result<(), LinkCloseReason> {
+    let mut chunks = Vec::new();
     loop {
-        let (mut chunks, frames) = backlog.drain().await;
+        let frames = backlog.drain(&mut chunks).await;
         let bytes: usize = chunks.iter().map(Bytes::len).sum();
         stream.write_all_chunks(&mut chunks).await?;
+        chunks.clear();
         link.counters.sent_frames.add(frames as u64);
         link.counters.sent_bytes.add(bytes as u64);
     }

@@ -239,9 +239,7 @@ impl Peers {
         lane: Lane,
         frame: &PeerFrame,
     ) -> Result<smallvec::SmallVec<[SendOutcome; 4]>, FrameError> {
-        let encoded = frames::EncodedFrame::new(frame)?;
-        let routes = self.mesh.registry.routes();
-        Ok(to.iter().map(|&node| self.mesh.send_one(&routes, node, lane, &encoded)).collect())
+        self.mesh.send(to, lane, frame)
     }
 
     /// Sets the nodes to stay linked with. Those without a link are dialled, with retries. Other nodes aren't dialled

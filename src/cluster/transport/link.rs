@@ -17,7 +17,7 @@ use super::frames::{FrameError, WireFrame};
 use super::stats::{LinkCounters, LinkStatus};
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::link::{CloseCode, Hello, LinkFrame};
-use orbweb_protocol::peer::Lane;
+use orbweb_protocol::peer::{Lane, PeerFrame};
 
 /// Each lane with the first byte of its stream and its backlog limits.
 pub(super) const LANES: [(Lane, u8, BacklogLimits); 3] = [
@@ -153,12 +153,24 @@ impl Link {
 
     /// Queues a frame on a lane.
     pub(super) fn push(&self, lane: Lane, frame: WireFrame) -> Result<(), BacklogFull> {
-        let backlog = match lane {
+        self.count_drop(self.backlog(lane).try_push(frame))
+    }
+
+    /// Encodes a frame into the queue of a lane.
+    pub(super) fn encode(
+        &self,
+        lane: Lane,
+        frame: &PeerFrame,
+    ) -> Result<Result<(), BacklogFull>, FrameError> {
+        Ok(self.count_drop(self.backlog(lane).try_encode(frame)?))
+    }
+
+    fn backlog(&self, lane: Lane) -> &LinkBacklog {
+        match lane {
             Lane::Control => &self.lanes[0],
             Lane::Data => &self.lanes[1],
             Lane::Bulk => &self.lanes[2],
-        };
-        self.count_drop(backlog.try_push(frame))
+        }
     }
 
     /// Queues a relayed frame on a lane, and counts it.

@@ -1,9 +1,12 @@
-//! Sends a frame to one node: over its link, or else through a relay.
+//! Sends a frame to nodes: over their links, or else through relays.
+use smallvec::{SmallVec, smallvec};
+
 use super::Mesh;
-use super::frames::EncodedFrame;
+use super::backlog::BacklogFull;
+use super::frames::{EncodedFrame, FrameError};
 use super::registry::LinkRoutes;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::Lane;
+use orbweb_protocol::peer::{Lane, PeerFrame};
 
 /// The outcome of sending a frame to one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,7 +22,24 @@ pub enum SendOutcome {
 }
 
 impl Mesh {
-    pub(super) fn send_one(
+    /// A frame for one linked node is encoded into the link's queue. Any other is encoded once, and shared.
+    pub(super) fn send(
+        &self,
+        to: &[Incarnation],
+        lane: Lane,
+        frame: &PeerFrame,
+    ) -> Result<SmallVec<[SendOutcome; 4]>, FrameError> {
+        let routes = self.registry.routes();
+        if let [node] = to
+            && let Some(link) = routes.link(*node)
+        {
+            return Ok(smallvec![self.count_drop(link.encode(lane, frame)?, SendOutcome::Queued)]);
+        }
+        let encoded = EncodedFrame::new(frame)?;
+        Ok(to.iter().map(|&node| self.send_one(&routes, node, lane, &encoded)).collect())
+    }
+
+    fn send_one(
         &self,
         routes: &LinkRoutes,
         to: Incarnation,
@@ -34,6 +54,10 @@ impl Mesh {
             self.counters.unreachable.add(1);
             return SendOutcome::Unreachable;
         };
+        self.count_drop(pushed, outcome)
+    }
+
+    fn count_drop(&self, pushed: Result<(), BacklogFull>, outcome: SendOutcome) -> SendOutcome {
         match pushed {
             Ok(()) => outcome,
             Err(_) => {
