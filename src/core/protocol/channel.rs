@@ -1,7 +1,7 @@
 //! Channel names, and the options of a channel that its owner needs.
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -29,8 +29,7 @@ pub enum ChannelError {
 /// A channel's name: `name`, `namespace:name`, `name#user1,user2` (limited to the users after the last `#`), `#user`
 /// (that user's inbox) or `@user` (that user's online status). A comma in a user id is escaped as `&comma;`: see
 /// [`escape_user_id`].
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Channel(Arc<str>);
 
 impl Channel {
@@ -39,6 +38,7 @@ impl Channel {
         match counted_len(name) {
             0 => Err(ChannelError::Empty),
             n if n > CHANNEL_BYTES_MAX => Err(ChannelError::TooLong(n)),
+            _ if name == "#" => Ok(Self::anonymous()),
             _ => Ok(Self(name.into())),
         }
     }
@@ -51,7 +51,9 @@ impl Channel {
     /// The name that control commands of the server API use to address anonymous clients. These have no inbox, so this
     /// channel has no subscribers.
     pub fn anonymous() -> Self {
-        Self("#".into())
+        // Every operation on values names it, so all share one allocation.
+        static ANONYMOUS: LazyLock<Channel> = LazyLock::new(|| Channel("#".into()));
+        ANONYMOUS.clone()
     }
 
     /// Whether this is [`Channel::anonymous`].

@@ -30,8 +30,7 @@ pub enum IdError {
 }
 
 /// The name that the operator gave a node. The ring hashes it, so a restarted node gets its old slots.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
@@ -59,6 +58,18 @@ macro_rules! impl_validated_string {
             type Error = $error;
             fn try_from(text: String) -> Result<Self, $error> {
                 $read(&text)
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+                output.serialize_str(&self.0)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+                crate::deserialize::parse_str(input, $read)
             }
         }
 

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod channel;
 pub mod codes;
 pub mod collection;
+mod deserialize;
 pub mod disk;
 #[cfg(test)]
 mod golden;

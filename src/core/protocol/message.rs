@@ -21,6 +21,7 @@ const PRESENCE_OVERHEAD_BYTES: usize = 100;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct ClientInfo {
     /// The user id; empty for anonymous.
+    #[serde(deserialize_with = "crate::deserialize::arc_str")]
     pub user: Arc<str>,
     /// The connection.
     pub client: ClientId,
@@ -80,6 +81,7 @@ pub struct Publication {
     /// The offset. It starts at 1 and keeps increasing across epochs.
     pub offset: u64,
     /// The message; shared, never copied on the way to clients.
+    #[serde(deserialize_with = "crate::deserialize::arc")]
     pub message: Arc<Message>,
 }
 

@@ -25,7 +25,7 @@ use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
 use super::msgpack;
 use super::time::Millis;
-pub use change::{Change, FollowRequest, SlotTail, TailAck};
+pub use change::{Change, Changes, FollowRequest, SlotTail, TailAck};
 pub use claim::{ClaimOmissions, ClaimResponse, FailedMember};
 pub use control::{
     ChannelSummary, ConnectionAction, ConnectionSelector, ControlCommand, ControlResult,
@@ -83,6 +83,7 @@ pub enum PeerFrame {
         /// The channel.
         channel: Channel,
         /// The message.
+        #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
         /// Whether a node that isn't the owner has forwarded it already.
         forwarded: bool,
@@ -173,6 +174,7 @@ pub enum PeerFrame {
         /// The channel.
         channel: Channel,
         /// The message.
+        #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
     },
     /// A client has joined or left a channel.

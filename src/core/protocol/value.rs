@@ -235,6 +235,7 @@ impl ValueRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueOperation {
     /// The request.
+    #[serde(deserialize_with = "crate::deserialize::arc")]
     pub request: Arc<ValueRequest>,
     /// Unused. Frames of version 4 have this field.
     pub reserved: bool,

@@ -10,7 +10,9 @@ use crate::slot::log::{Log, change_bytes};
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{FollowAck, FollowRequest, Lane, PeerFrame, SlotTail, TailAck};
+use orbweb_protocol::peer::{
+    Changes, FollowAck, FollowRequest, Lane, PeerFrame, SlotTail, TailAck,
+};
 use orbweb_protocol::time::Millis;
 
 /// How often the commit index is sent to followers, if no later change carries it.
@@ -194,12 +196,16 @@ impl Slots {
 
 /// Sends the newest changes of slots to a follower, in frames of about `SNAPSHOT_PART_BYTES`.
 fn send_in_parts(node: Incarnation, tails: Vec<SlotTail>, out: &mut Output) {
+    let changes = tails.iter().flat_map(|tail| &tail.changes);
+    if changes.map(|change| change_bytes(change)).sum::<usize>() < SNAPSHOT_PART_BYTES {
+        return out.send(node, Lane::Data, PeerFrame::Replicate { tails });
+    }
     let mut part = Vec::new();
     let mut bytes = 0;
     for mut tail in tails {
         let mut rest = std::mem::take(&mut tail.changes).into_iter().peekable();
         while rest.peek().is_some() {
-            let mut chunk = SlotTail { changes: vec![], ..tail.clone() };
+            let mut chunk = SlotTail { changes: Changes::new(), ..tail };
             while let Some(change) = rest.next_if(|_| bytes < SNAPSHOT_PART_BYTES) {
                 bytes += change_bytes(&change);
                 chunk.changes.push(change);

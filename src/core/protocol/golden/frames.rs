@@ -135,18 +135,18 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         commit_on_receipt: true,
     };
     let removed = Change::Remove { channel: channel(), removal: removal(), operation: OPERATION };
-    let tail_2 = SlotTail { changes: vec![removed.into()], ..tail.clone() };
+    let tail_2 = SlotTail { changes: vec![removed.into()].into(), ..tail.clone() };
     let delivered = Change::EventsDelivered { subject: inbox(), watermarks: vec![watermark()] };
-    let tail_3 = SlotTail { changes: vec![delivered.into()], ..tail.clone() };
-    let tail_4 = SlotTail { changes: changes_with_events(), ..tail.clone() };
+    let tail_3 = SlotTail { changes: vec![delivered.into()].into(), ..tail.clone() };
+    let tail_4 = SlotTail { changes: changes_with_events().into(), ..tail.clone() };
     let key = Change::IdempotencyKey {
         channel: channel(),
         key: "key-1".into(),
         operation: OPERATION,
         range: None,
     };
-    let tail_5 = SlotTail { changes: vec![key.into()], ..tail.clone() };
-    let tail_6 = SlotTail { changes: values::changes(), ..tail.clone() };
+    let tail_5 = SlotTail { changes: vec![key.into()].into(), ..tail.clone() };
+    let tail_6 = SlotTail { changes: values::changes().into(), ..tail.clone() };
     let ack = TailAck { slot, term: 7, from: 1, index: 9, has_gap: false, delivered_after: 8 };
     let follow_request =
         FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: false };

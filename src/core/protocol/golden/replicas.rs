@@ -35,7 +35,7 @@ pub(super) fn tail() -> SlotTail {
             range: Some(RANGE),
         },
     ];
-    let changes = changes.map(Arc::new).into();
+    let changes = changes.into_iter().map(Arc::new).collect();
     SlotTail {
         slot: SLOT,
         term: 7,

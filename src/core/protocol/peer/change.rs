@@ -2,6 +2,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::event::EventWatermark;
 use super::snapshot::{ChangeRange, EntrySnapshot, Removal};
@@ -10,6 +11,9 @@ use crate::channel::{Channel, ChannelOptions};
 use crate::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
 use crate::message::OperationId;
 use crate::user::{Stamp, StampedChange};
+
+/// Consecutive changes of a slot. Under a load that is spread over many slots, a tail has one.
+pub type Changes = SmallVec<[Arc<Change>; 1]>;
 
 /// The tail of one slot's replication log, in order.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -23,7 +27,8 @@ pub struct SlotTail {
     /// The index of the change before the first of these.
     pub after: u64,
     /// The changes.
-    pub changes: Vec<Arc<Change>>,
+    #[serde(deserialize_with = "crate::deserialize::arcs")]
+    pub changes: Changes,
     /// Changes up to this index are committed.
     pub committed: u64,
     /// Whether the changes are committed as soon as the receiver has stored them, too. It can then deliver them to its
@@ -167,6 +172,7 @@ pub enum Change {
     /// Values are written, and operations get their replies.
     Values {
         /// The values and the replies.
+        #[serde(deserialize_with = "crate::deserialize::arc")]
         change: Arc<ValuesSnapshot>,
         /// The gateways of these operations have no pending operation below this number.
         lowest_pending: u64,

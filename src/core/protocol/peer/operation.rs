@@ -37,6 +37,7 @@ pub enum OperationBody {
     /// Publish to the channel.
     Publish {
         /// The message.
+        #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
         /// The idempotency key. Publications to a channel with the same key are deduplicated.
         key: Option<Arc<str>>,
@@ -53,6 +54,7 @@ pub enum OperationBody {
     #[serde(rename = "Show")]
     PublishTransient {
         /// The message.
+        #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
         /// The idempotency key, as for `Publish`.
         key: Arc<str>,

@@ -1,9 +1,11 @@
 //! The keys of values, and how they map to slots.
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -63,8 +65,7 @@ impl KeySpace {
 
 /// The key of a value: arbitrary bytes. If they contain a hash tag, `{tag}`, only the tag determines the slot. So keys
 /// with the same tag can be changed in one transaction, and so can the keys of one [group](super::KeyGroups).
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
-#[serde(try_from = "EncodedKey")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueKey {
     space: KeySpace,
     cursor: u32,
@@ -75,7 +76,7 @@ pub struct ValueKey {
 
 /// A key as nodes and disks have it. Only version 5 has groups.
 #[derive(Deserialize)]
-struct EncodedKey(KeySpace, Bytes, #[serde(default)] Option<GroupId>);
+struct EncodedKey<'a>(KeySpace, #[serde(borrow)] Cow<'a, [u8]>, #[serde(default)] Option<GroupId>);
 
 impl ValueKey {
     /// Validates an untrusted name, and copies it.
@@ -151,11 +152,10 @@ impl ValueKey {
     }
 }
 
-impl TryFrom<EncodedKey> for ValueKey {
-    type Error = ValueLimitError;
-
-    fn try_from(EncodedKey(space, name, group): EncodedKey) -> Result<Self, ValueLimitError> {
-        Ok(Self::new(space, &name)?.in_group(group))
+impl<'de> Deserialize<'de> for ValueKey {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let EncodedKey(space, name, group) = EncodedKey::deserialize(deserializer)?;
+        Ok(Self::new(space, &name).map_err(D::Error::custom)?.in_group(group))
     }
 }
 

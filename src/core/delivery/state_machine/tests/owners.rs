@@ -313,7 +313,7 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
     let (channel, options) = (alice(), OPTIONS);
     let change =
         Change::Publish { channel, options, previous: None, entry, key: None, event: None };
-    let changes = vec![Arc::new(change)];
+    let changes = [Arc::new(change)].into();
     let tail =
         SlotTail { slot, term, from: 0, after: 0, changes, committed: 0, commit_on_receipt: false };
     assert_eq!(inject(PeerFrame::Replicate { tails: vec![tail] }), (None, Some(1)));

@@ -1,12 +1,10 @@
 //! The followers of an owned slot, and the replication progress of each.
-use std::sync::Arc;
-
 use smallvec::SmallVec;
 
 use super::Log;
 use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::Change;
+use orbweb_protocol::peer::Changes;
 use orbweb_protocol::time::Millis;
 
 /// If a follower acknowledges nothing for this long while a commit waits, another node substitutes for it.
@@ -131,18 +129,14 @@ impl Log {
 
     /// Returns the index of the last change that was sent to a follower, and the changes to send next. An unresponsive
     /// follower gets only a few.
-    pub(crate) fn next_changes(
-        &mut self,
-        node: Incarnation,
-        now: Millis,
-    ) -> (u64, Vec<Arc<Change>>) {
+    pub(crate) fn next_changes(&mut self, node: Incarnation, now: Millis) -> (u64, Changes) {
         let (first, last) = (self.first, self.last());
-        let Some(follower) = self.followers.get_mut(&node) else { return (0, vec![]) };
+        let Some(follower) = self.followers.get_mut(&node) else { return (0, Changes::new()) };
         let after = follower.sent;
         let upto =
             last.min(follower.acked + if follower.retry_ms > 0 { RETRY_WINDOW } else { WINDOW });
         if upto <= after {
-            return (after, vec![]);
+            return (after, Changes::new());
         }
         if follower.sent == follower.acked && follower.retry_ms == 0 {
             follower.ack_timer = ResponseTimer::start(now);

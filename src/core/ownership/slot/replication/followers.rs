@@ -2,13 +2,15 @@
 //! unresponsive follower.
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use crate::data::slot_data::SlotData;
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{FollowAck, FollowRequest, Lane, SlotTail, SlotTerm, TailAck};
+use orbweb_protocol::peer::{Changes, FollowAck, FollowRequest, Lane, SlotTail, SlotTerm, TailAck};
 use orbweb_protocol::time::Millis;
 
 /// If a follower is unresponsive for this long, its substitute is promoted and gets a snapshot.
@@ -250,7 +252,7 @@ impl Log {
         tails: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
     ) {
         let (committed, allows_early_delivery) = (self.committed(), self.allows_early_delivery());
-        for node in self.followers.keys().copied().collect::<Vec<_>>() {
+        for node in self.followers.keys().copied().collect::<SmallVec<[_; 4]>>() {
             let (after, changes) = self.next_changes(node, now);
             let Some(follower) = self.followers.get_mut(&node) else { continue };
             if changes.is_empty() {
@@ -283,7 +285,8 @@ impl Log {
     ) {
         for (node, follower) in self.followers.iter().filter(|(_, f)| f.retry_ms == 0) {
             let (from, after) = (follower.from, follower.sent);
-            let (changes, committed, commits_on_receipt) = (vec![], self.committed(), false);
+            let (changes, committed, commits_on_receipt) =
+                (Changes::new(), self.committed(), false);
             let tail = SlotTail {
                 slot,
                 term,
