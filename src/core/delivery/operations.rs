@@ -1,12 +1,16 @@
 //! The retransmission queues for operations of local clients. Each operation gets a sequence number and stays queued
 //! until the owner responds. The router resends operations in order when the owner changes or doesn't have them.
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
 
 use super::event::RequestId;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Operation, OperationBody};
+use orbweb_protocol::queue_pool::QueuePool;
+use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
 
 /// The maximum number of pending operations, over all slots.
@@ -112,7 +116,8 @@ impl OperationsToSend {
 pub struct Operations {
     queues: Queues,
     /// The slots with pending operations.
-    pending_slots: BTreeSet<Slot>,
+    pending_slots: SlotSet,
+    pool: QueuePool<PendingOperation>,
     len: usize,
     bytes: usize,
     bytes_max: usize,
@@ -120,8 +125,8 @@ pub struct Operations {
 
 impl Default for Operations {
     fn default() -> Self {
-        let (queues, pending_slots) = (Queues::default(), BTreeSet::new());
-        Self { queues, pending_slots, len: 0, bytes: 0, bytes_max: OPERATION_BYTES_MAX }
+        let (queues, pending_slots, pool) = Default::default();
+        Self { queues, pending_slots, pool, len: 0, bytes: 0, bytes_max: OPERATION_BYTES_MAX }
     }
 }
 
@@ -146,7 +151,7 @@ impl Operations {
         (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         if queue.pending.is_empty() {
             (queue.sent_at, queue.backoff_ms, queue.owner) = (now, INITIAL_BACKOFF_MS, None);
-            queue.pending.reserve_exact(1);
+            self.pool.provide(&mut queue.pending);
         }
         self.pending_slots.insert(slot);
         queue.last_number += 1;
@@ -174,9 +179,8 @@ impl Operations {
             (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
         }
         if queue.pending.is_empty() {
-            // Free the allocation: over all slots it would add up to megabytes, which memory accounting doesn't cover.
-            queue.pending = VecDeque::new();
-            self.pending_slots.remove(&slot);
+            self.pool.reclaim(&mut queue.pending);
+            self.pending_slots.remove(slot);
         }
         (self.len, self.bytes) = (self.len - 1, self.bytes - pending.body.len());
         Some(pending)
@@ -190,8 +194,8 @@ impl Operations {
         epoch: Epoch,
         owner: Incarnation,
         now: Millis,
-    ) -> Vec<Operation> {
-        let Some(queue) = self.queues.get_mut(slot) else { return vec![] };
+    ) -> SmallVec<[Operation; 1]> {
+        let Some(queue) = self.queues.get_mut(slot) else { return SmallVec::new() };
         let owner_changed = queue.owner.replace(owner).is_some_and(|previous| previous != owner);
         if owner_changed && is_disabled(Rule::RetryKeepsNumber) {
             for pending in &mut queue.pending {
@@ -209,9 +213,15 @@ impl Operations {
         if !matches!(range, OperationsToSend::From(number) if number > lowest) {
             queue.sent_at = now;
         }
+        let skipped = match range {
+            OperationsToSend::From(first) => queue.pending.partition_point(|it| it.number < first),
+            OperationsToSend::FirstAndLast => 0,
+        };
         // After a stall of this process, owners may have forgotten that they applied an operation.
-        let unexpired =
-            queue.pending.iter_mut().filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
+        let unexpired = queue
+            .pending
+            .range_mut(skipped..)
+            .filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
         let due = unexpired.filter(|pending| range.includes(pending.number, [lowest, highest]));
         due.map(|pending| {
             pending.sent_at = Some(now);
@@ -266,15 +276,15 @@ impl Operations {
 
     /// The slots with pending operations.
     pub fn slots(&self) -> Vec<Slot> {
-        self.pending_slots.iter().copied().collect()
+        self.pending_slots.iter().collect()
     }
 
     /// The slots whose retry timer has fired, and which operations to resend: initially the first and the last, then
     /// all if the owner has answered those but not the others.
     pub fn due_retries(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
         let mut retries = Vec::new();
-        for slot in &self.pending_slots {
-            let Some(queue) = self.queues.get_mut(*slot) else { continue };
+        for slot in self.pending_slots.iter() {
+            let Some(queue) = self.queues.get_mut(slot) else { continue };
             if now.since(queue.sent_at) >= queue.backoff_ms {
                 let all =
                     queue.backoff_ms < INITIAL_BACKOFF_MS || (queue.probed && queue.got_response);
@@ -282,7 +292,7 @@ impl Operations {
                 queue.backoff_ms = (queue.backoff_ms * 2).min(OPERATION_TIMEOUT_MS);
                 queue.sent_at = now;
                 retries.push((
-                    *slot,
+                    slot,
                     if all { OperationsToSend::From(0) } else { OperationsToSend::FirstAndLast },
                 ));
             }
@@ -300,9 +310,8 @@ impl Operations {
     /// Removes and returns the operations that have timed out.
     pub fn expire(&mut self, now: Millis) -> Vec<PendingOperation> {
         let mut expired = Vec::new();
-        let queues = &mut self.queues;
-        self.pending_slots.retain(|slot| {
-            let Some(queue) = queues.get_mut(*slot) else { return false };
+        for slot in self.pending_slots.take() {
+            let Some(queue) = self.queues.get_mut(slot) else { continue };
             let before = expired.len();
             while queue
                 .pending
@@ -315,8 +324,11 @@ impl Operations {
                 // The owner may have been waiting for one of them, and so have accepted none of the later ones.
                 (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
             }
-            !queue.pending.is_empty()
-        });
+            match queue.pending.is_empty() {
+                true => self.pool.reclaim(&mut queue.pending),
+                false => self.pending_slots.insert(slot),
+            }
+        }
         self.len -= expired.len();
         self.bytes -= expired.iter().map(|pending| pending.body.len()).sum::<usize>();
         expired

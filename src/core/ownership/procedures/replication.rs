@@ -44,12 +44,10 @@ impl ReplicationTimers {
         served: &ServedPulls,
         cx: &mut SlotContext<'_>,
     ) {
-        for slot in cx.node.pending.unacked.iter().copied().collect::<Vec<_>>() {
+        for slot in cx.node.pending.unacked.iter().collect::<Vec<_>>() {
             match slots.owned(slot).and_then(|owned| owned.state.log.as_deref_mut()) {
                 Some(log) => log.check_unresponsive_followers(slot, cx.now, cx.node),
-                None => {
-                    cx.node.pending.unacked.remove(&slot);
-                }
+                None => cx.node.pending.unacked.remove(slot),
             }
         }
         slots.request_snapshots(served, cx);
@@ -98,7 +96,7 @@ impl Slots {
         let one_follower_commits = !cx.node.journal.unsynced.is_enabled()
             && [cluster.required_replicas(), cluster.replication_factor()]
                 == [usize::from(EARLY_DELIVERY_REPLICAS); 2];
-        for slot in std::mem::take(&mut cx.node.pending.unsent) {
+        for slot in cx.node.pending.unsent.take() {
             let Some(mut owned) = self.owned(slot) else { continue };
             let term = owned.term();
             let Some(log) = owned.log_mut() else { continue };
@@ -145,7 +143,7 @@ impl Slots {
     /// Sends the commit index to followers, if no later change has carried it. They must know it if the owner dies.
     fn send_commits(&mut self, cx: &mut SlotContext<'_>) {
         let mut commits: BTreeMap<Incarnation, Vec<SlotTail>> = BTreeMap::new();
-        for slot in std::mem::take(&mut cx.node.pending.unsent_commits) {
+        for slot in cx.node.pending.unsent_commits.take() {
             let Some(owned) = self.owned(slot) else { continue };
             let log = owned.state.log.as_deref();
             log.into_iter().for_each(|log| log.collect_commits(owned.term(), &mut commits));

@@ -283,7 +283,7 @@ impl Slots {
             usage.stored_bytes =
                 usage.stored_bytes.saturating_sub(usage.breakdown.presence) + presence;
             usage.breakdown.presence = presence;
-            let logs = node.pending.unacked.iter().filter_map(|slot| self.get(*slot)?.log());
+            let logs = node.pending.unacked.iter().filter_map(|slot| self.get(slot)?.log());
             usage.queued_bytes = (logs.map(Log::bytes).sum::<usize>() + node.parked.bytes()) as u64;
             let is_half_free = usage.stored_bytes + usage.queued_bytes < usage.max_bytes / 2;
             if is_half_free

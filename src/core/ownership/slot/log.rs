@@ -164,9 +164,6 @@ impl Log {
         let change = Arc::new(change);
         self.changes.push_back(change.clone());
         let (waiters, queries) = (Waiters::new(), Vec::new());
-        if self.uncommitted.capacity() == 0 {
-            self.uncommitted.reserve_exact(1);
-        }
         self.uncommitted.push_back(UncommittedChange { index, target, waiters, queries });
         change
     }
@@ -180,7 +177,7 @@ impl Log {
         self.uncommitted_bytes -= newly_committed.map(|change| change_bytes(change)).sum::<usize>();
         self.committed = self.committed.max(index);
         let ready = self.uncommitted.iter().take_while(|waiting| waiting.index <= index).count();
-        // Usually all are ready. Their allocation goes with them: otherwise thousands of slots would each keep one.
+        // Usually all are ready. Their allocation goes with them, and returns to its pool.
         let ready = match ready == self.uncommitted.len() {
             true => std::mem::take(&mut self.uncommitted),
             false => self.uncommitted.drain(..ready).collect(),

@@ -8,6 +8,7 @@ use crate::cluster::state::ClusterState;
 use crate::slot::counters::SlotCounters;
 use crate::slot::headroom::SlotMemory;
 use crate::slot::journal::Journal;
+use crate::slot::log::UncommittedChange;
 use crate::slot::output::Output;
 use crate::slot::parked::{OwnerRequest, Parked};
 use crate::slot::pending::PendingWork;
@@ -19,6 +20,7 @@ use crate::slot::transit::Transit;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
+use orbweb_protocol::queue_pool::QueuePool;
 use orbweb_protocol::time::Millis;
 
 /// For this long after a stall, the process may still read frames that were sent to it during the stall.
@@ -58,6 +60,7 @@ pub(crate) struct NodeState {
     /// missing.
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
     pub(crate) pending: PendingWork,
+    pub(crate) uncommitted_queues: QueuePool<UncommittedChange>,
     /// When a stall of this process was last detected.
     pub(crate) stalled_at: Option<Millis>,
 }
@@ -82,6 +85,7 @@ impl NodeState {
             registry: ReplicaSetRegistry::default(),
             abandoned: BTreeMap::new(),
             pending: PendingWork::default(),
+            uncommitted_queues: QueuePool::default(),
             stalled_at: None,
         }
     }

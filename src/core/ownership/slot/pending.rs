@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 
 /// Orphaned replicas are reported this long after a change.
@@ -14,11 +15,11 @@ const REPORT_BACKOFF_MS_MAX: u64 = 2_000;
 #[derive(Debug, Default)]
 pub(crate) struct PendingWork {
     /// Slots with changes that have not been sent to the followers.
-    pub(crate) unsent: BTreeSet<Slot>,
+    pub(crate) unsent: SlotSet,
     /// Slots with changes that a follower hasn't acknowledged.
-    pub(crate) unacked: BTreeSet<Slot>,
+    pub(crate) unacked: SlotSet,
     /// Slots whose followers don't know the latest commit index.
-    pub(crate) unsent_commits: BTreeSet<Slot>,
+    pub(crate) unsent_commits: SlotSet,
     /// Slots with followers that need a snapshot.
     pub(crate) needs_snapshot: BTreeSet<Slot>,
     /// Slots whose snapshots block requests, so that their followers are asked at once.

@@ -39,10 +39,10 @@ impl OwnedSlot<'_> {
             cx.node.counters.changes_committed += committable - log.committed();
             let replicas = log.replica_count(committable);
             let had_uncommitted_inherited = !log.has_committed_inherited();
-            let ready = log.commit(committable);
+            let mut ready = log.commit(committable);
             let inherited_committed = had_uncommitted_inherited && log.has_committed_inherited();
             cx.node.pending.unsent_commits.insert(self.id);
-            for mut waiting in ready {
+            while let Some(mut waiting) = ready.pop_front() {
                 let mut queries = std::mem::take(&mut waiting.queries);
                 queries.retain(|query| {
                     !cx.node.departures.departed_since(query.from, query.received_at)
@@ -59,6 +59,7 @@ impl OwnedSlot<'_> {
                     }
                 }
             }
+            cx.node.uncommitted_queues.reclaim(&mut ready);
             if inherited_committed {
                 self.serve_parked(cx);
             }
@@ -70,7 +71,7 @@ impl OwnedSlot<'_> {
         }
         if log.uncommitted_len() == 0 && log.is_fully_acked() {
             log.compact();
-            cx.node.pending.unacked.remove(&self.id);
+            cx.node.pending.unacked.remove(self.id);
         }
     }
 

@@ -35,6 +35,7 @@ impl OwnedSlot<'_> {
     ) {
         let (slot, epoch) = (self.id, self.epoch);
         let Some(log) = self.log_or_open(cx) else { return };
+        cx.node.uncommitted_queues.provide(&mut log.uncommitted);
         let (change, committed) = (log.push(index, change, target), log.committed());
         cx.node.journal.append_change(slot, (epoch, index), committed, &change);
         cx.node.pending.unsent.insert(slot);

@@ -1,0 +1,117 @@
+//! A sorted set of slots for the message path: a bitmap with an index. Inserting and removing take constant time, and
+//! iterating skips the empty parts.
+use std::fmt;
+
+use smallvec::SmallVec;
+
+use crate::ids::Slot;
+
+const WORD_BITS: usize = u64::BITS as usize;
+/// Enough for every `u16`.
+const INDEX_WORDS: usize = (1 << u16::BITS) / WORD_BITS / WORD_BITS;
+
+/// A set of slots.
+#[derive(Default)]
+pub struct SlotSet {
+    /// One bit for each slot.
+    words: Vec<u64>,
+    /// One bit for each word, set if the word isn't zero.
+    index: [u64; INDEX_WORDS],
+}
+
+impl SlotSet {
+    /// Adds a slot.
+    pub fn insert(&mut self, slot: Slot) {
+        let word = slot.index() / WORD_BITS;
+        if word >= self.words.len() {
+            self.words.resize(word + 1, 0);
+        }
+        self.words[word] |= bit(slot.index());
+        self.index[word / WORD_BITS] |= bit(word);
+    }
+
+    /// Removes a slot.
+    pub fn remove(&mut self, slot: Slot) {
+        let word = slot.index() / WORD_BITS;
+        let Some(bits) = self.words.get_mut(word) else { return };
+        *bits &= !bit(slot.index());
+        if *bits == 0 {
+            self.index[word / WORD_BITS] &= !bit(word);
+        }
+    }
+
+    /// Whether the set is empty.
+    pub fn is_empty(&self) -> bool {
+        self.index.iter().all(|bits| *bits == 0)
+    }
+
+    /// The slots in order.
+    pub fn iter(&self) -> impl Iterator<Item = Slot> {
+        let words = self.index.iter().enumerate().flat_map(|(word, bits)| ones(word, *bits));
+        words.flat_map(|word| ones(word, self.words[word])).map(|slot| Slot(slot as u16))
+    }
+
+    /// Empties the set, and returns its slots in order.
+    pub fn take(&mut self) -> SmallVec<[Slot; 32]> {
+        let mut slots = SmallVec::new();
+        let used = self.words.len().div_ceil(WORD_BITS);
+        for (position, bits) in self.index[..used].iter_mut().enumerate() {
+            for word in ones(position, std::mem::take(bits)) {
+                ones(word, std::mem::take(&mut self.words[word]))
+                    .for_each(|slot| slots.push(Slot(slot as u16)));
+            }
+        }
+        slots
+    }
+}
+
+impl fmt::Debug for SlotSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter()).finish()
+    }
+}
+
+/// The mask of a position within its word.
+fn bit(position: usize) -> u64 {
+    1 << (position % WORD_BITS)
+}
+
+/// The positions of the set bits of a word, counted from the start of the bitmap.
+fn ones(word: usize, mut bits: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let position = word * WORD_BITS + bits.trailing_zeros() as usize;
+        bits &= bits.checked_sub(1)?;
+        Some(position)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_behaves_like_a_sorted_set(
+            steps in prop::collection::vec((prop_oneof![60..70_u16, 4090..4100_u16, 65_530_u16..], any::<bool>()), 0..60),
+        ) {
+            let (mut set, mut model) = (SlotSet::default(), BTreeSet::new());
+            for (slot, inserts) in steps {
+                if inserts {
+                    set.insert(Slot(slot));
+                    model.insert(Slot(slot));
+                } else {
+                    set.remove(Slot(slot));
+                    model.remove(&Slot(slot));
+                }
+                prop_assert_eq!(set.is_empty(), model.is_empty());
+            }
+            prop_assert!(set.iter().eq(model.iter().copied()));
+            prop_assert!(set.take().into_iter().eq(model));
+            prop_assert!(set.is_empty() && set.words.iter().all(|bits| *bits == 0));
+        }
+    }
+}
