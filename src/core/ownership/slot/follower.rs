@@ -5,7 +5,6 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use crate::data::slot_data::{CommittedPublication, SlotData};
-use crate::slot::log::{ChangeTarget, UncommittedValues};
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::requests::delivery_frame;
@@ -14,6 +13,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::{Stamp, StampedChange};
 
 /// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
 /// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
@@ -21,6 +21,14 @@ use orbweb_protocol::time::Millis;
 const PENDING_MAX: usize = 16_384;
 /// With this replication factor, one follower is enough to commit a change: the owner is the other replica.
 pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
+
+/// The data that a follower marks as committed, once it knows that a change is.
+#[derive(Debug)]
+enum CommitTarget {
+    Stream(Channel, Position),
+    User(Channel, Box<StampedChange>),
+    Values(Stamp),
+}
 
 /// A follower's progress in the owner's replication log.
 #[derive(Debug)]
@@ -33,7 +41,7 @@ pub(crate) struct FollowerState {
     /// acknowledgement.
     delivered_after: u64,
     /// The changes that aren't known to be committed, by index.
-    pending: VecDeque<(u64, ChangeTarget)>,
+    pending: VecDeque<(u64, CommitTarget)>,
 }
 
 impl FollowerState {
@@ -56,8 +64,8 @@ impl FollowerState {
     /// Publications from the owner that may not be attached to this node's stream yet.
     pub(crate) fn pending_publications(&self) -> HashSet<(&Channel, Position)> {
         let targets = self.pending.iter().filter_map(|(_, target)| match target {
-            ChangeTarget::Stream(channel, position) => Some((channel, *position)),
-            ChangeTarget::User(..) | ChangeTarget::KeyOnly(..) | ChangeTarget::Values(_) => None,
+            CommitTarget::Stream(channel, position) => Some((channel, *position)),
+            CommitTarget::User(..) | CommitTarget::Values(_) => None,
         });
         targets.collect()
     }
@@ -74,11 +82,13 @@ impl FollowerState {
         self.index += 1;
         let target = match change {
             Change::Publish { channel, entry, .. } => {
-                ChangeTarget::Stream(channel.clone(), entry.publication.position())
+                CommitTarget::Stream(channel.clone(), entry.publication.position())
             }
-            Change::User { user, stamped, .. } => ChangeTarget::User(user.clone(), stamped.clone()),
+            Change::User { user, stamped, .. } => {
+                CommitTarget::User(user.clone(), stamped.clone().into())
+            }
             Change::Values { change, .. } => {
-                ChangeTarget::Values(UncommittedValues::new(change.clone(), self.index, Vec::new()))
+                CommitTarget::Values(Stamp { epoch: change.epoch, index: self.index })
             }
             _ => return,
         };
@@ -113,18 +123,17 @@ impl FollowerState {
         let committed = self.committed;
         self.pending.retain(|(index, target)| match target {
             _ if *index > committed => true,
-            ChangeTarget::Stream(channel, position) => {
+            CommitTarget::Stream(channel, position) => {
                 data.commit(channel, *position).is_none() && !data.has_removed(channel, *position)
             }
-            ChangeTarget::User(user, stamped) => {
+            CommitTarget::User(user, stamped) => {
                 data.commit_user(user, stamped);
                 false
             }
-            ChangeTarget::Values(waiting) => {
-                waiting.commit(data);
+            CommitTarget::Values(stamp) => {
+                data.values.existing_mut().into_iter().for_each(|table| table.commit(*stamp));
                 false
             }
-            ChangeTarget::KeyOnly(..) => false,
         });
         let excess = self.pending.len().saturating_sub(PENDING_MAX);
         self.pending.drain(..excess);
@@ -151,13 +160,13 @@ impl FollowerState {
         let new = self.pending.iter().filter(|(index, _)| *index > committed);
         let mut targets = new.map(|(_, target)| target);
         // Only the owner knows what to send for changes of users and values.
-        let is_deliverable = |target: &ChangeTarget| match target {
-            ChangeTarget::Stream(channel, _) => !awaits_position(slot, channel),
-            ChangeTarget::User(..) | ChangeTarget::KeyOnly(..) | ChangeTarget::Values(_) => false,
+        let is_deliverable = |target: &CommitTarget| match target {
+            CommitTarget::Stream(channel, _) => !awaits_position(slot, channel),
+            CommitTarget::User(..) | CommitTarget::Values(_) => false,
         };
         let before = out.frames.len();
-        let mut deliver = |target: &ChangeTarget| {
-            let ChangeTarget::Stream(channel, position) = target else { return false };
+        let mut deliver = |target: &CommitTarget| {
+            let CommitTarget::Stream(channel, position) = target else { return false };
             let Some(committed) = data.commit(channel, *position) else { return false };
             let CommittedPublication { previous, publication, operation } = committed;
             let position = Some(publication.position());
