@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::collections::btree_map;
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::{slice, vec};
 
 /// The map becomes a tree at this many entries, and a vector again at half as many.
@@ -187,6 +187,19 @@ impl<K: Ord, V> SmallMap<K, V> {
         };
         self.shrink();
         removed
+    }
+
+    /// Removes the entries in a range of keys, and passes their values to `removed`. A vector keeps its allocation.
+    pub fn remove_range(&mut self, keys: Range<K>, mut removed: impl FnMut(V)) {
+        match &mut self.0 {
+            Entries::Vector(vector) => vector
+                .extract_if(.., |(key, _)| keys.contains(key))
+                .for_each(|(_, value)| removed(value)),
+            Entries::Tree(tree) => {
+                tree.extract_if(keys, |_, _| true).for_each(|(_, value)| removed(value));
+                self.shrink();
+            }
+        }
     }
 
     /// Keeps only the entries for which `keep` is true.

@@ -326,6 +326,9 @@ impl ValueTable {
         if *committed {
             self.committed = self.committed.max(*stamp);
         }
+        if self.try_overwrite(snapshot, now) {
+            return;
+        }
         let part = value.as_ref().and_then(|value| value.collection.as_deref());
         match self.last(key).map(|last| last.stamp) {
             Some(known)
@@ -364,17 +367,48 @@ impl ValueTable {
         self.insert(key.clone(), last, value.is_some());
     }
 
+    /// The usual write: a small string replaces an earlier one. This needs one look-up, and moves no entry.
+    fn try_overwrite(&mut self, snapshot: &ValueSnapshot, now: Millis) -> bool {
+        let ValueSnapshot { key, stamp, value: Some(value), in_transaction, .. } = snapshot else {
+            return false;
+        };
+        let Some(last) = self.live.get_mut(key) else { return false };
+        if last.stamp >= *stamp || value.kind().is_some() || !last.can_overwrite(&value.bytes) {
+            return false;
+        }
+        let (size, fingerprint, deadline) =
+            (last.memory_size(key), last.fingerprint(key), last.deadline(key));
+        last.overwrite(*stamp, value, *in_transaction, now);
+        self.bytes = self.bytes + last.memory_size(key) - size;
+        self.keys_fingerprint =
+            self.keys_fingerprint.wrapping_sub(fingerprint).wrapping_add(last.fingerprint(key));
+        let new_deadline = last.deadline(key);
+        self.move_deadline(key, deadline, new_deadline);
+        true
+    }
+
+    /// Updates the expiry index and the number of keys with a TTL.
+    fn move_deadline(&mut self, key: &ValueKey, from: Option<Millis>, to: Option<Millis>) {
+        if from == to {
+            return;
+        }
+        if let Some(deadline) = to {
+            self.expiry_index.insert((deadline, key.clone()), ());
+            self.counts.get_or_default(key.space()).with_ttl += 1;
+        }
+        if let Some(deadline) = from {
+            self.expiry_index.remove(&(deadline, key.clone()));
+            self.counts.get_or_default(key.space()).with_ttl -= 1;
+        }
+    }
+
     fn insert(&mut self, key: ValueKey, last: LastChange, is_live: bool) {
         self.bytes += last.memory_size(&key);
         self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
         if is_live {
             self.count_collection(&key, &last, true);
-            let deadline = last.deadline(&key);
-            *self.counts.get_or_default(key.space()) +=
-                KeyCount { keys: 1, with_ttl: deadline.is_some().into() };
-            if let Some(deadline) = deadline {
-                self.expiry_index.insert((deadline, key.clone()), ());
-            }
+            self.counts.get_or_default(key.space()).keys += 1;
+            self.move_deadline(&key, None, last.deadline(&key));
             self.live.insert(key, last);
         } else {
             self.tombstone_index.insert((last.expires_at().unwrap_or(Millis(0)), key.clone()), ());
@@ -385,14 +419,8 @@ impl ValueTable {
     fn remove(&mut self, key: &ValueKey) -> Option<LastChange> {
         let last = if let Some(last) = self.live.remove(key) {
             self.count_collection(key, &last, false);
-            let deadline = last.deadline(key);
-            if let Some(count) = self.counts.get_mut(&key.space()) {
-                count.keys -= 1;
-                count.with_ttl -= u64::from(deadline.is_some());
-            }
-            if let Some(deadline) = deadline {
-                self.expiry_index.remove(&(deadline, key.clone()));
-            }
+            self.counts.get_or_default(key.space()).keys -= 1;
+            self.move_deadline(key, last.deadline(key), None);
             last
         } else {
             let last = self.tombstones.remove(key)?;

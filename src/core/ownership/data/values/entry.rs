@@ -76,6 +76,30 @@ impl LastChange {
         Self { content, ..Self::new(stamp, Bytes::new(), expires_at, false, now) }
     }
 
+    /// Whether the value is a string that [`Self::overwrite`] can replace with these bytes.
+    pub(super) fn can_overwrite(&self, bytes: &[u8]) -> bool {
+        matches!(self.content, Content::Copied(_)) && bytes.len() <= COPIED_BYTES_MAX
+    }
+
+    /// Replaces a small string with another. It keeps its allocation if their lengths are equal.
+    pub(super) fn overwrite(
+        &mut self,
+        stamp: Stamp,
+        value: &StoredValue,
+        in_transaction: bool,
+        now: Millis,
+    ) {
+        let new =
+            Self::new(stamp, Bytes::new(), value.ttl_ms.map(|ms| now + ms), in_transaction, now);
+        self.content = Content::Copied(match std::mem::replace(self, new).content {
+            Content::Copied(mut bytes) if bytes.len() == value.bytes.len() => {
+                bytes.copy_from_slice(&value.bytes);
+                bytes
+            }
+            _ => value.bytes[..].into(),
+        });
+    }
+
     /// When the value expires, or was deleted. For a queued job, when its reservation expires.
     pub(super) fn expires_at(&self) -> Option<Millis> {
         self.expiry.map(|expiry| Millis(expiry.get() - 1))

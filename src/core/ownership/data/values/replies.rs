@@ -96,11 +96,8 @@ impl ReplyCache {
     /// Removes a gateway's earlier operations.
     fn remove_before(&mut self, lowest_pending: OperationId) {
         let lower_bound = OperationId { number: 0, ..lowest_pending };
-        loop {
-            let first = self.by_operation.iter_after(&lower_bound).next().map(|(first, _)| *first);
-            let Some(first) = first.filter(|first| *first < lowest_pending) else { return };
-            self.bytes -= self.by_operation.remove(&first).map_or(0, |cached| cached.memory_size());
-        }
+        self.by_operation
+            .remove_range(lower_bound..lowest_pending, |cached| self.bytes -= cached.memory_size());
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
