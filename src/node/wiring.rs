@@ -305,7 +305,7 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
     state_machine.set_shards(config.client.threads());
     state_machine.set_value_settings(config.values.to_settings());
     state_machine.set_webhook_filter(config.webhook_event_filter());
-    SharedStateMachine::new(state_machine.into())
+    SharedStateMachine::new(state_machine)
 }
 
 /// Spawns the engine, and the tasks that work for it. Returns receivers for its progress and for the webhook events.

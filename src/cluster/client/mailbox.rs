@@ -1,6 +1,6 @@
 //! The bounded queues between the frontends and the engine. Only `EngineSender::push` waits for capacity.
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thiserror::Error;
 use tokio::sync::mpsc;
@@ -23,9 +23,31 @@ pub const ENGINE_MAILBOX_LEN: usize = OPERATIONS_MAX;
 /// parked requests (those buffered during the claim) resume, and each produces a reply and a delivery.
 pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
 
-/// The state machine behind a mutex. Only the engine modifies it or blocks on the lock. Others may read while it is
-/// unlocked.
-pub type SharedStateMachine = Arc<Mutex<StateMachine>>;
+/// The state machine behind a lock that readers share. Only the engine modifies it.
+#[derive(Clone, Debug)]
+pub struct SharedStateMachine(Arc<RwLock<StateMachine>>);
+
+impl SharedStateMachine {
+    /// Puts a state machine behind its lock.
+    pub fn new(machine: StateMachine) -> Self {
+        Self(Arc::new(RwLock::new(machine)))
+    }
+
+    /// Locks it for reading, unless the engine has the lock or waits for it.
+    pub fn try_read(&self) -> Option<RwLockReadGuard<'_, StateMachine>> {
+        self.0.try_read().ok()
+    }
+
+    /// Locks it for reading. This blocks the thread while the engine handles a batch of events.
+    pub fn read(&self) -> RwLockReadGuard<'_, StateMachine> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks it for the engine.
+    pub fn write(&self) -> RwLockWriteGuard<'_, StateMachine> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// The mailbox is full or its receiver was dropped. The event was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]

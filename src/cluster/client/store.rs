@@ -154,7 +154,7 @@ pub struct LocalReader {
 
 impl LocalReader {
     fn read(&self, key: &ValueKey) -> Option<ValueState> {
-        self.state_machine.try_lock().ok()?.try_read_value(key, (self.clock)())
+        self.state_machine.try_read()?.try_read_value(key, (self.clock)())
     }
 }
 
@@ -269,7 +269,7 @@ impl Store {
     /// Reads a key for a script that this node runs as the owner of its slot. It waits for the state machine's lock.
     pub fn value_for_script(&self, key: &ValueKey) -> Option<ValueState> {
         let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
-        Some(lock(state_machine).value_for_script(key, clock()))
+        Some(state_machine.read().value_for_script(key, clock()))
     }
 
     /// Passes the result of a script to the state machine, which then commits it.
@@ -280,7 +280,7 @@ impl Store {
 
     /// The memory that values use on this node.
     pub fn local_usage(&self) -> Option<ValueUsage> {
-        Some(lock(&self.inner.local.as_ref()?.state_machine).ownership().value_usage())
+        Some(self.inner.local.as_ref()?.state_machine.read().ownership().value_usage())
     }
 
     /// Runs a transaction. It completes once enough nodes store its changes.

@@ -30,7 +30,6 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ScriptJob, ValueKey, ValueQuery};
 use orbweb_runtime::log::span;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
-use orbweb_runtime::tasks::lock;
 use orbweb_transport::{PeerEvent, Peers};
 
 /// How many events are received from a queue at once. Their actions are executed before the next batch is received.
@@ -222,7 +221,7 @@ impl Engine {
     fn poll_events(&mut self, queues: &mut EventQueues, context: &mut Context<'_>) -> Poll<()> {
         queues.tick_due |= queues.tick.poll_tick(context).is_ready();
         while let Poll::Ready(Some(call)) = self.calls.poll_recv(context) {
-            call(&mut lock(&self.state_machine), (self.clock)());
+            call(&mut self.state_machine.write(), (self.clock)());
         }
         if queues.links_open && queues.frames.is_empty() {
             let events = &mut queues.from_links;
@@ -253,7 +252,7 @@ impl Engine {
     /// Handles one batch: first a tick if it is due, then each queue for up to one time slice.
     fn handle_batch(&self, queues: &mut EventQueues) -> BatchSummary {
         let mut actions = std::mem::take(&mut queues.actions);
-        let (mut machine, mut summary) = (lock(&self.state_machine), BatchSummary::default());
+        let (mut machine, mut summary) = (self.state_machine.write(), BatchSummary::default());
         if std::mem::take(&mut queues.tick_due) {
             machine.handle(Event::Tick, (self.clock)(), &mut actions);
         }
@@ -327,7 +326,7 @@ impl Engine {
 
     /// Reports the state machine's memory usage to the node, and updates the state machine's memory limit.
     fn update_memory_accounting(&self) {
-        let mut machine = lock(&self.state_machine);
+        let mut machine = self.state_machine.write();
         let usage = machine.usage();
         self.memory.set_used(MemoryCategory::Stored, usage.stored_bytes);
         self.memory.set_used(MemoryCategory::Pending, usage.queued_bytes);
@@ -337,7 +336,7 @@ impl Engine {
 
     /// Publishes a new status. `number` counts the periodic updates; 0 forces a complete one.
     fn update_status(&self, number: u64) {
-        let (machine, previous) = (lock(&self.state_machine), self.status.load());
+        let (machine, previous) = (self.state_machine.read(), self.status.load());
         let (slots_with_data, _) = machine.ownership().sizes();
         // This node's roles in the slots are recomputed after each promise.
         let same_roles = Arc::ptr_eq(&previous.owned_ranges, &machine.ownership().roles().ranges);

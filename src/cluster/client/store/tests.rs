@@ -44,7 +44,7 @@ fn sole_owner() -> SharedStateMachine {
     let request = Request { id, channel, options: ChannelOptions::default(), kind };
     machine.handle(Event::Request(request), NOW, &mut Vec::new());
     machine.handle(Event::Tick, NOW, &mut Vec::new());
-    SharedStateMachine::new(machine.into())
+    SharedStateMachine::new(machine)
 }
 
 #[test]
@@ -60,10 +60,12 @@ fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pend
         KeyGroups::default(),
     );
     let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key");
+    let other_reader = machine.read();
     let first = store.read(key.clone());
     let _second = store.read_after(Some(&first), key.clone(), true);
     assert_eq!(sender.queued(), 0);
-    let guard = lock(&machine);
+    drop(other_reader);
+    let guard = machine.write();
     let third = store.read(key.clone());
     drop(guard);
     assert_eq!(sender.queued(), 1);
@@ -103,7 +105,7 @@ fn a_member_fails_fast_after_a_prolonged_outage() {
         (EngineSender::channel(), Arc::<ClusterConditions>::default());
     let store =
         Store::new(sender, None, conditions.clone(), ShardId(0), SLOTS, KeyGroups::default());
-    let serving = ClusterState::clone(lock(&sole_owner()).ownership().cluster_state());
+    let serving = ClusterState::clone(sole_owner().read().ownership().cluster_state());
     let not_serving = ClusterState { serving: Serving::No, ..serving.clone() };
     let error = |me, cluster_state: &ClusterState, ms| {
         conditions.observe(Incarnation(me), cluster_state, Millis(ms));

@@ -15,9 +15,8 @@ mod removed;
 mod sized_map;
 mod snapshot;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::data::lazy_box::LazyBox;
 use crate::data::stream::Stream;
@@ -66,7 +65,7 @@ pub struct SlotData {
     /// Values and jobs. They have their own fingerprint.
     pub values: LazyBox<ValueTable>,
     /// The cached fingerprint of everything else, computed on demand.
-    digest: Cell<Option<u64>>,
+    digest: OnceLock<u64>,
 }
 
 /// A committed publication, ready for delivery.

@@ -1,6 +1,5 @@
 //! All slots of a node, and the work that is due for many of them at once.
-use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::cluster::departures::MissingDataWindow;
 use crate::cluster::ranges::{ranges, ranges_by_term};
@@ -44,7 +43,7 @@ pub struct Roles {
 pub(crate) struct Slots {
     states: Vec<SlotState>,
     /// The last count of the roles, if no role has changed since.
-    cached_roles: RefCell<Option<Roles>>,
+    cached_roles: OnceLock<Roles>,
     /// The slot at which the next expiry scan starts.
     expire_from: Slot,
     /// How many consecutive measurements of the data were skipped.
@@ -60,7 +59,7 @@ impl Slots {
         let (expire_from, connections_rechecked_at) = (Slot(0), Millis(0));
         Self {
             states,
-            cached_roles: RefCell::default(),
+            cached_roles: OnceLock::new(),
             expire_from,
             skipped_measurements: 0,
             connections_rechecked_at,
@@ -162,13 +161,12 @@ impl Slots {
 
     /// Counts this node's roles. `is_preferred_owner` returns whether this node is the preferred owner of a slot.
     pub(crate) fn roles(&self, is_preferred_owner: impl Fn(Slot) -> bool) -> Roles {
-        let mut cached_roles = self.cached_roles.borrow_mut();
-        cached_roles.get_or_insert_with(|| self.count_roles(is_preferred_owner)).clone()
+        self.cached_roles.get_or_init(|| self.count_roles(is_preferred_owner)).clone()
     }
 
     /// Invalidates the cached roles, because a role or the placement may have changed.
     pub(crate) fn invalidate_roles(&mut self) {
-        *self.cached_roles.get_mut() = None;
+        self.cached_roles.take();
     }
 
     fn count_roles(&self, is_preferred_owner: impl Fn(Slot) -> bool) -> Roles {

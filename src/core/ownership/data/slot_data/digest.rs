@@ -11,10 +11,10 @@ use orbweb_protocol::user::Stamp;
 impl SlotData {
     /// Returns the fingerprint. Equal content has the same fingerprint on every node.
     pub fn digest(&self) -> u64 {
-        let values = self.values.fingerprint();
-        if let Some(cached) = self.digest.get() {
-            return cached ^ values;
-        }
+        self.digest.get_or_init(|| self.digest_without_values()) ^ self.values.fingerprint()
+    }
+
+    fn digest_without_values(&self) -> u64 {
         let mut hash = Xxh3::new();
         for (channel, stream) in self.streams.iter() {
             hash.update(channel.as_str().as_bytes());
@@ -46,13 +46,11 @@ impl SlotData {
             let epoch = StreamEpoch { epoch, index };
             hash_position(&mut hash, Position { epoch, offset: 0 });
         }
-        let digest = hash.digest();
-        self.digest.set(Some(digest));
-        digest ^ values
+        hash.digest()
     }
 
     pub(super) fn invalidate_digest(&mut self) {
-        self.digest.set(None);
+        self.digest.take();
     }
 }
 

@@ -1,5 +1,4 @@
 //! The entry of a key in a value table. Its size is most of what a small value costs, so its fields are compact.
-use std::cell::Cell;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -46,7 +45,7 @@ pub(super) struct LastChange {
     /// See [`orbweb_protocol::peer::ValueSnapshot::in_transaction`].
     pub(super) in_transaction: bool,
     /// When the value was last written, or read on this node.
-    pub(super) used_at: Cell<UsedAt>,
+    pub(super) used_at: UsedAt,
 }
 
 impl LastChange {
@@ -62,7 +61,7 @@ impl LastChange {
             false => Content::Shared(Box::new(SharedContent::String(bytes))),
         };
         let expiry = expires_at.map(|at| NonZeroU64::MIN.saturating_add(at.0));
-        Self { stamp, content, expiry, in_transaction, used_at: Cell::new(UsedAt::new(now)) }
+        Self { stamp, content, expiry, in_transaction, used_at: UsedAt::new(now) }
     }
 
     /// A collection is never rolled back with a transaction, because it is merged member by member.
@@ -157,7 +156,7 @@ impl LastChange {
 
     /// Like [`Self::value`], but counts as a use of the key.
     pub(super) fn read(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
-        self.used_at.set(UsedAt::new(now));
+        self.used_at.set(now);
         self.value(key, now)
     }
 
