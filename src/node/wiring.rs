@@ -35,10 +35,10 @@ use orbweb_client::store::{LocalReader, Store};
 use orbweb_config::Config;
 use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_engine::{Engine, EngineHandle, LinkNotification, Progress};
+use orbweb_engine::{Engine, EngineHandle, Executor, LinkNotification, Outputs, Progress};
 use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
-use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig};
+use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig, Threads};
 use orbweb_gatewayworker::GatewayWorker;
 use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
@@ -167,8 +167,14 @@ pub(super) async fn start<L: Listener>(
     let (peers, membership) = joined.unzip();
 
     let links = (peers.clone(), peer_events);
-    let (progress, events) =
-        spawn_engine(&shared, (state_machine, &store), (mailbox, calls), links, shards, &mut tasks);
+    let (progress, events) = spawn_engine(
+        &shared,
+        (state_machine, &store),
+        (mailbox, calls),
+        links,
+        (shards, threads),
+        &mut tasks,
+    )?;
 
     let pending_queries = Arc::new(PendingQueries::default());
     let certificate = listener.certificate();
@@ -314,9 +320,9 @@ fn spawn_engine(
     (state_machine, store): (SharedStateMachine, &Store),
     (mailbox, calls): (mpsc::Receiver<Event>, EngineCalls),
     (peers, peer_events): (Option<Peers>, mpsc::Receiver<PeerEvent>),
-    shards: ShardMailboxes,
+    (shards, threads): (ShardMailboxes, Threads),
     tasks: &mut TaskSet,
-) -> (watch::Receiver<Progress>, mpsc::Receiver<EventBatch>) {
+) -> std::io::Result<(watch::Receiver<Progress>, mpsc::Receiver<EventBatch>)> {
     let config = &shared.config;
     let (progress, progress_rx) = watch::channel(Progress::default());
     let (webhook_sender, events) = mpsc::channel(BATCHES_MAX);
@@ -325,26 +331,33 @@ fn spawn_engine(
     tasks.spawn_critical("scripts", runner.run(script_jobs));
     let (expired_keys, expired) = mpsc::channel(EXPIRED_BATCHES_MAX);
     tasks.spawn_critical("expired keys", publish_expired_keys(expired, shared.bus.clone()));
-    let engine = Engine {
+    let outputs = Outputs {
         scripts,
         expired_keys,
-        state_machine,
-        mailbox,
-        calls,
         peers,
-        peer_events,
         shards: shards.into_senders(),
         notifications: shared.notifications.clone(),
         webhooks: config.has_webhooks().then_some(webhook_sender),
         disk_writer: shared.disk_wakeup.clone(),
         progress,
+    };
+    let executor = match threads {
+        Threads::Dedicated => Executor::with_thread(outputs)?,
+        Threads::Shared | Threads::FirstShared => Executor::inline(outputs),
+    };
+    let engine = Engine {
+        state_machine,
+        mailbox,
+        calls,
+        executor,
+        peer_events,
         status: shared.status.clone(),
         clock: shared.clocks.monotonic,
         memory: shared.memory.clone(),
         tracer: shared.tracer.clone(),
     };
     tasks.spawn_critical("engine", engine.run());
-    (progress_rx, events)
+    Ok((progress_rx, events))
 }
 
 /// Registers the metrics of the components that the node context has no handle to.

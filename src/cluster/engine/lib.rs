@@ -1,8 +1,11 @@
 //! The engine: the single task that runs the state machine. It receives events from the frontends' mailbox and frames
-//! from the links, and executes the resulting actions in order. Its only decision is when to yield, because gossip and
-//! links may share its thread.
+//! from the links, and passes the resulting actions to the [`Executor`]. Its only decision is when to yield, because
+//! gossip and links may share its thread.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+
+mod executor;
+mod outputs;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -12,27 +15,26 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use smallvec::SmallVec;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery, SharedStateMachine};
+use executor::ActionBatch;
+pub use executor::Executor;
+use orbweb_client::mailbox::SharedStateMachine;
 use orbweb_client::traces::Tracer;
-use orbweb_delivery::event::{
-    Action, ClaimEvent, ClaimStep, Event, OutgoingFrame, StateMachineStatus, TICK_MS,
-};
+use orbweb_delivery::event::{Event, StateMachineStatus, TICK_MS};
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::{PeerFrame, Query};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ScriptJob, ValueKey, ValueQuery};
-use orbweb_runtime::log::span;
+use orbweb_protocol::value::ValueQuery;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
-use orbweb_transport::{PeerEvent, Peers};
+use orbweb_transport::PeerEvent;
+pub use outputs::Outputs;
 
-/// How many events are received from a queue at once. Their actions are executed before the next batch is received.
+/// How many events are received from a queue at once.
 const EVENT_BATCH_SIZE: usize = 256;
 /// How long the engine serves one queue before it switches to the next, and how long it runs before it yields to other
 /// tasks on its thread. Most events take a few microseconds.
@@ -102,24 +104,10 @@ pub struct Engine {
     pub mailbox: mpsc::Receiver<Event>,
     /// Closures to run on the state machine.
     pub calls: mpsc::Receiver<EngineCall>,
-    /// The links to peers; `None` on a standalone node.
-    pub peers: Option<Peers>,
+    /// Executes the actions.
+    pub executor: Executor,
     /// Events from the links; closed on a standalone node.
     pub peer_events: mpsc::Receiver<PeerEvent>,
-    /// The gateway's shards and, last, the API's, in the order of their ids.
-    pub shards: Vec<ShardSender>,
-    /// Receives the link events that aren't for the state machine.
-    pub notifications: mpsc::Sender<LinkNotification>,
-    /// Receives webhook events for the backend; `None` if webhooks are off. The acknowledgement is [`Event::WebhooksAcked`].
-    pub webhooks: Option<mpsc::Sender<EventBatch>>,
-    /// Receives the scripts that this node must run, each with the current time. The response is [`Event::ScriptFinished`].
-    pub scripts: mpsc::Sender<(ScriptJob, Instant)>,
-    /// Receives the keys that have expired on this node as their owner.
-    pub expired_keys: mpsc::Sender<Vec<ValueKey>>,
-    /// Wakes the task that writes to the disk.
-    pub disk_writer: Arc<Notify>,
-    /// Reports the node's progress in joining or leaving.
-    pub progress: watch::Sender<Progress>,
     /// The state machine's status, updated several times a second.
     pub status: Arc<ArcSwap<StateMachineStatus>>,
     /// The clock.
@@ -143,12 +131,12 @@ struct EventQueues {
     searching: bool,
     from_links: Vec<PeerEvent>,
     from_mailbox: Vec<Event>,
-    /// Always empty between batches. It is kept to reuse its allocation.
-    actions: Vec<Action>,
+    /// The results of the current batch. It is kept to reuse its allocation.
+    results: ActionBatch,
 }
 
 impl EventQueues {
-    fn new(links_open: bool) -> Self {
+    fn new() -> Self {
         let mut tick = interval(Duration::from_millis(TICK_MS));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
@@ -156,17 +144,20 @@ impl EventQueues {
             tick_due: false,
             frames: VecDeque::new(),
             requests: VecDeque::new(),
-            links_open,
+            links_open: true,
             mailbox_closed: false,
             searching: false,
             from_links: Vec::new(),
             from_mailbox: Vec::new(),
-            actions: Vec::new(),
+            results: ActionBatch::default(),
         }
     }
 
     fn is_empty(&self) -> bool {
-        !self.tick_due && self.frames.is_empty() && self.requests.is_empty()
+        !self.tick_due
+            && self.frames.is_empty()
+            && self.requests.is_empty()
+            && self.results.is_empty()
     }
 }
 
@@ -183,7 +174,7 @@ struct BatchSummary {
 impl Engine {
     /// Runs until all senders of the mailbox are dropped.
     pub async fn run(mut self) {
-        let mut queues = EventQueues::new(self.peers.is_some());
+        let mut queues = EventQueues::new();
         let mut ticks = 0_u64;
         // When the engine handled its first event since it last yielded.
         let mut slice_start = None;
@@ -200,6 +191,7 @@ impl Engine {
             let tick_due = queues.tick_due;
             ticks += u64::from(tick_due);
             let BatchSummary { events, view_changed, time_span } = self.handle_batch(&mut queues);
+            self.executor.submit(&mut queues.results, events).await;
             if tick_due {
                 self.update_memory_accounting();
             }
@@ -230,7 +222,7 @@ impl Engine {
             {
                 queues.links_open = received > 0;
                 for event in queues.from_links.drain(..) {
-                    self.enqueue_link_event(event, &mut queues.frames);
+                    enqueue_link_event(event, &mut queues.frames, &mut queues.results);
                 }
             }
         }
@@ -251,15 +243,15 @@ impl Engine {
 
     /// Handles one batch: first a tick if it is due, then each queue for up to one time slice.
     fn handle_batch(&self, queues: &mut EventQueues) -> BatchSummary {
-        let mut actions = std::mem::take(&mut queues.actions);
+        let results = &mut queues.results;
         let (mut machine, mut summary) = (self.state_machine.write(), BatchSummary::default());
         if std::mem::take(&mut queues.tick_due) {
-            machine.handle(Event::Tick, (self.clock)(), &mut actions);
+            machine.handle(Event::Tick, (self.clock)(), &mut results.actions);
         }
         for queue in [&mut queues.frames, &mut queues.requests] {
             let mut started_at = None;
             while let Some(mut event) = queue.pop_front() {
-                self.divert_io_layer_frames(&mut event, &mut actions);
+                divert_io_layer_frames(&mut event, results);
                 // A new view changes which slots this node owns, and the status must show that at once.
                 summary.view_changed |= matches!(event, Event::ClusterState(_));
                 // The process can stall between two events, and the state machine must notice that.
@@ -268,9 +260,9 @@ impl Engine {
                 let spans = self.tracer.start_event_spans(&event, &machine);
                 match (event, queue.front()) {
                     (Event::Request(request), Some(Event::Request(_))) if !is_slice_over => {
-                        machine.handle_batched(request, now, &mut actions);
+                        machine.handle_batched(request, now, &mut results.actions);
                     }
-                    (event, _) => machine.handle(event, now, &mut actions),
+                    (event, _) => machine.handle(event, now, &mut results.actions),
                 }
                 spans.into_iter().for_each(|span| span.end(false));
                 summary.events += 1;
@@ -283,45 +275,12 @@ impl Engine {
         }
         if machine.is_searching() {
             let now = (self.clock)();
-            machine.handle(Event::ContinueSearch, now, &mut actions);
+            machine.handle(Event::ContinueSearch, now, &mut results.actions);
             summary.time_span =
                 summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));
         }
         queues.searching = machine.is_searching();
-        drop(machine);
-        for action in actions.drain(..) {
-            self.execute(action);
-        }
-        actions.shrink_to(EVENT_BATCH_SIZE);
-        queues.actions = actions;
         summary
-    }
-
-    fn enqueue_link_event(&self, event: PeerEvent, queue: &mut VecDeque<Event>) {
-        match event {
-            PeerEvent::Up { id, .. } => queue.push_back(Event::LinkUp(id.incarnation)),
-            PeerEvent::Down { id, .. } => queue.push_back(Event::LinkDown(id.incarnation)),
-            PeerEvent::Frames { from, frames } => {
-                let batches = split_frames(frames).into_iter();
-                queue.extend(batches.map(|frames| Event::Frames { from, frames }));
-            }
-            PeerEvent::Refused { by, reason, fatal } => {
-                if fatal {
-                    self.notify_node(LinkNotification::Refused(format!(
-                        "{by} refused this node: {reason}"
-                    )));
-                }
-            }
-        }
-    }
-
-    /// Passes the frames that aren't for the state machine to the node, after executing the actions of earlier frames.
-    fn divert_io_layer_frames(&self, event: &mut Event, actions: &mut Vec<Action>) {
-        let Event::Frames { from, frames } = event else { return };
-        for frame in frames.extract_if(.., |frame| frame.is_for_io_layer()) {
-            actions.drain(..).for_each(|action| self.execute(action));
-            self.notify_node(LinkNotification::Frame { from: *from, frame: frame.into() });
-        }
     }
 
     /// Reports the state machine's memory usage to the node, and updates the state machine's memory limit.
@@ -352,74 +311,30 @@ impl Engine {
         };
         self.status.store(Arc::new(status));
     }
+}
 
-    fn execute(&self, action: Action) {
-        match action {
-            Action::Send(outgoing) => self.send(&outgoing),
-            Action::Reply { to, reply } => {
-                if let Some(shard) = self.shards.get(usize::from(to.shard.0)) {
-                    shard.push(ShardMessage::Reply { number: to.number, reply });
-                }
-            }
-            Action::Deliver { shards, delivery } => {
-                let shared = SharedDelivery::new(delivery, shards.len());
-                for shard in shards {
-                    if let Some(shard) = self.shards.get(usize::from(shard.0)) {
-                        shard.push(ShardMessage::Deliver(shared.clone()));
-                    }
-                }
-            }
-            Action::Barrier { shard, inbox: channel, remote_id } => {
-                if let Some(shard) = self.shards.get(usize::from(shard.0)) {
-                    shard.push(ShardMessage::Barrier { channel, remote_id });
-                }
-            }
-            Action::DispatchWebhooks(batch) => {
-                // If the queue is full, the state machine dispatches the events again later.
-                if let Some(webhooks) = &self.webhooks
-                    && webhooks.try_send(batch).is_err()
-                {
-                    tracing::debug!("backend.events.delayed");
-                }
-            }
-            // Each slot has one script at a time, and the queue has room for all.
-            Action::RunScript(job) => drop(self.scripts.try_send((job, Instant::now()))),
-            Action::KeysExpired(keys) => {
-                if self.expired_keys.try_send(keys).is_err() {
-                    tracing::debug!("expired_keys.dropped");
-                }
-            }
-            Action::SyncJournal => self.disk_writer.notify_one(),
-            Action::Drained => self.progress.send_modify(|progress| progress.drained = true),
-            Action::CaughtUp => self.progress.send_modify(|progress| progress.caught_up = true),
-            Action::LogClaim(event) => log_claim(event),
+fn enqueue_link_event(event: PeerEvent, queue: &mut VecDeque<Event>, results: &mut ActionBatch) {
+    match event {
+        PeerEvent::Up { id, .. } => queue.push_back(Event::LinkUp(id.incarnation)),
+        PeerEvent::Down { id, .. } => queue.push_back(Event::LinkDown(id.incarnation)),
+        PeerEvent::Frames { from, frames } => {
+            let batches = split_frames(frames).into_iter();
+            queue.extend(batches.map(|frames| Event::Frames { from, frames }));
         }
-    }
-
-    fn send(&self, OutgoingFrame { to, lane, frame }: &OutgoingFrame) {
-        let Some(peers) = &self.peers else { return };
-        // The links count the frames that they drop. The state machines detect a loss by their sequence numbers.
-        if let Err(error) = peers.send(to, *lane, frame) {
-            tracing::error!(%error, "frame.not_encoded");
-        }
-    }
-
-    /// Drops the notification if the queue is full: a node whose request is lost retries.
-    fn notify_node(&self, notification: LinkNotification) {
-        if self.notifications.try_send(notification).is_err() {
-            tracing::debug!("link_news.dropped");
+        PeerEvent::Refused { by, reason, fatal } => {
+            if fatal {
+                results
+                    .notify(LinkNotification::Refused(format!("{by} refused this node: {reason}")));
+            }
         }
     }
 }
 
-fn log_claim(ClaimEvent { claim, step, slots }: ClaimEvent) {
-    let _claim = span::claim(claim).entered();
-    match step {
-        ClaimStep::Started => tracing::debug!(slots, "claim.started"),
-        ClaimStep::RejectedBy(node) => tracing::debug!(slots, by = ?node, "claim.rejected"),
-        ClaimStep::Won { elapsed_ms, is_complete } => {
-            tracing::debug!(slots, elapsed_ms, is_complete, "claim.won");
-        }
+/// Passes the frames that aren't for the state machine to the node, after the actions of earlier frames.
+fn divert_io_layer_frames(event: &mut Event, results: &mut ActionBatch) {
+    let Event::Frames { from, frames } = event else { return };
+    for frame in frames.extract_if(.., |frame| frame.is_for_io_layer()) {
+        results.notify(LinkNotification::Frame { from: *from, frame: frame.into() });
     }
 }
 
