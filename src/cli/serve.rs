@@ -30,13 +30,14 @@ pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -
     for warning in config.warnings().iter().chain(&env.warnings(&config)) {
         tracing::warn!(%warning, "config.questionable");
     }
-    let (threads, linger) = (thread_mode(&config), config.linger);
+    let (threads, workers, linger) =
+        (thread_mode(&config), worker_thread_count(&config), config.linger);
     let (flags, env) = (flags.clone(), env.clone());
     let load = Box::new(move || Ok(flags.load(&env)?.read_secrets()?));
     let node = crate::node::run(config, ConfigSource { load, set_log_level });
     if threads == Threads::Dedicated {
         let mut builder = runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(worker_thread_count()).enable_all().build();
+        let runtime = builder.worker_threads(workers).thread_name("worker").enable_all().build();
         let runtime = runtime.context("cannot start threads")?;
         let result = runtime.block_on(node);
         // A thread may be blocked on a hanging disk.

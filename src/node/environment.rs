@@ -244,7 +244,7 @@ impl NodeSockets {
 /// Chooses the threads that serve clients. Unless each shard has its own thread, [`Environment::bind`] must be called
 /// in a context that can spawn `!Send` tasks.
 pub fn thread_mode(config: &Config) -> Threads {
-    match (config.client.threads(), worker_thread_count()) {
+    match (config.client.threads(), worker_thread_count(config)) {
         (1, _) => Threads::Shared,
         (_, 1) => Threads::FirstShared,
         _ => Threads::Dedicated,
@@ -253,8 +253,11 @@ pub fn thread_mode(config: &Config) -> Threads {
 
 /// Returns the number of threads for the mesh and the state machines. Fewer are better: a message passes through
 /// several tasks, and each thread switch costs a wake-up.
-pub fn worker_thread_count() -> usize {
-    (available_parallelism().map_or(1, NonZero::get) / 2).max(1)
+pub fn worker_thread_count(config: &Config) -> usize {
+    match config.worker_threads {
+        0 => (available_parallelism().map_or(1, NonZero::get) / 2).max(1),
+        threads => threads.into(),
+    }
 }
 
 impl MeshSockets {

@@ -73,8 +73,8 @@ declare_settings! {
         /// unidirectional clients other than `EventSource`, and subscribers of channels without `recovery`.
         pub even_out_all: bool = false => reloadable;
         /// Number of threads that serve connections; 0 = one per core. With 1, the whole node runs on this thread and
-        /// uses at most one core. With fewer than 4 cores, the rest of the node runs on the first of these threads. The
-        /// first 1,000 clients share one thread unless it is busy, because that minimizes the CPU time per message.
+        /// uses at most one core. With one worker thread, the rest of the node runs on the first of these threads.
+        /// The first 1,000 clients share one thread unless it is busy, because that minimizes the CPU time per message.
         pub shards: u16 = 0 => allowed("a whole number from 0 to 1024"), check(|n| *n <= 1024);
         /// Whether clients may negotiate compression (`permessage-deflate`), for both directions. Saves bandwidth when
         /// messages are large or repetitive, and costs CPU: a node compresses each message once for all its clients.

@@ -65,6 +65,13 @@ def clean_environment():
     return {**kept, "RUST_BACKTRACE": "1", "NO_COLOR": "1", "ORBWEB_DRAIN_NOTICE": "0s"}
 
 
+def thread_settings(one_thread):
+    """With ORBWEB_E2E_CORES, every node has the threads that it would get on a machine with that many cores."""
+    if cores := int(os.environ.get("ORBWEB_E2E_CORES", "0")):
+        return {"ORBWEB_CLIENT_SHARDS": str(cores), "ORBWEB_WORKER_THREADS": str(cores // 2)}
+    return {"ORBWEB_CLIENT_SHARDS": "1"} if one_thread else {}
+
+
 class Node:
     """A node, running or not. Each start is a new incarnation."""
 
@@ -172,7 +179,7 @@ class Node:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                env=clean_environment() | ({"ORBWEB_CLIENT_SHARDS": "1"} if self.one_thread else {}),
+                env=clean_environment() | thread_settings(self.one_thread),
                 start_new_session=True,
             )
         return self
