@@ -12,7 +12,7 @@ use orbweb_client::store::ClusterConditions;
 use orbweb_client::traces::Tracer;
 use orbweb_config::Config;
 use orbweb_delivery::event::StateMachineStatus;
-use orbweb_engine::LinkNotification;
+use orbweb_engine::{BusyTime, LinkNotification};
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeId;
 use orbweb_runtime::memory::MemoryBudget;
@@ -27,6 +27,7 @@ pub(super) struct SharedHandles {
     pub(super) clocks: Clocks,
     pub(super) memory: MemoryBudget,
     pub(super) engine: EngineSender,
+    pub(super) engine_busy_time: Arc<BusyTime>,
     /// Carries messages between backend processes.
     pub(super) bus: Bus,
     /// Receives the link traffic that isn't for the state machines.

@@ -100,6 +100,7 @@ pub(super) async fn start<L: Listener>(
         memory,
         engine,
         notifications,
+        engine_busy_time: Arc::default(),
         status: Arc::default(),
         cluster_state: Arc::default(),
         conditions: Arc::default(),
@@ -191,7 +192,7 @@ pub(super) async fn start<L: Listener>(
         self_check.clone(),
     );
     let node_context = Arc::new(node_context);
-    let (metrics, hook_stats) = register_metrics(&node_context, &shared.bus, certificate.clone())?;
+    let (metrics, hook_stats) = register_metrics(&node_context, &shared, certificate.clone())?;
     if let Some(certificate) = &certificate {
         let certificate_watcher =
             clients::watch_files(config.client.tls.clone(), certificate.clone());
@@ -352,6 +353,7 @@ fn spawn_engine(
         executor,
         peer_events,
         status: shared.status.clone(),
+        busy_time: shared.engine_busy_time.clone(),
         clock: shared.clocks.monotonic,
         memory: shared.memory.clone(),
         tracer: shared.tracer.clone(),
@@ -363,11 +365,12 @@ fn spawn_engine(
 /// Registers the metrics of the components that the node context has no handle to.
 fn register_metrics(
     node_context: &LocalNodeContext,
-    bus: &Bus,
+    shared: &SharedHandles,
     certificate: Option<Arc<Certificate>>,
 ) -> anyhow::Result<(ApiMetrics, HookStats)> {
     let mut registry = node_context.registry_mut()?;
-    register(&mut registry, bus.clone());
+    register(&mut registry, shared.bus.clone());
+    register(&mut registry, shared.engine_busy_time.clone());
     register(&mut registry, certificate);
     Ok((ApiMetrics::register(&mut registry), HookStats::register(&mut registry)))
 }

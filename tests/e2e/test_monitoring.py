@@ -24,7 +24,7 @@ HOOK = '[[hooks]]\nname = "shop"\nurl = "http://127.0.0.1:9/"\n'
 # Only nodes that load certificates from files export these metrics.
 ONLY_WITH_FILES = {"orbweb_link_certificate_seconds_left", "orbweb_gateway_certificate_seconds_left"}
 # A busy machine alone can fire these alerts.
-LATENCY_ALERTS = {"OrbwebPublishSlow", "OrbwebDeliverySlow", "OrbwebThreadBehind"}
+LATENCY_ALERTS = {"OrbwebPublishSlow", "OrbwebDeliverySlow", "OrbwebThreadBehind", "OrbwebEngineBusy"}
 
 
 class Prometheus:

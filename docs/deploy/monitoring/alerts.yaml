@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: "a client thread of {{ $labels.instance }} fell behind and closed its connections"
           manual: docs/monitoring.md#orbwebthreadbehind
+      - alert: OrbwebEngineBusy
+        expr: rate(orbweb_engine_busy_seconds_total[5m]) > 0.6
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the engine of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
+          manual: docs/monitoring.md#orbwebenginebusy
       - alert: OrbwebMemoryShort
         expr: orbweb_memory_short == 1
         for: 1m

@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod busy_time;
 mod executor;
 mod outputs;
 
@@ -17,8 +18,9 @@ use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
+pub use busy_time::BusyTime;
 use executor::ActionBatch;
 pub use executor::Executor;
 use orbweb_client::mailbox::SharedStateMachine;
@@ -110,6 +112,8 @@ pub struct Engine {
     pub peer_events: mpsc::Receiver<PeerEvent>,
     /// The state machine's status, updated several times a second.
     pub status: Arc<ArcSwap<StateMachineStatus>>,
+    /// Counts the time that the engine works.
+    pub busy_time: Arc<BusyTime>,
     /// The clock.
     pub clock: fn() -> Millis,
     /// The node's memory accounting.
@@ -188,7 +192,7 @@ impl Engine {
             if queues.mailbox_closed && queues.requests.is_empty() {
                 return;
             }
-            let tick_due = queues.tick_due;
+            let (tick_due, started_at) = (queues.tick_due, Instant::now());
             ticks += u64::from(tick_due);
             let BatchSummary { events, view_changed, time_span } = self.handle_batch(&mut queues);
             self.executor.submit(&mut queues.results, events).await;
@@ -198,6 +202,7 @@ impl Engine {
             if view_changed || tick_due && ticks.is_multiple_of(STATUS_INTERVAL_TICKS) {
                 self.update_status(if view_changed { 0 } else { ticks / STATUS_INTERVAL_TICKS });
             }
+            self.busy_time.add(started_at.elapsed());
             // Shards may share this thread, and need time to drain their mailboxes.
             let slice_expired = |(first, last): (Millis, Millis)| {
                 last.since(*slice_start.get_or_insert(first)) >= TIME_SLICE_MS
@@ -213,7 +218,9 @@ impl Engine {
     fn poll_events(&mut self, queues: &mut EventQueues, context: &mut Context<'_>) -> Poll<()> {
         queues.tick_due |= queues.tick.poll_tick(context).is_ready();
         while let Poll::Ready(Some(call)) = self.calls.poll_recv(context) {
+            let started_at = Instant::now();
             call(&mut self.state_machine.write(), (self.clock)());
+            self.busy_time.add(started_at.elapsed());
         }
         if queues.links_open && queues.frames.is_empty() {
             let events = &mut queues.from_links;

@@ -7,6 +7,7 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder};
@@ -178,6 +179,11 @@ impl<const IS_GAUGE: bool> EncodeMetric for Atomic<IS_GAUGE> {
 /// Exports a number as a counter.
 pub fn counter(value: u64) -> ConstCounter {
     ConstCounter::new(value)
+}
+
+/// Exports a total time as a counter of seconds.
+pub fn seconds_counter(total: Duration) -> ConstCounter<f64> {
+    ConstCounter::new(total.as_secs_f64())
 }
 
 /// Exports a number or a `bool` as a gauge. The value saturates at `i64::MAX`.
