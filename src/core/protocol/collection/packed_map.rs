@@ -13,12 +13,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
 pub(super) use page::{Entry, read_varint, write_varint};
-use page::{PAGE_BYTES_MAX, Page};
+use page::{PAGE_BYTES_MAX, Page, key_prefix};
 
 /// The maximum number of children of a node.
 const CHILDREN_MAX: usize = 32;
 /// The memory of a page in addition to its entries: its node, its reference count and two allocations.
-const PAGE_OVERHEAD_BYTES: usize = 128;
+const PAGE_OVERHEAD_BYTES: usize = 136;
 
 /// The nodes that replace a node after a change.
 type Replacement = SmallVec<[Node; 3]>;
@@ -33,7 +33,7 @@ pub(super) struct PackedMap {
 #[derive(Clone)]
 enum Node {
     Page(Page),
-    Branch { children: Arc<Vec<Node>>, len: usize, bytes: usize },
+    Branch { children: Arc<Vec<Node>>, len: usize, bytes: usize, prefix: u64 },
 }
 
 // Queries.
@@ -53,14 +53,20 @@ impl PackedMap {
 
     /// The entry of a key, and its rank as a range. For a missing key, the range is empty and marks its place.
     pub(super) fn locate(&self, key: &[u8]) -> (Range<usize>, Option<Entry<'_>>) {
-        let (end, last) = self.seek(|other| other <= key);
+        let prefix = key_prefix(key);
+        let starts_before = |node: &Node| {
+            node.prefix().cmp(&prefix).then_with(|| node.first_key().cmp(key)).is_le()
+        };
+        let is_before =
+            |other: &[u8]| key_prefix(other).cmp(&prefix).then_with(|| other.cmp(key)).is_le();
+        let (end, last) = self.seek(starts_before, is_before);
         let entry = last.filter(|entry| entry.key == key);
         (end - usize::from(entry.is_some())..end, entry)
     }
 
     /// The number of keys for which `is_before` holds. They must precede all others.
     pub(super) fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        self.seek(is_before).0
+        self.seek(|node| is_before(node.first_key()), &is_before).0
     }
 
     /// The ranks of the keys from `first` to `last`, inclusive.
@@ -69,11 +75,15 @@ impl PackedMap {
         start..self.rank(|key| key <= last).max(start)
     }
 
-    /// Like [`Self::rank`], with the last of these entries.
-    fn seek(&self, is_before: impl Fn(&[u8]) -> bool) -> (usize, Option<Entry<'_>>) {
+    /// Like [`Self::rank`], with the last of these entries. `starts_before` is `is_before` of a node's first key.
+    fn seek(
+        &self,
+        starts_before: impl Fn(&Node) -> bool,
+        is_before: impl Fn(&[u8]) -> bool,
+    ) -> (usize, Option<Entry<'_>>) {
         let (mut nodes, mut rank) = (&self.nodes[..], 0);
         loop {
-            let index = nodes.partition_point(|node| is_before(node.first_key()));
+            let index = nodes.partition_point(&starts_before);
             let Some((node, earlier)) = nodes[..index].split_last() else { return (rank, None) };
             rank += earlier.iter().map(Node::len).sum::<usize>();
             match node {
@@ -222,7 +232,12 @@ fn splice_nodes(nodes: &mut Vec<Node>, ranks: Range<usize>, mut page: Option<Pag
 impl Node {
     fn branch(children: Arc<Vec<Self>>) -> Self {
         let len = children.iter().map(Self::len).sum();
-        Self::Branch { len, bytes: children.iter().map(Self::bytes).sum(), children }
+        Self::Branch {
+            len,
+            bytes: children.iter().map(Self::bytes).sum(),
+            prefix: children[0].prefix(),
+            children,
+        }
     }
 
     /// Distributes nodes evenly over as few branches as possible.
@@ -246,6 +261,14 @@ impl Node {
         match self {
             Self::Page(page) => page.size() + PAGE_OVERHEAD_BYTES,
             Self::Branch { bytes, .. } => *bytes,
+        }
+    }
+
+    /// The [`key_prefix`] of the first key. Reading that key would cost a cache miss on each level below this node.
+    fn prefix(&self) -> u64 {
+        match self {
+            Self::Page(page) => page.prefix(),
+            Self::Branch { prefix, .. } => *prefix,
         }
     }
 

@@ -13,6 +13,8 @@ pub(super) const PAGE_BYTES_MAX: usize = 1 << 10;
 pub(super) struct Page {
     bytes: Bytes,
     len: usize,
+    /// The [`key_prefix`] of the first key.
+    prefix: u64,
 }
 
 /// An entry that is borrowed from its page.
@@ -31,6 +33,11 @@ impl Entry<'_> {
 }
 
 impl Page {
+    fn new(bytes: Bytes, len: usize) -> Self {
+        let prefix = read_entry(&mut &bytes[..]).map_or(0, |(key, _)| key_prefix(key));
+        Self { bytes, len, prefix }
+    }
+
     /// A page of one entry, whose value is the concatenation of some parts.
     pub(super) fn of_entry(key: &[u8], value: &[&[u8]]) -> Self {
         let (value_len, mut lengths) =
@@ -39,7 +46,7 @@ impl Page {
         write_varint(value_len as u64, &mut lengths);
         let mut bytes = Vec::with_capacity(lengths.len() + key.len() + value_len);
         [&lengths[..], key].iter().chain(value).for_each(|part| bytes.extend_from_slice(part));
-        Self { bytes: bytes.into(), len: 1 }
+        Self::new(bytes.into(), 1)
     }
 
     /// Checks the framing of an untrusted page, but not the order of its keys.
@@ -49,7 +56,7 @@ impl Page {
             read_entry(&mut rest)?;
             len += 1;
         }
-        (len == 1 || len > 1 && bytes.len() <= PAGE_BYTES_MAX).then_some(Self { bytes, len })
+        (len == 1 || len > 1 && bytes.len() <= PAGE_BYTES_MAX).then(|| Self::new(bytes, len))
     }
 
     /// The number of entries.
@@ -60,6 +67,10 @@ impl Page {
     /// The size in bytes.
     pub(super) fn size(&self) -> usize {
         self.bytes.len()
+    }
+
+    pub(super) fn prefix(&self) -> u64 {
+        self.prefix
     }
 
     pub(super) fn bytes(&self) -> &Bytes {
@@ -75,7 +86,7 @@ impl Page {
 
     pub(super) fn joined(&self, right: &Self) -> Self {
         let bytes = [&self.bytes[..], &right.bytes].concat().into();
-        Self { bytes, len: self.len + right.len }
+        Self::new(bytes, self.len + right.len)
     }
 
     /// The pages that result from replacing some entries. If they don't fit into one page, the entries before and after
@@ -89,8 +100,7 @@ impl Page {
         let after = skip_entries(before, ranks.len());
         let before = &self.bytes[..self.size() - before.len()];
         let (middle, middle_len) = new.as_ref().map_or((&[][..], 0), |new| (&new.bytes, new.len));
-        let page =
-            |parts: &[&[u8]], len| (len > 0).then(|| Self { bytes: parts.concat().into(), len });
+        let page = |parts: &[&[u8]], len| (len > 0).then(|| Self::new(parts.concat().into(), len));
         let side =
             |bytes, len| if len == self.len { Some(self.clone()) } else { page(&[bytes], len) };
         let pages = match before.len() + middle.len() + after.len() {
@@ -101,6 +111,12 @@ impl Page {
         };
         pages.into_iter().flatten()
     }
+}
+
+/// The first eight bytes of a key, padded with zeros. If the prefixes of two keys differ, they have the keys' order.
+pub(super) fn key_prefix(key: &[u8]) -> u64 {
+    let padded = || std::array::from_fn(|index| key.get(index).copied().unwrap_or(0));
+    u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
 }
 
 fn skip_entries(mut bytes: &[u8], count: usize) -> &[u8] {
