@@ -93,10 +93,11 @@ async def test_workermans_queue(tmp_path: pathlib.Path) -> None:
 
 
 async def test_laravels_cache_tags() -> None:
-    async with redis_cluster(3) as c:
+    script = HERE / "php" / "laravel_queue.php"
+    async with redis_cluster(3) as c, started("php", script, "tags", c[0].redis_port) as process:
+        assert [await next_number(process) for _ in range(100)][-1] == 100
         c[2].kill()
-        async with started("php", HERE / "php" / "laravel_queue.php", "tags", c[0].redis_port) as process:
-            assert await asyncio.wait_for(process.wait(), 3 * DEADLINE_S) == 0
+        assert await asyncio.wait_for(process.wait(), 3 * DEADLINE_S) == 0
 
 
 async def test_the_default_layer_of_django_channels() -> None:

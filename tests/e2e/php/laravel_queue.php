@@ -2,7 +2,7 @@
 // Laravel's Redis queue and cache tags, from Debian's packages. Started as `laravel_queue.php ROLE PORT`.
 //   push  pushes a job for each line of its input, and prints the line if the push was acknowledged
 //   work  runs jobs as `queue:work` does, and prints the number of each
-//   tags  flushes a tagged cache, and throws if that fails
+//   tags  fills a tagged cache and prints each number, then flushes a tag, and throws if that fails
 
 use Illuminate\Cache\RedisStore;
 use Illuminate\Cache\Repository;
@@ -34,10 +34,12 @@ if ($argv[1] === 'tags') {
     $cache = new Repository(new RedisStore($redis, 'cache'));
     foreach (range(1, 1200) as $number) {
         $cache->tags(['people', $number % 2 ? 'odd' : 'even'])->put("person:$number", $number, 600);
+        echo "$number\n";
     }
     $cache->tags(['odd'])->flush();
-    $found = [$cache->tags(['people', 'odd'])->get('person:1'), $cache->tags(['people', 'even'])->get('person:2')];
-    exit($found === [null, '2'] ? 0 : throw new Exception(json_encode($found)));
+    $isCached = fn ($number) => $cache->tags(['people', $number % 2 ? 'odd' : 'even'])->has("person:$number");
+    $found = array_values(array_filter(range(1, 1200), $isCached));
+    exit($found === range(2, 1200, 2) ? 0 : throw new Exception(json_encode($found)));
 }
 while ($argv[1] === 'work' || ($line = fgets(STDIN)) !== false) {
     try {
