@@ -41,6 +41,15 @@ pub use replies::{REPLY_TTL_MS, ReplyCache};
 /// Keys in the order of a time.
 type DeadlineIndex = SmallMap<(Millis, ValueKey), ()>;
 
+/// A stored value that a step of a transaction starts from.
+pub(crate) struct StepInput {
+    pub(crate) value: StoredValue,
+    /// The size of the value, even if its bytes are omitted.
+    pub(crate) size: usize,
+    /// Whether a multi-key transaction wrote it.
+    pub(crate) in_transaction: bool,
+}
+
 /// The values and jobs of one slot, with the cached replies that depend on them.
 #[derive(Clone, Debug)]
 pub struct ValueTable {
@@ -184,12 +193,27 @@ impl ValueTable {
         self.look_up(key, now).0
     }
 
-    /// The value of a key, and whether a multi-key transaction wrote it.
-    pub fn value(&self, key: &ValueKey, now: Millis) -> (Option<StoredValue>, bool) {
-        let last = self.live.get(key);
-        let value = last.and_then(|last| last.read(key, now));
-        let in_transaction = value.is_some() && last.is_some_and(|last| last.in_transaction);
-        (value, in_transaction)
+    /// The value of a key.
+    pub fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
+        self.live.get(key)?.read(key, now)
+    }
+
+    /// The value of a key for a step of a transaction. Unless it `needs_bytes`, those of a string are omitted.
+    pub(crate) fn step_input(
+        &self,
+        key: &ValueKey,
+        needs_bytes: bool,
+        now: Millis,
+    ) -> Option<StepInput> {
+        let last = self.live.get(key)?;
+        last.used_at.set(now);
+        let ttl_ms = last.ttl_ms(key, now)?;
+        let value = match needs_bytes || last.collection().is_some() {
+            true => last.content(ttl_ms),
+            false => StoredValue::string(Bytes::new(), ttl_ms),
+        };
+        let size = last.collection().map_or_else(|| last.content_bytes(), |it| it.bytes());
+        Some(StepInput { value, size, in_transaction: last.in_transaction })
     }
 
     /// The current state of a key, if it is known to be committed.

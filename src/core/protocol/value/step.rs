@@ -280,6 +280,13 @@ impl ValueStep {
         }
     }
 
+    /// Whether the step sets or deletes the value without looking at its bytes.
+    pub fn is_blind_write(&self) -> bool {
+        matches!(self.edit, ValueEdit::Set(..) | ValueEdit::Delete)
+            && !matches!(self.condition, Condition::Equals(_))
+            && !self.return_previous
+    }
+
     /// Whether the step fails on a collection.
     pub fn needs_string(&self) -> bool {
         self.return_previous

@@ -59,7 +59,7 @@ impl PageBuilder<'_> {
             |key: &&ValueKey| ![KeySpace::UPLOADS, KeySpace::GROUP_MARKERS].contains(&key.space());
         for key in table.keys_after(after).filter(is_data) {
             self.add_members(key, None)?;
-            let string = table.value(key, self.now).0.filter(|value| value.kind().is_none());
+            let string = table.value(key, self.now).filter(|value| value.kind().is_none());
             let entry = string.map(|value| value_entry(key, value));
             self.add(entry, || Cursor::AfterValue {
                 key: key.clone(),
@@ -72,7 +72,7 @@ impl PageBuilder<'_> {
     /// Adds the members of a key's collection that follow a name.
     fn add_members(&mut self, key: &ValueKey, after: Option<&[u8]>) -> ControlFlow<Cursor> {
         let table = &self.data.values;
-        let value = table.collection(key).and_then(|_| table.value(key, self.now).0);
+        let value = table.collection(key).and_then(|_| table.value(key, self.now));
         let Some(StoredValue { collection: Some(collection), ttl_ms, .. }) = value else {
             return Continue(());
         };

@@ -177,12 +177,15 @@ impl LastChange {
 
     /// The current value, assuming that this isn't a tombstone.
     pub(super) fn value(&self, key: &ValueKey, now: Millis) -> Option<StoredValue> {
-        let ttl_ms = self.expires_at().map(|expires_at| expires_at.since(now));
-        let ttl_ms = match (ttl_ms, key.space()) {
-            (Some(0), KeySpace::Jobs) => None,
-            (Some(0), _) => return None,
-            (ttl_ms, _) => ttl_ms,
-        };
-        Some(self.content(ttl_ms))
+        Some(self.content(self.ttl_ms(key, now)?))
+    }
+
+    /// The TTL of the current value; `None` if it has expired.
+    pub(super) fn ttl_ms(&self, key: &ValueKey, now: Millis) -> Option<Option<u64>> {
+        match (self.expires_at().map(|expires_at| expires_at.since(now)), key.space()) {
+            (Some(0), KeySpace::Jobs) => Some(None),
+            (Some(0), _) => None,
+            (ttl_ms, _) => Some(ttl_ms),
+        }
     }
 }

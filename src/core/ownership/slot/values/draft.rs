@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::member_draft::MemberDraft;
+use crate::data::values::StepInput;
 use orbweb_protocol::collection::{Collection, CollectionOp, MemberStamp, OverBudget};
 use orbweb_protocol::peer::MemberBase;
 use orbweb_protocol::value::{
@@ -42,15 +43,9 @@ pub(super) enum Write {
 }
 
 impl Draft {
-    pub(super) fn new(stored: Option<StoredValue>) -> Self {
-        let stored_len = stored.as_ref().map(StoredValue::size_bytes);
-        Self {
-            is_replaced: stored.is_none(),
-            value: stored,
-            members: None,
-            suffix: Vec::new(),
-            stored_len,
-        }
+    pub(super) fn new(stored: Option<StepInput>) -> Self {
+        let (value, stored_len) = stored.map(|it| (it.value, it.size)).unzip();
+        Self { is_replaced: value.is_none(), value, members: None, suffix: Vec::new(), stored_len }
     }
 
     /// Replaces the value.

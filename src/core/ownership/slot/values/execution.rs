@@ -134,7 +134,7 @@ impl<'a> Execution<'a> {
                 (may_continue || outcome.rest().is_none()).then_some(outcome)
             }
             ValueEdit::CopyCollection(source) => {
-                let collection = table.value(source, now).0.and_then(|value| value.collection);
+                let collection = table.value(source, now).and_then(|value| value.collection);
                 let copied = collection.map(|collection| draft.copy(source, collection));
                 Some(StepOutcome::new(
                     copied.map_or(StepStatus::Skipped, |()| StepStatus::Done(0)),
@@ -146,7 +146,8 @@ impl<'a> Execution<'a> {
         if let Some(draft) = self.written.get_mut(&step.key) {
             return run(draft);
         }
-        let (value, in_transaction) = self.table.value(&step.key, self.now);
+        let value = self.table.step_input(&step.key, !step.is_blind_write(), self.now);
+        let in_transaction = value.as_ref().is_some_and(|it| it.in_transaction);
         if value.is_none() {
             self.remove_if_expired(&step.key);
         }
@@ -179,11 +180,12 @@ impl<'a> Execution<'a> {
 
     fn lease_job(&mut self, queue: &QueueName) -> Option<LeasedJob> {
         let key = self.table.next_job(queue, self.now)?.clone();
-        let job = self.table.state(&key, self.now).value?;
-        let leased = StoredValue::string(job.bytes.clone(), Some(JOB_LEASE_MS));
+        let job = self.table.step_input(&key, true, self.now)?;
+        let bytes = job.value.bytes.clone();
+        let leased = StoredValue::string(bytes.clone(), Some(JOB_LEASE_MS));
         let leased = Some(leased).filter(|_| !is_disabled(Rule::JobsAreLeased));
-        self.written.insert(key.clone(), Draft::new(Some(job.clone())).set(leased));
-        Some(LeasedJob { key, bytes: job.bytes })
+        self.written.insert(key.clone(), Draft::new(Some(job)).set(leased));
+        Some(LeasedJob { key, bytes })
     }
 
     /// How the writes change the size of the stored data; `None` if no step could have added any.

@@ -93,7 +93,7 @@ impl OwnedValues<'_, '_> {
                 (Response::Value(state), table.is_committed(key))
             }
             ValueQuery::Members(key, op) => {
-                let outcome = StepOutcome::of_page(op, table.value(key, cx.now).0.as_ref());
+                let outcome = StepOutcome::of_page(op, table.value(key, cx.now).as_ref());
                 (Response::Value(ValueResponse::Outcome(outcome)), table.is_committed(key))
             }
             ValueQuery::List { space, from, .. } => {

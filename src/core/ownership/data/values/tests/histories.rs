@@ -162,7 +162,7 @@ fn transact_on(table: &mut ValueTable, followers: &mut [&mut ValueTable], names:
 
 /// The term of the transaction that has written each key last.
 fn terms<const N: usize>(table: &ValueTable, names: [&str; N]) -> [Bytes; N] {
-    names.map(|name| table.value(&named(name), NOW).0.map(|it| it.bytes).unwrap_or_default())
+    names.map(|name| table.value(&named(name), NOW).map(|it| it.bytes).unwrap_or_default())
 }
 
 fn named(name: &str) -> ValueKey {
