@@ -44,7 +44,10 @@ const TIME_SLICE_MS: u64 = 2;
 /// Ticks between two status updates.
 const STATUS_INTERVAL_TICKS: u64 = 4;
 /// While all slots are fully replicated, one replication report is skipped for every this many slots that have data.
-const SLOTS_PER_SKIPPED_REPORT: u64 = 1_024;
+/// A report visits each of them, and messages wait meanwhile.
+const SLOTS_PER_SKIPPED_REPORT: u64 = 32;
+/// The maximum number of reports that are skipped in a row: about three seconds.
+const SKIPPED_REPORTS_MAX: u64 = 16;
 
 /// The node's progress in joining or leaving the cluster, as reported by the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -309,8 +312,8 @@ impl Engine {
         let is_stable = same_roles
             && previous.replication.is_fully_replicated()
             && previous.slots_claiming == 0;
-        let is_due = !is_stable
-            || number.is_multiple_of(1 + slots_with_data as u64 / SLOTS_PER_SKIPPED_REPORT);
+        let skipped = SKIPPED_REPORTS_MAX.min(slots_with_data as u64 / SLOTS_PER_SKIPPED_REPORT);
+        let is_due = !is_stable || number.is_multiple_of(1 + skipped);
         let status = if is_due {
             machine.status()
         } else {
