@@ -1,6 +1,6 @@
 //! Sans-I/O WebSocket framing (RFC 6455), server side. It decodes bytes into messages, and encodes messages into frames
 //! that any number of connections can share. It doesn't interpret the messages.
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use thiserror::Error;
 
 use orbweb_protocol::codes::DisconnectCode;
@@ -347,13 +347,15 @@ fn frame(opcode: u8, payload: &[u8]) -> Bytes {
 }
 
 fn frame_head(opcode: u8, payload: &[u8], tail_len: usize) -> Bytes {
-    let mut frame = BytesMut::with_capacity(HEADER_BYTES_MAX + payload.len());
-    put_header(&mut frame, opcode, payload.len() + tail_len);
-    frame.extend_from_slice(payload);
-    frame.freeze()
+    let mut header = [0; HEADER_BYTES_MAX];
+    let mut unused = &mut header[..];
+    put_header(&mut unused, opcode, payload.len() + tail_len);
+    let header_len = HEADER_BYTES_MAX - unused.len();
+    // `Bytes` needs a second allocation for a buffer with spare capacity.
+    [&header[..header_len], payload].concat().into()
 }
 
-fn put_header(frame: &mut BytesMut, opcode: u8, payload: usize) {
+fn put_header(frame: &mut impl BufMut, opcode: u8, payload: usize) {
     frame.put_u8(0x80 | opcode);
     match payload {
         short @ 0..=125 => frame.put_u8(short as u8),

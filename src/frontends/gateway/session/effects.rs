@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
 use super::{Context, DeliveryOptions, SubscriptionKind};
@@ -110,7 +111,7 @@ pub(crate) struct Effects {
     pub(crate) replies: Vec<u8>,
     /// The shared suffixes of large replies, each with the offset in `replies` at which it belongs.
     pub(crate) reply_suffixes: Vec<(usize, Bytes)>,
-    pub(crate) requests: Vec<OutboundRequest>,
+    pub(crate) requests: SmallVec<[OutboundRequest; 1]>,
     /// Calls to backends.
     pub(crate) backend_calls: Vec<BackendCall>,
     /// Subscriptions to start delivering. Their deliveries follow the replies.
