@@ -19,7 +19,7 @@ fuzz *options:
 sim *options:
     .ci/sim run {{ options }}
 
-# Measure a three-node cluster
+# Run a benchmark, such as `just bench failover`
 bench *options:
     tests/bench/measure {{ options }}
 

@@ -53,19 +53,6 @@ COLUMNS = {
         )
     },
 }
-# The panels of the plot: each has a title, and one curve per column.
-PANELS = {
-    "until all is home, s": ("start, s", "kill -9, s", "join, s"),
-    "CPU a node, ms": ("start, CPU a node, ms", "kill -9, CPU a node, ms", "join, CPU a node, ms"),
-    "datagrams of all nodes": ("kill -9, datagrams", "join, datagrams"),
-    "datagrams": (
-        "at rest, datagrams a node, 1/s",
-        "a publication, datagrams",
-        "a publication to every node, datagrams",
-    ),
-    "at rest, CPU a node, ms/s": ("at rest, CPU a node, ms/s",),
-    "links and memory of a node": ("links a node", "memory a node, PSS, MB"),
-}
 
 
 def datagrams():
@@ -258,32 +245,6 @@ def figure(found, column):
     return found
 
 
-def plot(sizes, file):
-    """Plots one panel for each kind of metric, against the number of nodes."""
-    # Only here: nothing else needs the library.
-    import matplotlib
-    from matplotlib.figure import Figure
-    from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
-
-    plain = FuncFormatter(lambda value, _: f"{value:g}")
-    # Keeps text as text in the SVG, and makes the output deterministic.
-    matplotlib.rcParams |= {"svg.fonttype": "none", "svg.hashsalt": "scale", "font.size": 9}
-    nodes = [figure(one, "nodes") for one in sizes]
-    picture = Figure(figsize=(10, 6), layout="constrained")
-    for axes, (title, columns) in zip(picture.subplots(2, 3).flat, PANELS.items(), strict=True):
-        for column in columns:
-            label = column.removesuffix(title).rstrip(", ") or column
-            axes.plot(nodes, [figure(one, column) for one in sizes], marker="o", label=label)
-        axes.set(title=title, xscale="log", yscale="log", xticks=nodes, xlabel="nodes")
-        for axis in (axes.xaxis, axes.yaxis):
-            axis.set_major_formatter(plain)
-            axis.set_minor_locator(NullLocator())
-        axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5)))
-        axes.grid(alpha=0.3)
-        axes.legend()
-    picture.savefig(file, format="svg", metadata={"Date": None})
-
-
 def sizes_of(text):
     """Parses the cluster sizes. The publish measurement needs at least three nodes."""
     sizes = [int(size) for size in text.split(",")]
@@ -306,12 +267,9 @@ def main():
     )
     text = "numbers of nodes [3,10,20]"
     arguments.add_argument("--sizes", type=sizes_of, default=[3, 10, 20], help=text)
-    arguments.add_argument("--plot", type=pathlib.Path, help="also draw the figures, as SVG")
     options = arguments.parse_args()
     found = asyncio.run(measure(options))
     print_results(found, [], options.json)
-    if options.plot:
-        plot(found["sizes"], options.plot)
 
 
 if __name__ == "__main__":

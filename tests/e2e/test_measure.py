@@ -15,30 +15,10 @@ from harness.node import BINARY
 COMMAND = pathlib.Path(__file__).parents[1] / "bench" / "measure"
 LATENCIES = r"p50 [\d.]+ ms, p99 [\d.]+ ms, max [\d.]+ ms"
 WAITS = r"p50 [\d.]+, p99 [\d.]+, max [\d.]+ ms of \d+ in [\d.]+ s"
-SECONDS = r"median [\d.]+ s, worst [\d.]+ s of 1"
 
 # Arguments → rows that the command must print: a name and a pattern for the result.
 RUNS = {
-    "--seconds 1 --rounds 1 --rate 500 --idle 1": [
-        ("publish → deliver, ephemeral, 500/s", LATENCIES),
-        ("publish → deliver, history, 500/s", LATENCIES),
-        ("CPU a message, ephemeral", r"publisher [\d.]+ µs, owner [\d.]+ µs, subscriber [\d.]+ µs"),
-        ("start → first message across nodes", SECONDS),
-        ("kill -9 → gone from every view", SECONDS),
-        ("idle, a node", r"[\d.]+ % of a core, [\d.]+ MB"),
-        ("machine", r"\d+ cores"),
-    ],
-    "copies --seconds 1 --rounds 1 --rate 500 --idle 1": [
-        (f"copies = {copies}, {figure}", value)
-        for copies in (1, 2, 3)
-        for figure, value in (
-            ("CPU of all nodes a publication", r"-?[\d.]+ µs"),
-            ("publish → acknowledge", LATENCIES),
-            ("publish → deliver", LATENCIES),
-        )
-    ],
     "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
-    "values --rounds 1 --idle 0 --clients 2 --keys 50": [("ms of failover", r"[\d.]+")],
     "collections --small 10 --large 100 --changes 50": [("ZADD, two nodes", r"[\d.]+ µs small.* bytes")],
     "keys --sizes 100,300 --idle 0": [
         ("300 keys: bytes for a key", r"-?\d+ for each replica, Redis -?\d+"),
@@ -55,33 +35,9 @@ RUNS = {
         ("publish → deliver, a node with no channels", LATENCIES),
         ("publish → deliver, a node with 50 channels", LATENCIES),
     ],
-    "reads --members 30 --publications 1000 --channels 1000 --seconds 1": [
-        *(
-            (f"publish → deliver, {load}", LATENCIES)
-            for load in (
-                "alone",
-                "all members ask for presence at once",
-                "one asks for presence_stats",
-                "one reads the last publication",
-            )
-        ),
-        ("the long history, page by page", r"all [\d.]+ s, first tenth [\d.]+ s, last tenth [\d.]+ s"),
-    ],
     "admission --clients 50 --storm 100 --seconds 1": [
         ("hard limit high: clients reached", "50"),
         ("100 clients at once", r"half in [\d.]+ s, all in [\d.]+ s, refused \{\}"),
-    ],
-    "idle --connections 40": [
-        (f"an idle connection, {kind}", r"-?\d+ bytes, -?[\d.]+ of a WebSocket one")
-        for kind in ("websocket", "http_stream", "sse", "uni_sse")
-    ],
-    "presence --members 12 --rounds 1": [
-        (f"{figure}, {kind}", value)
-        for figure, unit in (("come", "s"), ("go", "s"), ("cpu", "ms a member"), ("memory", "KB a member"))
-        for kind, value in (
-            ("Pusher", rf"-?[\d.]+ {unit}, (-?[\d.]+ of it|-)"),
-            ("Centrifuge SDK", rf"-?[\d.]+ {unit}"),
-        )
     ],
     "gatewayworker --sizes 1,2 --members 4 --rate 100 --seconds 1 --idle 1 --rounds 1 --connections 40": [
         *(
@@ -104,11 +60,6 @@ RUNS = {
         ("clients that a hook lets in", r"\d+ a second of 20"),
         ("events, with the subscriptions that make them", r"\d+ a second of 100, in \d+ requests"),
         ("events of publications, with these", r"\d+ a second of 100"),
-    ],
-    "admin --channels 999 --seconds 1 --rounds 1": [
-        *((figure, r"[\d.]+ ms") for figure in ("first list of the greatest", "find a channel")),
-        ("CPU of all nodes while nobody looks", r"[\d.]+ % of a core"),
-        *((f"more for each of 10 people while the page shows {page}", r"-?[\d.]+ %") for page in ("Top", "Cluster")),
     ],
     "disk --seconds 1 --rounds 1 --rate 200 --idle 1 --publications 500": [
         *(
@@ -203,20 +154,3 @@ async def test_the_scale_benchmark_reports_each_cluster_size(tmp_path):
         assert size["death"]["claims"] >= 1 and size["join"]["claims"] >= 1, size
         assert size["publication"]["datagrams"] > 1 and size["idle"]["bytes"] > 0, size
         assert size["publication_to_all"]["datagrams"] > 1, size
-
-
-@pytest.mark.hosts
-@pytest.mark.parametrize(
-    "load",
-    ["a hot channel", "a large room", "clients that read slowly or not", "a node with a slow link"],
-)
-async def test_the_noisy_neighbour_benchmark_reports_latencies(load, tmp_path):
-    file = tmp_path / "figures.json"
-    args = "isolation --rounds 1 --tries 1 --seconds 4 --json"
-    out, _ = await measure(*args.split(), str(file), "--load", load)
-    runs = json.loads(file.read_text())["runs"]
-    for name in runs:
-        for figure in ("acknowledge", "deliver"):
-            assert re.search(rf"^publish → {figure}, {name} +p50 [\d.]+ ms, p99 ", out, re.MULTILINE), out
-    kinds = {"alone", f"beside {load}", f"beside {load} in another cluster"}
-    assert set(runs) == kinds and all(run["messages"] > 0 for (run,) in runs.values()), runs

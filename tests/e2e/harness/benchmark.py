@@ -8,9 +8,9 @@ import pathlib
 import platform
 
 
-def parser(doc, command=""):
+def parser(doc, command):
     """A parser with the arguments that every benchmark has."""
-    arguments = argparse.ArgumentParser(prog=f"tests/bench/measure {command}".strip(), description=doc)
+    arguments = argparse.ArgumentParser(prog=f"tests/bench/measure {command}", description=doc)
     arguments.add_argument("--json", type=pathlib.Path, help="also write the figures to this file")
     return arguments
 
@@ -29,11 +29,6 @@ def machine():
         "system": platform.platform(),
         "load": round(os.getloadavg()[0], 2),
     }
-
-
-def steal_seconds():
-    """CPU steal time so far, in core-seconds: the time for which this virtual machine waited for the host's cores."""
-    return int(pathlib.Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def percentiles(values, digits=3, **shares):

@@ -11,11 +11,9 @@ from .settings import token
 LATENCY = os.environ.get("ORBWEB_LATENCY", str(BINARY.parent / "examples" / "latency"))
 
 
-async def latency(publisher, subscriber, channel, rate, seconds, by=()):
-    """Publish → deliver and publish → acknowledge latencies between two nodes, in microseconds. `by` is a prefix
-    for the client's command line."""
+async def latency(publisher, subscriber, channel, rate, seconds):
+    """Publish → deliver and publish → acknowledge latencies between two nodes, in microseconds."""
     process = await asyncio.create_subprocess_exec(
-        *by,
         LATENCY,
         publisher.ws,
         subscriber.ws,
