@@ -3,15 +3,18 @@
 #   docker build -t orbweb .
 #   docker run --rm -p 8000:8000 orbweb
 #
+# `--build-arg PROFILE=dist` adds profile-guided optimisation, and takes more than twice as long.
 # docs/deploy/compose.yaml starts three of them as one cluster.
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN .ci/release/dist
+ARG PROFILE=release
+RUN if [ "$PROFILE" = dist ]; then .ci/release/dist; else cargo build --profile "$PROFILE" --locked --package orbweb; fi \
+    && cp "target/$PROFILE/orbweb" /orbweb
 
 FROM debian:bookworm-slim
-COPY --from=build /src/target/dist/orbweb /usr/local/bin/orbweb
+COPY --from=build /orbweb /usr/local/bin/orbweb
 # For `data_dir`: mount a volume here.
 RUN install --directory --owner=10001 --group=10001 --mode=700 /var/lib/orbweb
 USER 10001:10001
