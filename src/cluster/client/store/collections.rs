@@ -1,4 +1,6 @@
 //! Work on collections that needs several requests, because no request may be large.
+use tokio::task::coop;
+
 use super::{Store, StoreError, StoreFuture};
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::collection::{
@@ -96,6 +98,7 @@ impl Store {
             {
                 for (name, value) in members {
                     collection.apply(&MemberChange::Put(name, value), MemberStamp::default());
+                    coop::consume_budget().await;
                 }
             }
             if collection.bytes() > bytes_max {

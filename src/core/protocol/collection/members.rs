@@ -14,6 +14,9 @@ use super::{
 };
 use crate::value::STEP_OVERHEAD_BYTES;
 
+/// The budget for one step of a removal: about 1,000 members. Removing a member costs far more than reading it.
+const REMOVAL_STEP_BYTES: usize = PAGE_BYTES / 8;
+
 /// The parts of each member that a read returns. The other part is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Parts {
@@ -285,7 +288,7 @@ fn remove_range(
         return Ok(());
     }
     if in_steps {
-        editor.limit(PAGE_BYTES);
+        editor.limit(REMOVAL_STEP_BYTES);
     }
     let members =
         editor.take_affordable(collection.range(ranks.clone(), false), |it| it.name.len());

@@ -95,7 +95,7 @@ fn a_large_removal_runs_in_steps_or_not_at_all() {
     while let Some(op) = next {
         (next, steps) = (run(&mut set, &op, stamp(1, 2)).output.rest, steps + 1);
     }
-    assert_eq!((steps, set.len(), set.at(0).map(|it| it.name)), (2, 1_000, Some(&b"14000"[..])));
+    assert_eq!((steps, set.len(), set.at(0).map(|it| it.name)), (11, 1_000, Some(&b"14000"[..])));
 }
 
 #[test]
