@@ -311,7 +311,8 @@ impl Engine {
         let same_roles = Arc::ptr_eq(&previous.owned_ranges, &machine.ownership().roles().ranges);
         let is_stable = same_roles
             && previous.replication.is_fully_replicated()
-            && previous.slots_claiming == 0;
+            && previous.slots_claiming == 0
+            && !machine.ownership().is_moving_replicas();
         let skipped = SKIPPED_REPORTS_MAX.min(slots_with_data as u64 / SLOTS_PER_SKIPPED_REPORT);
         let is_due = !is_stable || number.is_multiple_of(1 + skipped);
         let status = if is_due {

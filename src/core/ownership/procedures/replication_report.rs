@@ -64,6 +64,13 @@ impl Ownership {
         report
     }
 
+    /// Whether this node is leaving, or snapshots are due. Drains and readiness then need a current report.
+    pub fn is_moving_replicas(&self) -> bool {
+        self.orphans.is_leaving()
+            || !self.node.pending.needs_snapshot.is_empty()
+            || self.pending_snapshots.len() > 0
+    }
+
     /// Describes the replicas of an owned slot, for debugging.
     pub fn describe_replicas(&self, slot: Slot) -> String {
         let Some(log) = self.slots.get(slot).and_then(SlotState::log) else {
