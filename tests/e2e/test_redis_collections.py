@@ -159,6 +159,17 @@ async def test_collections_survive_a_restart_a_new_group_and_a_backup(tmp_path: 
         assert await client("TTL", "h") > 500
 
 
+async def test_a_merged_backup_changes_no_ttl_and_no_list_that_exists(tmp_path: pathlib.Path) -> None:
+    async with redis_cluster(1, more=FEW_SLOTS) as c:
+        (client,) = await connect(c)
+        long = [b"%80d" % n for n in range(20_000)]
+        await client.pipeline([["HSET", "h", "old", 1], ["EXPIRE", "h", 600], ["RPUSH", "l", *long]])
+        await backup.run("backup", tmp_path / "backup", c[0])
+        await client.pipeline([["DEL", "h", "l"], ["HSET", "h", "new", 2], ["RPUSH", "l", "x", "y"]])
+        assert "had data already" in await backup.run("restore", tmp_path / "backup", c[0], "--merge")
+        assert await client.pipeline([["HLEN", "h"], ["TTL", "h"], ["LLEN", "l"]]) == [2, -1, 2]
+
+
 async def test_a_stored_backup_with_each_type_is_restored() -> None:
     async with redis_cluster(1, more=FEW_SLOTS) as c:
         await backup.run("restore", pathlib.Path(__file__).parents[1] / "fixtures" / "backup-1-collections.orbweb", c[0])

@@ -1,7 +1,9 @@
 //! Decides which entries of a backup are restored, with which TTL, and in which place.
 use orbweb_protocol::backup::api::Write;
-use orbweb_protocol::backup::{Entry, fingerprint};
+use orbweb_protocol::backup::{Content, Entry, element_fingerprint, fingerprint};
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::collection::CollectionKind;
+use orbweb_protocol::value::ValueKey;
 
 /// The state of one pass over a backup. Times are Unix milliseconds; at time 0, no TTL has started to run.
 pub(super) struct Plan {
@@ -10,11 +12,13 @@ pub(super) struct Plan {
     jobs: u64,
     /// The channel, offset and fingerprint of the last publication.
     last: Option<(Channel, u64, u64)>,
+    /// The key and number of the last part of a list, and the fingerprint of its last element.
+    last_list: Option<(ValueKey, u64, u64)>,
 }
 
 impl Plan {
     pub(super) fn new(first_attempt_ms: u64) -> Self {
-        Self { first_attempt_ms, jobs: 0, last: None }
+        Self { first_attempt_ms, jobs: 0, last: None, last_list: None }
     }
 
     /// The write for the next entry, which was read from its cluster at `read_at_ms`; `None` if it has expired.
@@ -45,6 +49,15 @@ impl Plan {
                 let (offset, previous) = last.map_or((1, 0), |(_, offset, it)| (offset + 1, it));
                 self.last = Some((channel.clone(), offset, fingerprint(message)));
                 (offset, previous)
+            }
+            Entry::Value {
+                key, content: Content::Members(CollectionKind::List, elements), ..
+            } => {
+                let last = self.last_list.take().filter(|(last, ..)| last == key);
+                let (part, previous) = last.map_or((1, 0), |(_, part, it)| (part + 1, it));
+                self.last_list =
+                    elements.last().map(|it| (key.clone(), part, element_fingerprint(it)));
+                (part, previous)
             }
             _ => (0, 0),
         };

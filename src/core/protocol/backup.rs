@@ -15,5 +15,6 @@ mod owner;
 
 pub use entry::{Content, Entry, InvalidEntry};
 pub use owner::{
-    Cursor, ExportPage, ExportQuery, PAGE_BYTES, Restore, SMALL_SLOT_BYTES, fingerprint,
+    Cursor, ExportPage, ExportQuery, PAGE_BYTES, Restore, SMALL_SLOT_BYTES, element_fingerprint,
+    fingerprint,
 };

@@ -52,9 +52,11 @@ pub struct RestoreRequest {
 pub struct Write {
     /// The entry.
     pub entry: Entry,
-    /// The number of a job within the backup, or the new offset of a publication. Both start at 1.
+    /// The number of a job within the backup or of a part within its list, or the new offset of a publication. All
+    /// start at 1.
     pub number: u64,
-    /// For a publication, the [`fingerprint`](super::fingerprint) of its predecessor.
+    /// For a publication, the [`fingerprint`](super::fingerprint) of its predecessor. For a part of a list, the
+    /// [`element_fingerprint`](super::element_fingerprint) of the element before it.
     pub previous: u64,
 }
 

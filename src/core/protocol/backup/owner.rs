@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::Entry;
 use crate::channel::Channel;
 use crate::codes::ErrorCode;
+use crate::collection::Pair;
 use crate::ids::Slot;
 use crate::message::Message;
 use crate::user::UserChange;
@@ -111,4 +112,9 @@ impl Restore {
 /// Distinguishes a restored message from one that was published at the same offset.
 pub fn fingerprint(message: &Message) -> u64 {
     xxh3_64_with_seed(&message.data, message.time_ms)
+}
+
+/// Distinguishes a restored element of a list from one that was pushed.
+pub fn element_fingerprint((position, value): &Pair) -> u64 {
+    xxh3_64_with_seed(value, xxh3_64_with_seed(position, 0))
 }

@@ -1,18 +1,20 @@
 //! Turns the entries of a backup into operations. The owners log and replicate them like the writes of clients.
+mod members;
+
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, TryStreamExt as _, iter};
 
 use crate::Api;
 use crate::error::ApiError;
+use members::CollectionPart;
 use orbweb_delivery::event::RequestKind;
 use orbweb_protocol::backup::api::{RestoreRequest, RestoreResponse, WRITES_MAX, Write};
 use orbweb_protocol::backup::{Content, Entry, Restore};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
-use orbweb_protocol::collection::{CollectionKind, CollectionOp, MemberOp, Pair};
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::peer::OperationBody;
 use orbweb_protocol::user::{Stamp, UserChange};
-use orbweb_protocol::value::{Condition, Transaction, Ttl, ValueEdit, ValueKey, ValueStep};
+use orbweb_protocol::value::{Condition, Ttl, ValueEdit, ValueKey, ValueStep};
 
 /// How many operations are pending at once. They are sent in order, so a stream keeps its order.
 const OPERATIONS_AT_ONCE: usize = 256;
@@ -27,8 +29,14 @@ impl Api {
         }
         let checked = writes.iter().try_for_each(|write| write.entry.check());
         checked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
+        let continues_list =
+            |write: &Write| matches!(write.entry, Entry::Value { .. }) && write.number > 1;
+        let (later_parts, writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(continues_list);
         let results = iter(writes).map(|write| self.add_entry(backup, write));
-        let added: Vec<bool> = results.buffered(OPERATIONS_AT_ONCE).try_collect().await?;
+        let mut added: Vec<bool> = results.buffered(OPERATIONS_AT_ONCE).try_collect().await?;
+        for write in later_parts {
+            added.push(self.add_entry(backup, write).await?);
+        }
         Ok(RestoreResponse { skipped: added.iter().filter(|is_added| !**is_added).count() as u64 })
     }
 
@@ -40,7 +48,15 @@ impl Api {
                 return self.add_value(key, bytes, ttl_ms.map_or(Ttl::Infinite, Ttl::Ms)).await;
             }
             Entry::Value { key, content: Content::Members(kind, members), ttl_ms } => {
-                return self.add_members(key, kind, members, ttl_ms).await;
+                let (store, previous) = (&self.values.0, (number > 1).then_some(previous));
+                let part = CollectionPart {
+                    key: store.groups().place(key),
+                    kind,
+                    members,
+                    ttl_ms,
+                    previous,
+                };
+                return Ok(part.add_to(store).await?);
             }
             Entry::Job { queue, bytes } => {
                 // No owner has term 0, so restored jobs precede all jobs that the cluster has accepted itself.
@@ -67,37 +83,6 @@ impl Api {
         let key = self.values.0.groups().place(key);
         let step = ValueStep::new(key, ValueEdit::Set(bytes, ttl)).only_if(Condition::Absent);
         Ok(self.values.0.run_step(step).await?.is_done())
-    }
-
-    /// Adds the members that a collection lacks, and its TTL unless it has one.
-    async fn add_members(
-        &self,
-        key: ValueKey,
-        kind: CollectionKind,
-        members: Vec<Pair>,
-        ttl_ms: Option<u64>,
-    ) -> Result<bool, ApiError> {
-        let store = &self.values.0;
-        let key = store.groups().place(key);
-        let mut transaction = Transaction::from(ValueStep::new(
-            key.clone(),
-            CollectionOp::Any(kind, MemberOp::Insert(members)).into(),
-        ));
-        if let Some(ttl_ms) = ttl_ms {
-            if store
-                .read_after(None, key.clone(), false)
-                .await?
-                .value
-                .is_some_and(|it| it.kind() != Some(kind))
-            {
-                return Ok(false);
-            }
-            let has_no_ttl = Condition::TtlWithin { min_ms: u64::MAX, max_ms: u64::MAX };
-            transaction
-                .steps
-                .push(ValueStep::new(key, ValueEdit::SetTtl(Ttl::Ms(ttl_ms))).only_if(has_no_ttl));
-        }
-        Ok(store.run(transaction).await?.is_some_and(|outcomes| outcomes[0].is_done()))
     }
 
     async fn send_restore(
