@@ -41,7 +41,7 @@ pub(super) fn backup(flags: &BackupFlags, env: &ProcessEnv, out: &mut dyn Write)
     let file = PartialFile::create(&flags.file).with_context(failed)?;
     let cluster = flags.cluster.connect(env).with_context(failed)?;
     let changed_slots = copy_entries(&cluster, file.handle()).with_context(failed)?;
-    let data_loss = cluster.possible_data_loss().with_context(failed)?;
+    let data_loss = cluster.possible_data_loss(0).with_context(failed)?;
     let contents = Contents::verify(file.handle()).with_context(failed)?;
     file.persist().with_context(failed)?;
     writeln!(out, "wrote {name}, {} bytes: {}", contents.file_bytes, contents.counts)?;

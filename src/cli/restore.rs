@@ -20,7 +20,9 @@ use super::backup::progress::Progress;
 use crate::cli::CommandResult;
 use marker::Marker;
 use orbweb_config::ProcessEnv;
+use orbweb_protocol::backup::Entry;
 use orbweb_protocol::backup::api::{BATCH_BYTES, BackupRequest, RestoreRequest, WRITES_MAX};
+use orbweb_protocol::value::KeySpace;
 use orbweb_runtime::files::open_file;
 use plan::Plan;
 
@@ -90,7 +92,7 @@ pub(super) fn restore(
     let restored = marker.set_if_absent(clock()).and_then(|first_attempt_ms| {
         let restored =
             copy_entries(&file, &contents, Plan::new(first_attempt_ms), clock, &cluster)?;
-        if let Some(cause) = cluster.possible_data_loss()? {
+        if let Some(cause) = cluster.possible_data_loss(cluster.abandoned_at_start())? {
             bail!(cause);
         }
         marker.remove().map(|()| restored)
@@ -134,12 +136,17 @@ fn has_data(cluster: &Cluster) -> anyhow::Result<bool> {
     let mut next = Some(BackupRequest::default());
     while let Some(request) = next {
         let response = cluster.export(&request)?;
-        if !response.entries.is_empty() {
+        if !response.entries.iter().all(is_internal) {
             return Ok(true);
         }
         next = response.next;
     }
     Ok(false)
+}
+
+/// Whether nodes store an entry for themselves, such as a script that an application loads when it starts.
+fn is_internal(entry: &Entry) -> bool {
+    matches!(entry, Entry::Value { key, .. } if matches!(key.space(), KeySpace::Database(KeySpace::DATABASES..)))
 }
 
 /// Sends the entries in batches. A batch is committed before the next one is sent.

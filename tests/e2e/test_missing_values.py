@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+import pathlib
 from typing import Any
 
 import pytest
-from harness import API_KEY, Cluster, Node, eventually
+from harness import API_KEY, Cluster, Node, backup, eventually
 from harness.node import orbweb
 from harness.redis import RedisClient, RedisError, redis_cluster
 
@@ -64,6 +65,27 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned
 
         await eventually(has_recovered, what="the slots go on")
         assert await send(queried, [("SET", refused[0], "new")]) == ["OK"]
+
+
+async def test_a_backup_replaces_the_values_of_lost_replicas(tmp_path: pathlib.Path) -> None:
+    async with redis_cluster(5, peers=True, more="slots = 256") as c:
+
+        async def all_written() -> bool:
+            return await send(c[0], [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)
+
+        async def has_resumed() -> bool:
+            states = ("owned", "values_waiting", "values_abandoned")
+            owned, waiting, abandoned = [sum([await it.counter(f"orbweb_slot_{state}") for it in c.running]) for state in states]
+            return owned == 256 and not waiting and abandoned > 0
+
+        await eventually(all_written)
+        await backup.run("backup", tmp_path / "backup", c[0])
+        for node in c.nodes[3:]:
+            node.kill()
+        await eventually(has_resumed, 60)
+        assert (await send(c[0], [("DBSIZE",)]))[0] < len(KEYS)
+        await backup.run("restore", tmp_path / "backup", c[0], "--merge")
+        assert await has_all(c[0])
 
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:

@@ -172,5 +172,7 @@ async def test_a_merged_backup_changes_no_ttl_and_no_list_that_exists(tmp_path: 
 
 async def test_a_stored_backup_with_each_type_is_restored() -> None:
     async with redis_cluster(1, more=FEW_SLOTS) as c:
+        # A cluster with only a script counts as empty.
+        await (await connect(c))[0]("SCRIPT", "LOAD", "return 1")
         await backup.run("restore", pathlib.Path(__file__).parents[1] / "fixtures" / "backup-1-collections.orbweb", c[0])
         assert await (await connect(c))[0].pipeline(READ) == FILLED

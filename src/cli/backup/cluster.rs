@@ -85,11 +85,19 @@ impl Cluster {
         (copies as usize).min(self.nodes.len()).max(1)
     }
 
-    /// Why the cluster may have lost data that it had when the command started, or earlier.
-    pub(in crate::cli) fn possible_data_loss(&self) -> anyhow::Result<Option<String>> {
+    /// How many slots had resumed without their data when the command started.
+    pub(in crate::cli) fn abandoned_at_start(&self) -> u32 {
+        MissingSlots::sum(self.nodes.iter().filter_map(|it| it.missing_values.as_ref())).abandoned
+    }
+
+    /// Why the cluster may have lost data, apart from that of this many abandoned slots.
+    pub(in crate::cli) fn possible_data_loss(
+        &self,
+        known_abandoned: u32,
+    ) -> anyhow::Result<Option<String>> {
         let ClusterStatus { nodes } = serde_json::from_value(self.call("status", &json!({}))?)?;
         let missing = MissingSlots::sum(nodes.iter().filter_map(|it| it.missing_values.as_ref()));
-        if missing.abandoned > 0 {
+        if missing.abandoned > known_abandoned {
             let names = missing.node_names();
             return Ok(Some(format!(
                 "slots have resumed without the data on {names}; see `orbweb status`"
