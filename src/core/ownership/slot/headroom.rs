@@ -87,13 +87,13 @@ impl MemoryUsage {
             (self.breakdown.values + after.values as u64).saturating_sub(before.values as u64);
     }
 
-    /// Recomputes the headroom. If a member or a zone fails, the others take over its replicas, so memory is reserved
-    /// for that: at most half.
+    /// Recomputes the headroom.
     pub(crate) fn update_headroom(&mut self, cluster: &ClusterState, values_max: Option<u64>) {
-        let members = (cluster.view.len() - cluster.view.standby().len()) as u64;
-        let survivors = members.saturating_sub(cluster.failure_domain_len() as u64);
-        let max = match members > u64::from(cluster.copies) {
-            true => self.max_bytes / members * survivors.max(members.div_ceil(2)),
+        let (members, standby) = (cluster.view.len(), cluster.view.standby().len());
+        let max = match members - standby > usize::from(cluster.copies) {
+            true => {
+                without_reserve(self.max_bytes, (members, standby), cluster.failure_domain_len())
+            }
             false => self.max_bytes,
         };
         self.values_max_bytes = values_max.unwrap_or(max / 4 * VALUES_SHARE).min(max);
@@ -102,6 +102,14 @@ impl MemoryUsage {
         self.headroom =
             self.headroom.updated(self.stored_bytes + self.queued_bytes, max).max(of_values);
     }
+}
+
+/// If some members fail together, the others take over their replicas, so memory is reserved for that: at most half.
+/// The replicas of members on standby use this reserve. Returns the rest of `bytes`.
+fn without_reserve(bytes: u64, (members, standby): (usize, usize), may_fail: usize) -> u64 {
+    let survivors = members.saturating_sub(may_fail).max(members.div_ceil(2));
+    let active = members - standby;
+    bytes / active as u64 * survivors.min(active) as u64
 }
 
 /// The memory usage of this node, and the headroom of its peers.
@@ -207,5 +215,20 @@ impl OwnedSlot<'_> {
         let result = update(data);
         node.memory.usage.record_resize(data, before);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_reserve;
+
+    #[test]
+    fn a_cluster_holds_as_much_data_while_a_member_is_on_standby() {
+        for (members, may_fail, capacity) in [(4, 1, 1_800), (6, 2, 2_400), (6, 4, 1_800)] {
+            for standby in [0, 1] {
+                let of_each = without_reserve(600, (members, standby), may_fail);
+                assert_eq!(of_each * (members - standby) as u64, capacity);
+            }
+        }
     }
 }
