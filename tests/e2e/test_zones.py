@@ -40,3 +40,13 @@ async def test_a_lost_zone_is_reported_until_its_nodes_are_replaced_or_forgotten
 
         await c.add(args=("--set", "zone=b"))
         await eventually(lambda: status_has("zone b: n5", without="warning"))
+
+
+async def test_zones_may_use_different_congestion_controls() -> None:
+    async with cluster(0) as c:
+        for zone, algorithm in (("a", "cubic"), ("b", "bbr")):
+            await c.add(args=("--set", f"zone={zone}", "--set", f"congestion_control={algorithm}"))
+        await c.wait_healthy()
+        for writer, reader in ((c[0], c[1]), (c[1], c[0])):
+            await writer.call("value_set", key="large", value=writer.name * 100_000)
+            assert (await reader.call("value_get", key="large"))["value"] == writer.name * 100_000
