@@ -186,6 +186,12 @@ mod tests {
         }
     }
 
+    /// Two of five nodes crash while a third, a seed, is leaving.
+    #[test]
+    fn slots_resume_when_a_leaving_seed_has_restarted() {
+        run(Scenario::Values, 533, 0).expect("all jobs are delivered");
+    }
+
     /// A node loses its claim while it pulls a table, and so refuses the table.
     #[test]
     fn refused_values_are_not_written_to_the_disk() {

@@ -5,8 +5,8 @@ use orbweb_ownership::quorum::{Names, Quorum, QuorumObservation};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::Millis;
 
-use super::{SimEvent, World};
-use crate::membership::{MemberInfo, leaving, node_id, view};
+use super::{Node, SimEvent, World};
+use crate::membership::{MemberInfo, State, leaving, node_id, view};
 
 /// The quorum of one node.
 #[derive(Default)]
@@ -27,7 +27,8 @@ impl MajorityState {
 
 impl World {
     /// Slots wait forever for a replica whose node has left the cluster. Like an operator, this starts the nodes that
-    /// the status names, and the absent seeds.
+    /// the status names, and the absent seeds. A seed that is leaving counts as absent, and may itself wait for these
+    /// slots. It exits first, as a real node does at `drain_timeout`.
     pub(super) fn restart_awaited_nodes(&mut self) {
         let reports = self.nodes.values().map(|node| node.machine.ownership().missing_values());
         let reports: Vec<_> = reports.filter(|report| report.waiting > 0).collect();
@@ -38,6 +39,16 @@ impl World {
             let name = node_id(number, 0).name.to_string();
             reports.iter().any(|report| report.nodes.contains(&name))
         };
+        let is_stuck = |node: &&Node| {
+            node.state == State::Leaving
+                && is_named(node.number)
+                && node.machine.ownership().roles().owned == 0
+        };
+        let stuck = self.nodes.values().filter(is_stuck).map(|node| node.id.incarnation);
+        for node in stuck.collect::<Vec<_>>() {
+            self.log(format_args!("{node:?} reaches its drain timeout"));
+            self.remove_node(node);
+        }
         // Nodes that joined during the run have numbers above those of the seeds.
         for number in 0..self.config.nodes + self.nodes.len() + self.dead.len() {
             if number < self.config.nodes || is_named(number) {
