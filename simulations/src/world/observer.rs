@@ -141,7 +141,14 @@ impl World {
         let cluster = ownership.cluster_state();
         let is_preferred_owner =
             cluster.placement.preferred_owner(slot) == Some(me) && cluster.serving.is_allowed();
-        if !is_preferred_owner || ownership.replication_report().repairable > 0 {
+        let report = ownership.replication_report();
+        // An owner in the minority can copy a slot before it notices the partition, but can't register these replicas.
+        let is_in_minority =
+            self.config.majority && 2 * self.nodes_on_side_of(owner).count() <= self.nodes.len();
+        if !is_preferred_owner
+            || report.repairable > 0
+            || is_in_minority && report.under_replicated > 0
+        {
             return None;
         }
         let replicas = cluster.designated_replicas(slot);
