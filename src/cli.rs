@@ -96,7 +96,7 @@ enum CliCommand {
     Tail(tail::TailFlags),
     /// Check whether Orbweb supports the commands and settings of your existing Redis; exit code 0 = it does
     RedisCheck(redis_check::RedisCheckFlags),
-    /// Copy the strings of a running Redis to a cluster, with their TTLs; exit code 0 = no key was left out
+    /// Copy the keys of a running Redis to a cluster, with their TTLs; exit code 0 = no key was left out
     RedisCopy(redis_copy::RedisCopyFlags),
     /// Run a small cluster on this machine, with a demo page
     Demo(demo::DemoFlags),
