@@ -23,9 +23,9 @@ pub struct Outputs {
     pub shards: Vec<ShardSender>,
     /// Receives the link events that aren't for the state machine.
     pub notifications: mpsc::Sender<LinkNotification>,
-    /// Receives webhook events for the backend; `None` if webhooks are off. The acknowledgement is [`Event::WebhooksAcked`].
+    /// Receives webhook events for the backend; `None` if webhooks are off. The acknowledgement is `Event::WebhooksAcked`.
     pub webhooks: Option<mpsc::Sender<EventBatch>>,
-    /// Receives the scripts that this node must run, each with the current time. The response is [`Event::ScriptFinished`].
+    /// Receives the scripts that this node must run, each with the current time. The response is `Event::ScriptFinished`.
     pub scripts: mpsc::Sender<(ScriptJob, Instant)>,
     /// Receives the keys that have expired on this node as their owner.
     pub expired_keys: mpsc::Sender<Vec<ValueKey>>,
