@@ -3,7 +3,7 @@
 #   docker build -t orbweb .
 #   docker run --rm -p 8000:8000 orbweb
 #
-# `--build-arg PROFILE=dist` adds profile-guided optimisation, and takes more than twice as long.
+# `--build-arg PROFILE=dist` adds profile-guided optimisation, for which it compiles twice.
 # docs/deploy/compose.yaml starts three of them as one cluster.
 
 FROM rust:1.95-slim-bookworm AS build

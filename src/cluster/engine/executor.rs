@@ -14,7 +14,7 @@ use orbweb_runtime::tasks::spawn_critical_thread;
 
 /// The smallest number of events or actions for which the output thread is woken.
 const OFFLOAD_MIN: usize = 64;
-/// The engine waits while this many batches do. Together they are a few milliseconds of work.
+/// The capacity of the output thread's queue. The engine waits while it is full.
 const QUEUED_BATCHES_MAX: usize = 4;
 
 /// The results of one batch of events.
