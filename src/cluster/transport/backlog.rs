@@ -74,6 +74,8 @@ impl FrameQueue {
     fn end_buffered_frame(&mut self) {
         self.buffered_frames += 1;
         if self.buffer.len() >= CHUNK_BYTES {
+            // Full chunks pile up while the peer is stalled, and the limit doesn't count spare capacity.
+            self.buffer.shrink_to_fit();
             self.seal_buffer();
         }
     }
@@ -189,6 +191,19 @@ mod tests {
         assert_eq!(lens(mixed), [5 + 3, large, 7 + 1]);
         assert_eq!(lens(vec![wire_frame(0, 5)]), [5]);
         assert_eq!(lens(vec![wire_frame(3, 5)]), [3 + 5]);
+    }
+
+    #[test]
+    fn a_full_queue_allocates_little_more_than_its_limit() {
+        let limits = BacklogLimits { frames: usize::MAX, bytes: 1 << 20 };
+        for (head, body) in [(8, 120), (8, 1000), (8, COPY_BYTES_MAX)] {
+            let backlog = LinkBacklog::new(limits);
+            while backlog.try_push(wire_frame(head, body)).is_ok() {}
+            let chunks = std::mem::take(&mut lock(&backlog.queue).chunks);
+            let allocated: usize =
+                chunks.into_iter().map(|(chunk, _)| Vec::from(chunk).capacity()).sum();
+            assert!((limits.bytes / 2..=limits.bytes).contains(&allocated), "{body}: {allocated}");
+        }
     }
 
     #[test]
