@@ -6,32 +6,37 @@ use std::collections::BTreeMap;
 use std::collections::btree_map;
 use std::fmt;
 use std::ops::{Bound, Range};
-use std::{slice, vec};
+use std::slice;
+
+use smallvec::SmallVec;
 
 /// The map becomes a tree at this many entries, and a vector again at half as many.
 const TREE_THRESHOLD: usize = 9;
 
-/// A map sorted by key, stored as a vector while it is small.
+/// A map sorted by key, stored as a vector while it is small. Up to `INLINE` entries need no allocation, but the map
+/// has their size even while it is empty.
 #[derive(Clone)]
-pub struct SmallMap<K, V>(Entries<K, V>);
+pub struct SmallMap<K, V, const INLINE: usize = 0>(Entries<K, V, INLINE>);
+
+const _: () = assert!(size_of::<SmallMap<u64, u64>>() <= 32);
 
 #[derive(Clone)]
-enum Entries<K, V> {
+enum Entries<K, V, const INLINE: usize> {
     /// Sorted by key.
-    Vector(Vec<(K, V)>),
+    Vector(SmallVec<[(K, V); INLINE]>),
     Tree(BTreeMap<K, V>),
 }
 
-impl<K, V> Default for SmallMap<K, V> {
+impl<K, V, const INLINE: usize> Default for SmallMap<K, V, INLINE> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<K, V> SmallMap<K, V> {
+impl<K, V, const INLINE: usize> SmallMap<K, V, INLINE> {
     /// Creates an empty map.
     pub const fn new() -> Self {
-        Self(Entries::Vector(Vec::new()))
+        Self(Entries::Vector(SmallVec::new_const()))
     }
 
     /// The number of entries.
@@ -79,7 +84,7 @@ impl<K, V> SmallMap<K, V> {
     }
 }
 
-impl<K: Ord, V> SmallMap<K, V> {
+impl<K: Ord, V, const INLINE: usize> SmallMap<K, V, INLINE> {
     /// The value of a key.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
@@ -106,7 +111,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     pub fn iter_after<'a>(
         &'a self,
         key: &K,
-    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V> {
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, INLINE> {
         let (vector, tree) = match &self.0 {
             Entries::Vector(vector) => {
                 (&vector[vector.partition_point(|(other, _)| other <= key)..], None)
@@ -192,9 +197,11 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Removes the entries in a range of keys, and passes their values to `removed`. A vector keeps its allocation.
     pub fn remove_range(&mut self, keys: Range<K>, mut removed: impl FnMut(V)) {
         match &mut self.0 {
-            Entries::Vector(vector) => vector
-                .extract_if(.., |(key, _)| keys.contains(key))
-                .for_each(|(_, value)| removed(value)),
+            Entries::Vector(vector) => {
+                let start = vector.partition_point(|(key, _)| *key < keys.start);
+                let len = vector[start..].partition_point(|(key, _)| *key < keys.end);
+                vector.drain(start..start + len).for_each(|(_, value)| removed(value));
+            }
             Entries::Tree(tree) => {
                 tree.extract_if(keys, |_, _| true).for_each(|(_, value)| removed(value));
                 self.shrink();
@@ -221,7 +228,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     /// Converts a small tree into a vector, and frees the allocation of an empty vector.
     fn shrink(&mut self) {
         match &mut self.0 {
-            Entries::Vector(vector) if vector.is_empty() => *vector = Vec::new(),
+            Entries::Vector(vector) if vector.is_empty() => *vector = SmallVec::new(),
             Entries::Tree(tree) if tree.len() <= TREE_THRESHOLD / 2 => {
                 self.0 = Entries::Vector(std::mem::take(tree).into_iter().collect());
             }
@@ -235,26 +242,26 @@ fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(vector: &[(K, V)], key: &Q) -> Result<
 }
 
 /// Grows from a capacity of one. `Vec` would start at four, and most maps have one or two entries.
-fn insert_at<T>(vector: &mut Vec<T>, index: usize, entry: T) {
+fn insert_at<T, const INLINE: usize>(vector: &mut SmallVec<[T; INLINE]>, index: usize, entry: T) {
     if vector.len() == vector.capacity() {
         vector.reserve_exact(vector.len().max(1));
     }
     vector.insert(index, entry);
 }
 
-impl<K: PartialEq, V: PartialEq> PartialEq for SmallMap<K, V> {
+impl<K: PartialEq, V: PartialEq, const INLINE: usize> PartialEq for SmallMap<K, V, INLINE> {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())
     }
 }
 
-impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for SmallMap<K, V> {
+impl<K: fmt::Debug, V: fmt::Debug, const INLINE: usize> fmt::Debug for SmallMap<K, V, INLINE> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<K: Ord, V> FromIterator<(K, V)> for SmallMap<K, V> {
+impl<K: Ord, V, const INLINE: usize> FromIterator<(K, V)> for SmallMap<K, V, INLINE> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::default();
         for (key, value) in entries {
@@ -317,14 +324,14 @@ impl<'a, K, V> Iterator for IterMut<'a, K, V> {
 }
 
 /// An iterator over owned entries, in key order.
-pub enum IntoIter<K, V> {
+pub enum IntoIter<K, V, const INLINE: usize> {
     /// Iterates over a vector.
-    Vector(vec::IntoIter<(K, V)>),
+    Vector(smallvec::IntoIter<[(K, V); INLINE]>),
     /// Iterates over a tree.
     Tree(btree_map::IntoIter<K, V>),
 }
 
-impl<K, V> Iterator for IntoIter<K, V> {
+impl<K, V, const INLINE: usize> Iterator for IntoIter<K, V, INLINE> {
     type Item = (K, V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -342,11 +349,11 @@ impl<K, V> Iterator for IntoIter<K, V> {
     }
 }
 
-impl<K, V> IntoIterator for SmallMap<K, V> {
+impl<K, V, const INLINE: usize> IntoIterator for SmallMap<K, V, INLINE> {
     type Item = (K, V);
-    type IntoIter = IntoIter<K, V>;
+    type IntoIter = IntoIter<K, V, INLINE>;
 
-    fn into_iter(self) -> IntoIter<K, V> {
+    fn into_iter(self) -> Self::IntoIter {
         match self.0 {
             Entries::Vector(vector) => IntoIter::Vector(vector.into_iter()),
             Entries::Tree(tree) => IntoIter::Tree(tree.into_iter()),
@@ -354,7 +361,7 @@ impl<K, V> IntoIterator for SmallMap<K, V> {
     }
 }
 
-impl<'a, K, V> IntoIterator for &'a SmallMap<K, V> {
+impl<'a, K, V, const INLINE: usize> IntoIterator for &'a SmallMap<K, V, INLINE> {
     type Item = (&'a K, &'a V);
     type IntoIter = Iter<'a, K, V>;
 
@@ -363,7 +370,7 @@ impl<'a, K, V> IntoIterator for &'a SmallMap<K, V> {
     }
 }
 
-impl<'a, K, V> IntoIterator for &'a mut SmallMap<K, V> {
+impl<'a, K, V, const INLINE: usize> IntoIterator for &'a mut SmallMap<K, V, INLINE> {
     type Item = (&'a K, &'a mut V);
     type IntoIter = IterMut<'a, K, V>;
 
@@ -385,6 +392,7 @@ mod tests {
         Remove(u8),
         /// Removes the keys that leave this remainder when divided by three.
         Retain(u8),
+        RemoveRange(u8, u8),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -392,7 +400,8 @@ mod tests {
         let step = prop_oneof![
             4 => key.clone().prop_map(Step::Insert),
             2 => key.clone().prop_map(Step::GetOrInsert),
-            4 => key.prop_map(Step::Remove),
+            4 => key.clone().prop_map(Step::Remove),
+            1 => (key, 0..4_u8).prop_map(|(start, len)| Step::RemoveRange(start, start + len)),
             1 => (0..3_u8).prop_map(Step::Retain),
         ];
         prop::collection::vec(step, 0..120)
@@ -401,7 +410,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_behaves_like_a_btree_map(steps in steps()) {
-            let (mut small, mut tree) = (SmallMap::default(), BTreeMap::new());
+            let (mut small, mut tree) = (SmallMap::<_, _, 1>::default(), BTreeMap::new());
             for (nth, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Insert(key) => prop_assert_eq!(small.insert(key, nth), tree.insert(key, nth)),
@@ -414,6 +423,12 @@ mod tests {
                         small.retain(|key, _| key % 3 != remainder);
                         tree.retain(|key, _| key % 3 != remainder);
                     }
+                    Step::RemoveRange(start, end) => {
+                        let mut removed = Vec::new();
+                        small.remove_range(start..end, |value| removed.push(value));
+                        let expected = (start..end).filter_map(|key| tree.remove(&key));
+                        prop_assert_eq!(removed, expected.collect::<Vec<_>>());
+                    }
                 }
                 small.values_mut().for_each(|value| *value += 1);
                 tree.values_mut().for_each(|value| *value += 1);
@@ -424,14 +439,14 @@ mod tests {
                     prop_assert_eq!(small.get(&key), tree.get(&key));
                 }
             }
-            let rebuilt: SmallMap<_, _> = tree.iter().rev().map(|(key, value)| (*key, *value)).collect();
+            let rebuilt: SmallMap<_, _, 1> = tree.iter().rev().map(|(key, value)| (*key, *value)).collect();
             prop_assert!(small == rebuilt && small.into_iter().eq(tree));
         }
     }
 
     #[test]
     fn capacity_is_one_for_one_entry_and_zero_when_empty() {
-        let mut map = SmallMap::default();
+        let mut map = SmallMap::<_, _>::default();
         map.insert("a", 1);
         assert!(matches!(&map.0, Entries::Vector(vector) if vector.capacity() == 1));
         map.remove("a");

@@ -87,27 +87,29 @@ pub struct ValueTable {
     touched_at: Millis,
 }
 
+static EMPTY_TABLE: ValueTable = ValueTable {
+    epoch: Epoch::NONE,
+    history: None,
+    committed: Stamp { epoch: Epoch::NONE, index: 0 },
+    buffered: None,
+    live: SmallMap::new(),
+    tombstones: SmallMap::new(),
+    replies: ReplyCache::new(),
+    bytes: 0,
+    keys_fingerprint: 0,
+    expiry_index: SmallMap::new(),
+    tombstone_index: SmallMap::new(),
+    counts: SmallMap::new(),
+    collection_counts: SmallMap::new(),
+    needing_version_5: 0,
+    last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
+    last_forgotten: None,
+    keep_tombstones_until: Millis(0),
+    touched_at: Millis(0),
+};
+
 impl HasEmpty for ValueTable {
-    const EMPTY: &'static Self = &Self {
-        epoch: Epoch::NONE,
-        history: None,
-        committed: Stamp { epoch: Epoch::NONE, index: 0 },
-        buffered: None,
-        live: SmallMap::new(),
-        tombstones: SmallMap::new(),
-        replies: ReplyCache::new(),
-        bytes: 0,
-        keys_fingerprint: 0,
-        expiry_index: SmallMap::new(),
-        tombstone_index: SmallMap::new(),
-        counts: SmallMap::new(),
-        collection_counts: SmallMap::new(),
-        needing_version_5: 0,
-        last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
-        last_forgotten: None,
-        keep_tombstones_until: Millis(0),
-        touched_at: Millis(0),
-    };
+    const EMPTY: &'static Self = &EMPTY_TABLE;
 }
 
 impl Default for ValueTable {

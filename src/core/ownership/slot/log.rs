@@ -57,7 +57,7 @@ pub(crate) struct Log {
     /// Until this index is committed, only the owner delivers new publications. It must first deliver an earlier
     /// publication that isn't in the log, and that followers therefore don't know.
     pub(crate) owner_delivers_upto: u64,
-    pub(crate) followers: SmallMap<Incarnation, FollowerProgress>,
+    pub(crate) followers: SmallMap<Incarnation, FollowerProgress, 1>,
     /// For each gateway, the first and the last number of a contiguous range of operations. This owner knows the
     /// outcome of each. Some changed nothing, so they aren't in the log.
     decided: SmallMap<Incarnation, (u64, u64)>,

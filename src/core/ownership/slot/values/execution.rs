@@ -51,7 +51,7 @@ pub(super) struct Execution<'a> {
     stamp: Stamp,
     now: Millis,
     mode: WriteMode,
-    written: SmallMap<ValueKey, Draft>,
+    written: SmallMap<ValueKey, Draft, 1>,
     /// The expired and evicted keys.
     removed: SmallMap<ValueKey, ()>,
     /// Whether a step has changed a value that was written by a multi-key transaction.
