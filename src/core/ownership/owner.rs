@@ -273,6 +273,7 @@ impl Ownership {
         out: &mut Output,
     ) {
         self.detect_stall(now);
+        self.node.replies.reserve_acks(owner, tails.len());
         for tail in tails {
             let (slot, epoch) = (tail.slot, Epoch { term: tail.term, owner });
             if let Some(higher) = self.promise_to(slot, epoch, now) {

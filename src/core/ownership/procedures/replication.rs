@@ -15,6 +15,9 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 
+/// The most tails to reserve room for in a frame. In a large cluster, each follower gets few of a batch.
+const TAILS_RESERVED_MAX: usize = 32;
+
 /// How often the commit index is sent to followers, if no later change carries it.
 const COMMIT_INTERVAL_MS: u64 = 100;
 /// How often the owner checks whether joining nodes have caught up.
@@ -96,14 +99,18 @@ impl Slots {
         let one_follower_commits = !cx.node.journal.unsynced.is_enabled()
             && [cluster.required_replicas(), cluster.replication_factor()]
                 == [usize::from(EARLY_DELIVERY_REPLICAS); 2];
-        for slot in cx.node.pending.unsent.take() {
+        let unsent = cx.node.pending.unsent.take();
+        let capacity = unsent.len().min(TAILS_RESERVED_MAX);
+        for slot in unsent {
             let Some(mut owned) = self.owned(slot) else { continue };
             let term = owned.term();
             let Some(log) = owned.log_mut() else { continue };
             let commits_alone = |follower| {
                 one_follower_commits && cx.node.cluster.satisfies_zones([cx.node.me, follower])
             };
-            log.collect_tails(term, commits_alone, cx.now, &mut tails);
+            log.collect_tails(term, commits_alone, cx.now, |follower, tail| {
+                tails.entry(follower).or_insert_with(|| Vec::with_capacity(capacity)).push(tail);
+            });
             cx.node.pending.unsent_commits.insert(slot);
             owned.try_commit(cx);
         }

@@ -29,6 +29,11 @@ impl PendingReplies {
         }
     }
 
+    /// Makes room for this many acknowledgements to an owner.
+    pub(crate) fn reserve_acks(&mut self, owner: Incarnation, count: usize) {
+        self.acks.entry(owner).or_default().reserve(count);
+    }
+
     /// Acknowledges changes of a slot to its owner.
     pub(crate) fn ack(&mut self, owner: Incarnation, ack: TailAck) {
         let acks = self.acks.entry(owner).or_default();
@@ -54,7 +59,9 @@ impl PendingReplies {
             out.send(owner, Lane::Control, PeerFrame::Fenced { slots });
         }
         for (owner, slots) in std::mem::take(&mut self.acks) {
-            out.send(owner, Lane::Control, PeerFrame::Replicated { slots });
+            if !slots.is_empty() {
+                out.send(owner, Lane::Control, PeerFrame::Replicated { slots });
+            }
         }
         for (gateway, frame) in std::mem::take(&mut self.redirects) {
             out.send(gateway, Lane::Data, frame);

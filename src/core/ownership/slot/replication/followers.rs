@@ -242,14 +242,14 @@ impl Log {
         all_complete
     }
 
-    /// Collects the changes to send to each follower. `commits_alone` returns whether a change is committed as
+    /// Passes the changes for each follower to `send`. `commits_alone` returns whether a change is committed as
     /// soon as this follower stores it.
     pub(crate) fn collect_tails(
         &mut self,
         SlotTerm { slot, term }: SlotTerm,
         commits_alone: impl Fn(Incarnation) -> bool,
         now: Millis,
-        tails: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
+        mut send: impl FnMut(Incarnation, SlotTail),
     ) {
         let (committed, allows_early_delivery) = (self.committed(), self.allows_early_delivery());
         for node in self.followers.keys().copied().collect::<SmallVec<[_; 4]>>() {
@@ -273,7 +273,7 @@ impl Log {
                 committed,
                 commit_on_receipt: commits_on_receipt,
             };
-            tails.entry(node).or_default().push(tail);
+            send(node, tail);
         }
     }
 
