@@ -45,10 +45,10 @@ impl Outputs {
                 }
             }
             Action::Deliver { shards, delivery } => {
-                let shared = SharedDelivery::new(delivery, shards.len());
-                for shard in shards {
+                let deliveries = SharedDelivery::for_shards(delivery, shards.len());
+                for (shard, delivery) in shards.into_iter().zip(deliveries) {
                     if let Some(shard) = self.shards.get(usize::from(shard.0)) {
-                        shard.push(ShardMessage::Deliver(shared.clone()));
+                        shard.push(ShardMessage::Deliver(delivery));
                     }
                 }
             }

@@ -276,7 +276,7 @@ pub enum Action {
         /// The shards that have subscribers.
         shards: SmallVec<[ShardId; 4]>,
         /// The delivery.
-        delivery: Arc<Delivery>,
+        delivery: Delivery,
     },
     /// A shard must respond with [`RequestKind::Barrier`]. It does so after all requests that earlier
     /// deliveries caused.

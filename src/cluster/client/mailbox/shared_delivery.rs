@@ -1,5 +1,6 @@
 //! A delivery to several shards, with a shared cache of its encoded frames. The first shard that needs a frame encodes
 //! it. So a node encodes, compresses and diffs a publication once, however many threads serve its clients.
+use std::iter::{RepeatN, repeat_n};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
@@ -8,22 +9,31 @@ use bytes::Bytes;
 use orbweb_delivery::event::Delivery;
 use orbweb_protocol::message::Message;
 
-/// A delivery and its frame cache. Each shard gets a clone.
+/// A delivery as one shard gets it.
 #[derive(Clone, Debug)]
-pub struct SharedDelivery {
-    delivery: Arc<Delivery>,
-    frames: Option<Arc<FrameCache>>,
+pub enum SharedDelivery {
+    /// No other shard gets it, so it needs no frame cache and no allocation.
+    OneShard(Delivery),
+    /// Several shards share it and its frames.
+    Shards(Arc<(Delivery, FrameCache)>),
 }
 
 impl SharedDelivery {
-    /// Wraps a delivery for this many shards. A single shard needs no frame cache.
-    pub fn new(delivery: Arc<Delivery>, shards: usize) -> Self {
-        Self { delivery, frames: (shards > 1).then(Arc::default) }
+    /// The delivery for each of this many shards.
+    pub fn for_shards(delivery: Delivery, shards: usize) -> RepeatN<Self> {
+        let shared = match shards {
+            0 | 1 => Self::OneShard(delivery),
+            _ => Self::Shards(Arc::new((delivery, FrameCache::default()))),
+        };
+        repeat_n(shared, shards)
     }
 
     /// The frame cache; `None` if no other shard gets the delivery.
     pub fn frames(&self) -> Option<&FrameCache> {
-        self.frames.as_deref()
+        match self {
+            Self::OneShard(_) => None,
+            Self::Shards(shared) => Some(&shared.1),
+        }
     }
 }
 
@@ -31,7 +41,10 @@ impl Deref for SharedDelivery {
     type Target = Delivery;
 
     fn deref(&self) -> &Delivery {
-        &self.delivery
+        match self {
+            Self::OneShard(delivery) => delivery,
+            Self::Shards(shared) => &shared.0,
+        }
     }
 }
 

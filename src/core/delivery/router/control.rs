@@ -225,7 +225,7 @@ impl ControlCommands {
         }
         let (selection, action) = (selection.clone(), action.clone());
         let body = DeliveryBody::Control { remote_id, selection, action };
-        let delivery = Arc::new(Delivery { channel: user.clone(), body });
+        let delivery = Delivery { channel: user.clone(), body };
         context.actions.push(Action::Deliver { shards, delivery });
     }
 

@@ -1,8 +1,6 @@
 //! Tracks how far each stream has been delivered on this node. Publications that continue a stream go to the shards. On
 //! a gap, the router queries the owner for the missed publications, and closes the subscriptions if that fails. It
 //! never reorders publications.
-use std::sync::Arc;
-
 use super::Context;
 use super::queries::{Purpose, Queries};
 use super::subscriptions::Subscriptions;
@@ -82,8 +80,7 @@ impl Subscriptions {
         let Some(interest) = self.interests.get(slot, &channel) else { return };
         let shards = interest.shards();
         if !shards.is_empty() {
-            let delivery = Arc::new(Delivery { channel, body });
-            context.actions.push(Action::Deliver { shards, delivery });
+            context.actions.push(Action::Deliver { shards, delivery: Delivery { channel, body } });
         }
     }
 
@@ -161,7 +158,7 @@ impl Subscriptions {
             self.remove_channel(slot, &channel, queries, context.now);
         }
         if !shards.is_empty() {
-            let delivery = Arc::new(Delivery { channel, body: DeliveryBody::StreamLost });
+            let delivery = Delivery { channel, body: DeliveryBody::StreamLost };
             context.actions.push(Action::Deliver { shards, delivery });
         }
     }

@@ -390,10 +390,10 @@ impl State {
     }
 
     fn deliver(&mut self, channel: &Channel, body: DeliveryBody) {
-        let delivery = Arc::new(Delivery { channel: channel.clone(), body });
-        let shared = SharedDelivery::new(delivery, self.shards.len());
-        for shard in &self.shards {
-            shard.push(ShardMessage::Deliver(shared.clone()));
+        let delivery = Delivery { channel: channel.clone(), body };
+        let deliveries = SharedDelivery::for_shards(delivery, self.shards.len());
+        for (shard, delivery) in self.shards.iter().zip(deliveries) {
+            shard.push(ShardMessage::Deliver(delivery));
         }
     }
 }
