@@ -35,6 +35,7 @@ mod refusals;
 mod refused_request;
 mod request_head;
 mod rules;
+mod scratch;
 mod session;
 mod shard;
 mod shard_load;

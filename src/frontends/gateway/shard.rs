@@ -323,7 +323,7 @@ impl<S: Socket> Shard<S> {
                 pending_members.push(PendingMember {
                     key,
                     subscription,
-                    trailing: std::mem::take(&mut effects.replies),
+                    trailing: std::mem::take(&mut *effects.replies),
                 });
             } else {
                 self.subscriptions.insert(key.index, connection.wire, subscription);

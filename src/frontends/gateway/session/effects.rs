@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
 use super::{Context, DeliveryOptions, SubscriptionKind};
 use crate::dialect::{Dialect, Rejection};
+use crate::scratch::ScratchBuffer;
 use crate::wire::WireFormat;
 use orbweb_centrifuge::{ClientReply, Content, PublicationFields, Push};
 use orbweb_client::traces::OpenSpan;
@@ -108,7 +109,7 @@ pub(crate) struct Effects {
     /// Encodes the messages if the client uses another protocol.
     dialect: Option<Arc<dyn Dialect>>,
     /// Encoded messages for the client, to send in one frame.
-    pub(crate) replies: Vec<u8>,
+    pub(crate) replies: ScratchBuffer,
     /// The shared suffixes of large replies, each with the offset in `replies` at which it belongs.
     pub(crate) reply_suffixes: Vec<(usize, Bytes)>,
     pub(crate) requests: SmallVec<[OutboundRequest; 1]>,
@@ -134,8 +135,6 @@ pub(crate) struct Effects {
     pub(crate) close_reason: Cow<'static, str>,
 }
 
-/// Capacity to reserve for a reply. Most replies fit, so the buffer doesn't grow twice.
-const REPLY_BYTES: usize = 64;
 /// A smaller suffix is copied into the reply buffer, which is cheaper than writing one more buffer.
 const SUFFIX_BYTES_MIN: usize = 4096;
 
@@ -162,7 +161,6 @@ impl Effects {
             };
             return self.push_raw(&refused);
         }
-        self.replies.reserve(REPLY_BYTES);
         self.wire.format().reply(&mut self.replies, id, reply);
     }
 

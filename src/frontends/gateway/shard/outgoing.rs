@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::dialect::Dialect;
+use crate::scratch::ScratchBuffer;
 use crate::session::Session;
 use crate::wire::WireFormat;
 use crate::ws::{payload, text};
@@ -66,7 +67,7 @@ struct Encodings {
 #[derive(Debug, Default)]
 struct OtherEncodings {
     /// The message in Protobuf.
-    binary: OnceCell<Vec<u8>>,
+    binary: OnceCell<ScratchBuffer>,
     /// One frame for each transport.
     frames: [OnceCell<Bytes>; WireFormat::COUNT],
 }
@@ -82,7 +83,8 @@ impl Encodings {
         (shared, index): (Option<&FrameCache>, usize),
     ) -> &Bytes {
         let message = |format: Format| {
-            let mut message = Vec::with_capacity(size_hint);
+            let mut message = ScratchBuffer::default();
+            message.reserve(size_hint);
             format.push(&mut message, push);
             message
         };
