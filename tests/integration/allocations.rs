@@ -1,6 +1,7 @@
 //! Counts the allocations of replicated writes on two whole nodes, from the client's socket to the follower and back.
 //! This is a separate test binary, because it has its own allocator. That counts per thread: both nodes run on the
-//! test's thread, and the client on another.
+//! test's thread, and the client on another. The nodes' clock nearly stops during a round, so that their timers don't add
+//! to the count on a slow machine.
 #![expect(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -13,12 +14,17 @@ use orbweb_config::{Config, Layers, ProcessEnv};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::runtime::LocalRuntime;
-use tokio::time::{interval, timeout};
+use tokio::task::spawn_blocking;
+use tokio::time::{advance, interval, pause, sleep, timeout};
 
 /// The operations that a client sends at once. Each has its own key or channel.
 const PIPELINE: usize = 128;
-/// The round with the fewest allocations counts. Others include the creation of the data, or the nodes' timers.
-const ROUNDS: usize = 60;
+/// The round with the fewest allocations counts. Others include the creation of the data, or a timer.
+const ROUNDS: usize = 30;
+/// The time on the nodes' clock between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// The real time for each millisecond of the nodes' clock during a round. It can't stop, because QUIC paces its packets.
+const REAL_TIME_PER_MS: Duration = Duration::from_millis(100);
 /// Longer than anything here takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -72,6 +78,7 @@ impl TwoNodes {
         };
         let (_nodes, address) =
             runtime.block_on(async { timeout(TIMEOUT, start_both).await })??;
+        runtime.block_on(async { pause() });
         Ok(Self { _nodes, runtime, directory, address })
     }
 
@@ -80,13 +87,25 @@ impl TwoNodes {
         &self,
         client: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.runtime.block_on(self.runtime.spawn_blocking(client))?
+        self.runtime.block_on(async {
+            // While a blocking task runs, tokio doesn't advance a paused clock by itself.
+            let mut client = spawn_blocking(client);
+            loop {
+                tokio::select! {
+                    result = &mut client => return result?,
+                    _ = spawn_blocking(|| std::thread::sleep(REAL_TIME_PER_MS)) => {
+                        advance(Duration::from_millis(1)).await;
+                    }
+                }
+            }
+        })
     }
 
     /// The allocations of both nodes for each operation of a `round`.
     fn count(&self, round: impl FnMut() -> Result<()> + Send + 'static) -> Result<f64> {
         let (mut next, mut fewest) = (Ok(round), u64::MAX);
         for _ in 0..ROUNDS {
+            self.runtime.block_on(async { sleep(ROUND_INTERVAL).await });
             let (mut round, mut result) = (next?, None);
             let counted = allocation_counter::measure(|| {
                 result = Some(self.serve(move || round().map(|()| round)))
@@ -113,7 +132,7 @@ fn a_replicated_set_makes_few_allocations() -> Result<()> {
         Ok(())
     })?;
     println!("allocations for a SET: {allocations:.1}");
-    ensure!((1.0..=16.5).contains(&allocations), "{allocations} allocations");
+    ensure!((1.0..=15.6).contains(&allocations), "{allocations} allocations");
     Ok(())
 }
 
@@ -151,6 +170,6 @@ fn a_publication_with_history_makes_few_allocations() -> Result<()> {
         Ok(())
     })?;
     println!("allocations for a publication with history: {allocations:.1}");
-    ensure!((1.0..=18.5).contains(&allocations), "{allocations} allocations");
+    ensure!((1.0..=16.1).contains(&allocations), "{allocations} allocations");
     Ok(())
 }
