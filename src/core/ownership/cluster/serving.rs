@@ -142,6 +142,11 @@ impl ServingGate {
     /// Processes an observation, and returns whether this node may serve. Call this whenever the observation changes,
     /// and about every 100 ms to drive the timers.
     pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
+        let starts_alone = !observation.has_seeds && !self.had_peer && observation.view.len() == 1;
+        if starts_alone && observation.has_link {
+            // A peer has connected before the node could be standalone. Its stable membership must not depend on that.
+            self.stable = names_of(observation.view).cloned().collect();
+        }
         self.had_link |= observation.has_link;
         self.had_peer |= observation.has_link || observation.view.len() > 1;
         for name in observation.leaving {

@@ -117,6 +117,18 @@ fn a_node_without_seeds_is_standalone_until_it_had_a_peer() {
 }
 
 #[test]
+fn a_node_without_seeds_continues_alone_even_if_a_peer_was_linked_from_the_start() {
+    for (has_seeds, expected) in [(false, Serving::Degraded), (true, Serving::No)] {
+        let mut harness = new_harness(2, DegradedPolicy::Half);
+        (harness.has_seeds, harness.has_link) = (has_seeds, true);
+        harness.view = View::new(members("a"));
+        harness.after(0);
+        harness.receives_leave_of("b");
+        assert_eq!(harness.after(DEGRADED_AFTER_MS), expected);
+    }
+}
+
+#[test]
 fn an_empty_view_serves_nothing() {
     let mut harness = new_harness(1, DegradedPolicy::Accept);
     harness.has_seeds = false;
