@@ -23,7 +23,7 @@ const PIPELINE: usize = 128;
 const ROUNDS: usize = 30;
 /// The time on the nodes' clock between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// The real time for each millisecond of the nodes' clock during a round. It can't stop, because QUIC paces its packets.
+/// During a round, the nodes' clock advances by 1 ms after this much real time, in case QUIC waits for a timer.
 const REAL_TIME_PER_MS: Duration = Duration::from_millis(100);
 /// Longer than anything here takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -144,7 +144,7 @@ impl ServingGate {
     pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
         let starts_alone = !observation.has_seeds && !self.had_peer && observation.view.len() == 1;
         if starts_alone && observation.has_link {
-            // A peer has connected before the node could be standalone. Its stable membership must not depend on that.
+            // A peer connected before this node was ever standalone. It still starts as its own stable membership.
             self.stable = names_of(observation.view).cloned().collect();
         }
         self.had_link |= observation.has_link;

@@ -15,7 +15,7 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 
-/// The most tails to reserve room for in a frame. In a large cluster, each follower gets few of a batch.
+/// The largest initial capacity of a list of tails. In a large cluster, a follower gets only a small part of a batch.
 const TAILS_RESERVED_MAX: usize = 32;
 
 /// How often the commit index is sent to followers, if no later change carries it.

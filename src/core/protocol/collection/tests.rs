@@ -1,3 +1,4 @@
+//! Tests of collections: order, large operations in steps, and merges.
 use std::collections::VecDeque;
 
 use proptest::prelude::*;

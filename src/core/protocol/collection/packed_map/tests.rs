@@ -1,3 +1,4 @@
+//! Tests of the packed map: its behaviour against a `BTreeMap`, its pages and their encoding.
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
