@@ -70,13 +70,18 @@ impl FrameQueue {
         }
     }
 
+    /// Seals a buffer that has to wait for the writer. Chunks pile up while the peer is stalled, and the limit doesn't
+    /// count spare capacity.
+    fn shrink_and_seal_buffer(&mut self) {
+        self.buffer.shrink_to_fit();
+        self.seal_buffer();
+    }
+
     /// Records that the buffer has one more frame.
     fn end_buffered_frame(&mut self) {
         self.buffered_frames += 1;
         if self.buffer.len() >= CHUNK_BYTES {
-            // Full chunks pile up while the peer is stalled, and the limit doesn't count spare capacity.
-            self.buffer.shrink_to_fit();
-            self.seal_buffer();
+            self.shrink_and_seal_buffer();
         }
     }
 }
@@ -95,7 +100,7 @@ impl LinkBacklog {
             queue.buffer.extend_from_slice(&frame.body);
             queue.end_buffered_frame();
         } else {
-            queue.seal_buffer();
+            queue.shrink_and_seal_buffer();
             queue.chunks.push_back((frame.body, 1));
         }
         Ok(())
@@ -196,13 +201,16 @@ mod tests {
     #[test]
     fn a_full_queue_allocates_little_more_than_its_limit() {
         let limits = BacklogLimits { frames: usize::MAX, bytes: 1 << 20 };
-        for (head, body) in [(8, 120), (8, 1000), (8, COPY_BYTES_MAX)] {
+        let mixed = [1000, 1000, 1000, 1000, 1000, COPY_BYTES_MAX + 1];
+        for bodies in [&[120][..], &[1000], &[COPY_BYTES_MAX], &mixed] {
             let backlog = LinkBacklog::new(limits);
-            while backlog.try_push(wire_frame(head, body)).is_ok() {}
+            let mut frames = bodies.iter().cycle().map(|body| wire_frame(8, *body));
+            while backlog.try_push(frames.next().unwrap()).is_ok() {}
             let chunks = std::mem::take(&mut lock(&backlog.queue).chunks);
             let allocated: usize =
                 chunks.into_iter().map(|(chunk, _)| Vec::from(chunk).capacity()).sum();
-            assert!((limits.bytes / 2..=limits.bytes).contains(&allocated), "{body}: {allocated}");
+            let expected = limits.bytes / 2..=limits.bytes;
+            assert!(expected.contains(&allocated), "{bodies:?}: {allocated}");
         }
     }
 
