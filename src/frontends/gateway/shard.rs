@@ -320,11 +320,9 @@ impl<S: Socket> Shard<S> {
         for subscription in effects.subscribed {
             let dialect = connection.session.dialect.as_ref();
             if dialect.is_some_and(|dialect| dialect.has_members(&subscription.channel)) {
-                pending_members.push(PendingMember {
-                    key,
-                    subscription,
-                    trailing: std::mem::take(&mut *effects.replies),
-                });
+                let trailing = effects.replies.to_vec();
+                effects.replies.clear();
+                pending_members.push(PendingMember { key, subscription, trailing });
             } else {
                 self.subscriptions.insert(key.index, connection.wire, subscription);
             }
