@@ -103,6 +103,7 @@ pub struct ServingGate {
     /// Whether a peer was ever linked or seen. If so, this node is no longer standalone.
     had_peer: bool,
     had_link: bool,
+    had_view: bool,
     /// The hash of the last view, and since when the view has been unchanged.
     unchanged: Option<(u64, Millis)>,
     /// The stable membership. It stores names, so that a restarted node counts as the same node.
@@ -123,6 +124,7 @@ impl ServingGate {
             degraded,
             had_peer: false,
             had_link: false,
+            had_view: false,
             unchanged: None,
             stable: BTreeSet::new(),
             newcomers: BTreeMap::new(),
@@ -142,11 +144,11 @@ impl ServingGate {
     /// Processes an observation, and returns whether this node may serve. Call this whenever the observation changes,
     /// and about every 100 ms to drive the timers.
     pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
-        let starts_alone = !observation.has_seeds && !self.had_peer && observation.view.len() == 1;
-        if starts_alone && observation.has_link {
-            // A peer connected before this node was ever standalone. It still starts as its own stable membership.
+        if !self.had_view && !observation.has_seeds && self.stable.is_empty() {
+            // A node without seeds starts a cluster, so its first view is the whole cluster.
             self.stable = names_of(observation.view).cloned().collect();
         }
+        self.had_view |= !observation.view.is_empty();
         self.had_link |= observation.has_link;
         self.had_peer |= observation.has_link || observation.view.len() > 1;
         for name in observation.leaving {

@@ -118,13 +118,27 @@ fn a_node_without_seeds_is_standalone_until_it_had_a_peer() {
 
 #[test]
 fn a_node_without_seeds_continues_alone_even_if_a_peer_was_linked_from_the_start() {
-    for (has_seeds, expected) in [(false, Serving::Degraded), (true, Serving::No)] {
-        let mut harness = new_harness(2, DegradedPolicy::Half);
-        (harness.has_seeds, harness.has_link) = (has_seeds, true);
-        harness.view = View::new(members("a"));
-        harness.after(0);
+    for first_views in [&["a"][..], &["", "a"], &["ab"]] {
+        let mut harness = new_harness(3, DegradedPolicy::Half);
+        (harness.has_seeds, harness.has_link) = (false, true);
+        for names in first_views {
+            harness.view = View::new(members(names));
+            harness.after(0);
+        }
         harness.receives_leave_of("b");
-        assert_eq!(harness.after(DEGRADED_AFTER_MS), expected);
+        assert_eq!(harness.sees("a"), Serving::Degraded, "{first_views:?}");
+    }
+}
+
+#[test]
+fn only_a_node_without_seeds_or_saved_state_takes_its_first_view_as_stable() {
+    for (has_seeds, saved, stable) in [(false, "", "ab"), (true, "", ""), (false, "acd", "acd")] {
+        let mut harness = new_harness(2, DegradedPolicy::Half);
+        harness.has_seeds = has_seeds;
+        harness.gate.restore(members(saved).into_iter().map(|member| member.id.name).collect());
+        harness.sees("ab");
+        harness.sees("abe");
+        assert_eq!(harness.stable(), stable);
     }
 }
 
