@@ -83,6 +83,8 @@ struct Mesh {
     last_request_number: u64,
     /// Selects the frames to drop.
     drop_if: fn(&PeerFrame) -> bool,
+    /// The dropped frames, with their senders.
+    dropped: Vec<(Incarnation, OutgoingFrame)>,
     replies: BTreeMap<u64, Reply>,
     /// Users' subscriptions, as delivered to shards.
     subscription_updates: Vec<(Incarnation, Vec<Channel>)>,
@@ -133,6 +135,7 @@ impl Mesh {
             now: 1,
             last_request_number: 0,
             drop_if,
+            dropped: vec![],
             replies: BTreeMap::new(),
             subscription_updates: vec![],
             revoked: vec![],
@@ -220,6 +223,7 @@ impl Mesh {
                             (to, Event::Frames { from: node, frames: vec![frame.clone()] })
                         }));
                     }
+                    Action::Send(outgoing) => self.dropped.push((node, outgoing)),
                     Action::Reply { to, reply } => drop(self.replies.insert(to.number, reply)),
                     Action::Deliver { delivery, .. } => match &delivery.body {
                         DeliveryBody::Subscriptions(channels) => {
@@ -266,6 +270,16 @@ impl Mesh {
                     Action::Drained => self.drained.push(node),
                     _ => {}
                 }
+            }
+        }
+    }
+
+    /// Stops dropping frames, and delivers those that were dropped.
+    fn deliver_dropped(&mut self) {
+        self.drop_if = |_| false;
+        for (from, OutgoingFrame { to, frame, .. }) in std::mem::take(&mut self.dropped) {
+            for node in to {
+                self.inject(node, Event::Frames { from, frames: vec![frame.clone()] });
             }
         }
     }

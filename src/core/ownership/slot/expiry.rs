@@ -37,7 +37,7 @@ impl SlotState {
         }
         let is_replica =
             is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
-        let handoff = self.handoff();
+        let (handoff, promised) = (self.handoff(), self.promised());
         self.schedule_value_removal(cx);
         let awaits_unreachable_replicas =
             self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
@@ -56,7 +56,8 @@ impl SlotState {
             data.clear_events();
             dropped |= data.digest() != before;
         }
-        let empty = data.is_empty();
+        // Buffered changes wait for a snapshot, and the owner won't send them again.
+        let empty = data.is_empty() && data.values.buffered_epoch() != Some(promised);
         let keeps_tombstones = must_keep || awaits_unreachable_replicas && may_keep_tombstones;
         let tombstones =
             if keeps_tombstones { vec![] } else { data.purgeable_user_tombstones(cx.now) };

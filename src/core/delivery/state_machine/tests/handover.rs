@@ -110,6 +110,26 @@ fn a_claimant_waits_for_a_slow_snapshot_and_continues_its_stream() {
 }
 
 #[test]
+fn a_new_follower_stores_later_writes_if_an_expiry_overtakes_its_snapshot() {
+    let mut mesh = Mesh::new();
+    let all @ [owner, joining, third] = mesh.roles();
+    mesh.set_view_on(&all, &[owner, third], &[]);
+    mesh.run(1_000);
+    assert_eq!(locks::is_granted(mesh.request(owner, locks::set_with_ttl(300))), Ok(true));
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
+    mesh.set_view_on(&all, &[owner, third], &[joining]);
+    // The owner logs the removal of the key, which the snapshot still has.
+    mesh.run(400);
+    mesh.deliver_dropped();
+    mesh.set_view(&all);
+    mesh.run(1_000);
+    assert_eq!(locks::is_granted(mesh.request(owner, locks::lock("b"))), Ok(true));
+    let replica = mesh.machines[&joining].ownership().slot_data(alice().slot(SLOTS));
+    let value = replica.expect("a replica").values.value(&locks::key(), Millis(mesh.now));
+    assert_eq!(value.map(|value| value.bytes), Some("b".into()));
+}
+
+#[test]
 fn a_new_owner_delivers_to_a_gateway_that_only_another_node_sees() {
     let mut mesh = Mesh::new();
     let (all @ [owner, successor, third], gateway) = (mesh.roles(), Incarnation(9));

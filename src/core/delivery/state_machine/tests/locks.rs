@@ -21,6 +21,10 @@ pub(super) fn lock(holder: &'static str) -> RequestKind {
     operation(set.only_if(Condition::Absent))
 }
 
+pub(super) fn set_with_ttl(ttl_ms: u64) -> RequestKind {
+    operation(ValueStep::new(key(), ValueEdit::Set("a".into(), Ttl::Ms(ttl_ms))))
+}
+
 pub(super) fn unlock() -> RequestKind {
     operation(ValueStep::new(key(), ValueEdit::Delete))
 }
@@ -160,8 +164,7 @@ fn a_key_observed_as_expired_does_not_reappear_on_the_next_owner() {
         make_first_write(&mut mesh, owner);
         // The follower gets the value late, and counts its TTL from then on.
         mesh.drop_if = |frame| is_replication(frame) || matches!(frame, PeerFrame::Follow { .. });
-        let set = ValueStep::new(key(), ValueEdit::Set("a".into(), Ttl::Ms(5_000)));
-        mesh.start_request(owner, alice(), operation(set));
+        mesh.start_request(owner, alice(), set_with_ttl(5_000));
         mesh.run(3_000);
         mesh.drop_if = |frame| matches!(frame, PeerFrame::Follow { .. });
         mesh.run(1_900);
@@ -184,8 +187,7 @@ fn a_key_observed_as_expired_does_not_reappear_on_the_next_owner() {
 fn a_read_of_an_expired_key_waits_while_the_log_is_full() {
     let mut mesh = Mesh::new();
     let [owner, _, third] = mesh.roles();
-    let set = ValueStep::new(key(), ValueEdit::Set("a".into(), Ttl::Ms(1_000)));
-    assert_eq!(is_granted(mesh.request(owner, operation(set))), Ok(true));
+    assert_eq!(is_granted(mesh.request(owner, set_with_ttl(1_000))), Ok(true));
     mesh.run(800);
     mesh.drop_if = is_replication;
     for _ in 0..orbweb_ownership::UNCOMMITTED_MAX {
