@@ -131,6 +131,16 @@ fn a_node_without_seeds_continues_alone_even_if_a_peer_was_linked_from_the_start
 }
 
 #[test]
+fn a_node_with_seeds_and_no_stable_membership_does_not_continue_alone() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.has_link = true;
+    harness.view = View::new(members("a"));
+    harness.after(0);
+    harness.receives_leave_of("b");
+    assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::No);
+}
+
+#[test]
 fn only_a_node_without_seeds_or_saved_state_takes_its_first_view_as_stable() {
     for (has_seeds, saved, stable) in [(false, "", "ab"), (true, "", ""), (false, "acd", "acd")] {
         let mut harness = new_harness(2, DegradedPolicy::Half);
