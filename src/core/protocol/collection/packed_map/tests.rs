@@ -1,4 +1,4 @@
-//! Tests of the packed map: its behaviour against a `BTreeMap`, its pages and their encoding.
+//! Tests of the B-tree: a comparison with `BTreeMap`, its pages and their encoding.
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
