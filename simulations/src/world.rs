@@ -550,7 +550,7 @@ impl World {
     }
 
     fn check_final(&mut self) -> anyhow::Result<()> {
-        // An owner may just have started a change of its own, such as removing a gateway.
+        // An owner may just have started a change of its own, such as removing a requester.
         self.converge_until(self.now + CONVERGENCE_WINDOW_MS)?;
         self.check_histories()?;
         self.check_values()?;

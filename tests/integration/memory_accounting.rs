@@ -29,7 +29,7 @@ fn accounted_memory_is_close_to_resident_memory() {
         for number in 0..streams * per_stream {
             let channel = Channel::parse(&format!("chat:{}", number % streams)).expect("a name");
             let position = (Epoch { term: 1, owner: Incarnation(1) }, number + 1);
-            let operation = OperationId { gateway: Incarnation(9), number: number + 1 };
+            let operation = OperationId { requester: Incarnation(9), number: number + 1 };
             let message = Message { data: vec![b'x'; bytes].into(), ..Message::default() };
             slot_data.append(
                 &channel,

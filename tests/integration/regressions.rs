@@ -367,22 +367,22 @@ fn a_late_duplicate_frame_rolls_nothing_back() {
 }
 
 #[test]
-fn a_claimant_learns_of_gateways_that_only_the_owner_knows() {
+fn a_claimant_learns_of_requesters_that_only_the_owner_knows() {
     let mut cluster = Cluster::new(3);
     let [owner, successor, third] = cluster.roles()[..] else { panic!("three nodes") };
-    let gateway = Incarnation(9);
-    cluster.machines.insert(gateway, StateMachine::new(gateway, SETTINGS, 9));
-    cluster.set_view(&[gateway], &[owner, successor, third], &[]);
+    let requester = Incarnation(9);
+    cluster.machines.insert(requester, StateMachine::new(requester, SETTINGS, 9));
+    cluster.set_view(&[requester], &[owner, successor, third], &[]);
     let subscribe =
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
-    cluster.request(gateway, news_channel(), subscribe);
+    cluster.request(requester, news_channel(), subscribe);
     cluster.run(200);
-    cluster.set_view(&[owner, successor, third, gateway], &[successor, third], &[owner]);
+    cluster.set_view(&[owner, successor, third, requester], &[successor, third], &[owner]);
     cluster.run(500);
     assert_eq!(cluster.owners(), [successor]);
     cluster.publish(third, news_channel(), 1);
     cluster.run(200);
-    assert_eq!(cluster.delivered_on, [gateway]);
+    assert_eq!(cluster.delivered_on, [requester]);
 }
 
 #[test]
@@ -455,22 +455,22 @@ fn the_budget_of_a_stalled_snapshot_transfer_goes_to_the_next_one() {
 #[test]
 fn a_publication_is_acknowledged_after_history_removal_and_an_owner_change() {
     let mut cluster = Cluster::new(4);
-    let [owner, follower, successor, gateway] = cluster.roles()[..] else { panic!("four nodes") };
-    let all = [owner, follower, successor, gateway];
-    cluster.set_view(&all, &[owner, follower, gateway], &[successor]);
+    let [owner, follower, successor, requester] = cluster.roles()[..] else { panic!("four nodes") };
+    let all = [owner, follower, successor, requester];
+    cluster.set_view(&all, &[owner, follower, requester], &[successor]);
     cluster.run(1_000);
     // The owner applies both operations, and its responses are lost.
     cluster.should_drop = Box::new(|sent: &Sent| matches!(sent.frame, PeerFrame::Result { .. }));
-    let published = cluster.publish(gateway, news_channel(), 1);
+    let published = cluster.publish(requester, news_channel(), 1);
     let removed = cluster.request(
-        gateway,
+        requester,
         news_channel(),
         RequestKind::Operation(OperationBody::RemoveHistory),
     );
     cluster.run(200);
     assert!(!cluster.is_published(published) && cluster.stored_on(owner) == 0);
     cluster.should_drop = Box::new(|_| false);
-    cluster.set_view(&all, &[successor, gateway], &[owner, follower]);
+    cluster.set_view(&all, &[successor, requester], &[owner, follower]);
     cluster.run(2_500);
     assert_eq!(cluster.owners(), [successor]);
     assert!(cluster.is_published(published), "{:?}", cluster.replies.get(&published));

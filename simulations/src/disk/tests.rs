@@ -12,7 +12,7 @@ use super::*;
 
 /// A slot snapshot that contains only one applied operation id.
 fn snapshot(slot: u16, number: u64) -> SlotSnapshot {
-    let applied = vec![OperationId { gateway: Incarnation(1), number }];
+    let applied = vec![OperationId { requester: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
     SlotSnapshot { slot: Slot(slot), applied, streams, detached, keys, users, extensions: None }
 }

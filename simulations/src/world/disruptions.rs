@@ -12,7 +12,7 @@ use super::partitions::Sides;
 use super::{SLOW_TICK_MS, SLOW_TICKS_AFTER_MS, SimEvent, World};
 use crate::options::LONG_FAULT_MS;
 
-/// The delays until the next disruption: around failure detection, around the gateways' request timeout, and after the
+/// The delays until the next disruption: around failure detection, around the requesters' request timeout, and after the
 /// stable membership has changed.
 const DELAYS_MS: [Range<u64>; 4] =
     [300..1_000, 1_000..2_500, OWNER_TIMEOUT_MS - 200..OWNER_TIMEOUT_MS + 2_500, 10_000..16_000];

@@ -13,7 +13,7 @@ use super::{SimEvent, World};
 
 /// How long most isolations last.
 const SHORT_MS: Range<u64> = 300..2_500;
-/// Some nodes rejoin just when their gateways time out the first pending operations.
+/// Some nodes rejoin just when their requesters time out the first pending operations.
 const LONG_MS: Range<u64> = OWNER_TIMEOUT_MS - 200..OWNER_TIMEOUT_MS + 300;
 
 impl World {

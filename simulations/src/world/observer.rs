@@ -214,7 +214,7 @@ impl World {
         };
         let side = self.sides.side_of(node.number);
         let sees_up_to_date = self.sees_any_of(node, &observation.up_to_date);
-        // The owner may begin to serve a moment before the gateway does.
+        // The owner may begin to serve a moment before the requester does.
         let side_serves = self.nodes_on_side_of(node).any(|it| self.serves(it));
         let is_weak = side_serves && self.may_miss_values(node, observation);
         let observation = self.observer.slots.entry(slot).or_default();

@@ -49,7 +49,7 @@ fn decode_number(value: Option<&StoredValue>) -> anyhow::Result<u64> {
     value.map_or(Ok(0), |value| parse_payload(&value.bytes))
 }
 
-/// Wraps a value request as a gateway submits it.
+/// Wraps a value request as a requester submits it.
 pub(super) fn to_request_kind(request: ValueRequest) -> RequestKind {
     RequestKind::Operation(OperationBody::Values(request.into()))
 }

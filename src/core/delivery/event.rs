@@ -98,7 +98,7 @@ pub const TICK_MS: u64 = 50;
 pub struct Request {
     /// Where to send the reply.
     pub id: RequestId,
-    /// The channel. The gateway has checked it against its configuration and the client's permissions.
+    /// The channel. The frontend has checked it against its configuration and the client's permissions.
     pub channel: Channel,
     /// The channel's options on this node.
     pub options: ChannelOptions,

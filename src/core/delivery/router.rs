@@ -98,7 +98,7 @@ impl Router {
             }
             RequestKind::AwaitApplied(channel) => {
                 let purpose = Purpose::AwaitApplied { request: id, channel };
-                queries.submit_or_fail(id, to, Query::Gateways, purpose, context);
+                queries.submit_or_fail(id, to, Query::Requesters, purpose, context);
             }
             RequestKind::Barrier { remote_id } => {
                 let interests = &subscriptions.interests;

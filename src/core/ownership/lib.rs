@@ -32,27 +32,27 @@
 //!
 //! **Publication** to a channel with history.
 //!
-//! 1. The publisher's gateway gives it a sequence number and sends it to the owner. It retries until it gets a
+//! 1. The publisher's node gives it a sequence number and sends it to the owner. It retries until it gets a
 //!    response. The owner applies each number only once (`slot/requests/operations.rs`).
 //! 2. The owner appends it to the channel's stream (`data/stream.rs`) and to the slot's log (`slot/log.rs`), and sends
 //!    it to its *followers*, the next nodes on the ring (`slot/replication.rs`).
 //! 3. Each follower stores it and acknowledges it to the owner (`slot/follower.rs`).
 //! 4. It is *committed* once `copies` nodes store it, including the owner. A standalone or degraded owner needs only as
-//!    many nodes as it sees (`cluster/serving.rs`). Only then does the owner respond to the publisher's gateway and
+//!    many nodes as it sees (`cluster/serving.rs`). Only then does the owner respond to the publisher's node and
 //!    deliver the publication to subscribers (`slot/replication.rs`).
 //! 5. With a replication factor of 2, the owner and one follower are enough. So the follower knows that the publication
 //!    is committed as soon as it has stored it. It delivers the publication to its own node's clients at once, and
 //!    responds to the publisher if that is one of them (`slot/follower.rs`). The code calls this *early delivery*.
-//! 6. The publisher's gateway forwards the response to the client (`src/frontends/gateway/session/requests.rs`).
+//! 6. The gateway forwards the response to the client (`src/frontends/gateway/session/requests.rs`).
 //!
-//! A publication to a channel *without* history is acknowledged by the publisher's gateway, before the owner has it
+//! A publication to a channel *without* history is acknowledged by the publisher's node, before the owner has it
 //! (`delivery/router/submit.rs`). The owner only fans it out (`slot/requests.rs`).
 //!
-//! **Retries.** Frames can be lost, but a node sends nothing again that is still in transit. A gateway first asks the
+//! **Retries.** Frames can be lost, but a node sends nothing again that is still in transit. A requester first asks the
 //! owner which of its requests are missing (`procedures/inquiries.rs`). For changes, snapshots and claims, a node probes
 //! the lane that carries them (`slot/transit.rs`).
 //!
-//! **Resume.** A client that reconnects sends its position. Its gateway requests the later publications from the owner
+//! **Resume.** A client that reconnects sends its position. Its node requests the later publications from the owner
 //! (`delivery/router/subscriptions.rs`), and the owner reads them from the stream (`slot/requests/queries.rs`,
 //! `data/stream/read.rs`).
 //!
@@ -92,7 +92,7 @@
 //!
 //! **Failure of an owner.** The next nodes on the ring become the preferred owners of its slots. They already have
 //! replicas, and claim the slots. A new owner appends each change to its own log again, unless it knows that the change
-//! is committed (`slot/replication/changes.rs`). Gateways retry the operations that got no response, and the new owner
+//! is committed (`slot/replication/changes.rs`). Requesters retry the operations that got no response, and the new owner
 //! detects duplicates by their sequence numbers.
 //!
 //! **Network partition.** During a partition, both sides may own a slot and append to the same stream. The stream then

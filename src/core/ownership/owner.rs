@@ -90,7 +90,7 @@ impl Ownership {
         let before = self.node.cluster.clone();
         for node in before.live.iter().copied().filter(|node| !cluster.is_live(*node)) {
             self.node.departures.record_departure(node, &before, now);
-            self.slots.remove_gateway(node, &mut self.node.context(now, out));
+            self.slots.remove_requester(node, &mut self.node.context(now, out));
         }
         let joined = cluster.live.iter().filter(|node| !before.is_live(**node) && **node != me);
         let joined: Vec<Incarnation> = joined.copied().collect();

@@ -280,7 +280,7 @@ fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFr
             check_event_watermarks(watermarks)?;
             subject
         }
-        Change::ForgetGateways { .. } => return Ok(()),
+        Change::ForgetRequesters { .. } => return Ok(()),
         Change::TakeOverValues { epoch, .. } => {
             return ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange);
         }
@@ -489,7 +489,7 @@ mod tests {
         }
         let entry = |offset| EntrySnapshot {
             publication: Publication { epoch: StreamEpoch::NONE, offset, message: Arc::default() },
-            operation: OperationId { gateway: Incarnation(1), number: 1 },
+            operation: OperationId { requester: Incarnation(1), number: 1 },
             ttl_ms: 1,
         };
         assert_eq!(

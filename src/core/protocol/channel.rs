@@ -216,7 +216,7 @@ fn unescape_user_id(name: &str) -> String {
     user + rest
 }
 
-/// The part of a channel's configuration that its owner needs. Gateways send it with each request. So an
+/// The part of a channel's configuration that its owner needs. Requesters send it with each request. So an
 /// owner needs no channel configuration of its own, and nodes can be reconfigured one by one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct ChannelOptions {

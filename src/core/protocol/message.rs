@@ -43,11 +43,11 @@ impl ClientInfo {
     }
 }
 
-/// Uniquely identifies an operation by the gateway that sent it, and by that gateway's sequence number for the slot.
+/// Uniquely identifies an operation by the requester that sent it, and by that requester's sequence number for the slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct OperationId {
-    /// The incarnation of the sending node. It is called the gateway for any frontend, even for a Redis client.
-    pub gateway: Incarnation,
+    /// The incarnation of the sending node. A node is a *requester* when it sends a request to an owner, for any frontend.
+    pub requester: Incarnation,
     /// The sequence number. It starts at 1 in each slot.
     pub number: u64,
 }
@@ -61,7 +61,7 @@ pub struct Message {
     pub info: Option<ClientInfo>,
     /// Tags set through the server API.
     pub tags: BTreeMap<String, String>,
-    /// The wall-clock time in milliseconds at the gateway that accepted the message; for display only.
+    /// The wall-clock time in milliseconds at the requester that accepted the message; for display only.
     pub time_ms: u64,
 }
 

@@ -29,13 +29,13 @@ rules! {
     ClaimAgain = "claim-again",
     /// A claimant pulls the data of other replicas before it serves.
     PullBeforeServing = "pull-before-serving",
-    /// Gateways send a claimant their interest before it serves, and compare it with the new owner immediately.
+    /// Requesters send a claimant their interest before it serves, and compare it with the new owner immediately.
     InterestInClaims = "interest-in-claims",
     /// A leaving node stays until its data is replicated to other nodes.
     StayUntilReplicated = "stay-until-replicated",
     /// A node sends changes or snapshots again only when a probe shows that they aren't in transit.
     ProbeBeforeResending = "probe-before-resending",
-    /// A gateway sends a request to the same node again only when that node doesn't have it.
+    /// A requester sends a request to the same node again only when that node doesn't have it.
     InquireBeforeResending = "inquire-before-resending",
     /// A leaving owner serves a slot until its next owner has a replica.
     MoveAfterCopy = "move-after-copy",
@@ -76,7 +76,7 @@ rules! {
     IndexInEpoch = "index-in-epoch",
     /// A node doesn't drop a replica because the ring has changed.
     KeepOrphans = "keep-orphans",
-    /// The owner acknowledges an operation, not the gateway.
+    /// The owner acknowledges an operation, not the requester.
     OwnerAcknowledges = "owner-acknowledges",
     /// A claimant doesn't count a node as missing while snapshots arrive from it.
     TransferCountsAsResponse = "transfer-counts-as-response",
@@ -102,9 +102,9 @@ rules! {
     RetryKeepsNumber = "retry-keeps-number",
     /// A client learns of a new epoch no later than with the first publication of that epoch.
     ReportEpoch = "report-epoch",
-    /// A gateway delivers only publications that continue the position that it has reached.
+    /// A requester delivers only publications that continue the position that it has reached.
     ContinuesPosition = "continues-position",
-    /// A gateway notifies the owner when a client unsubscribes.
+    /// A requester notifies the owner when a client unsubscribes.
     ReportUnsubscribe = "report-unsubscribe",
     /// A stream remembers which publications the positions of a diverged branch referred to.
     RememberForks = "remember-forks",
@@ -165,7 +165,7 @@ rules! {
     DiskDataAges = "disk-data-ages",
     /// With `data_sync = "0s"`, a node counts a change as stored only once it is on its disk.
     PersistFirst = "persist-first",
-    /// The interest that a gateway sends with its promise replaces its requests from before the claim.
+    /// The interest that a requester sends with its promise replaces its requests from before the claim.
     LatestInterest = "latest-interest",
     /// Bytes that are truncated from a file after a failed write don't reappear after a power loss.
     DurableTruncation = "durable-truncation",

@@ -55,7 +55,7 @@ pub use value_history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 
 /// Maximum size of a frame: a response full of publications of the maximum size.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
-/// Replaces the fingerprint in a `DigestResponse` that the gateway didn't request. It means that the gateway is missing
+/// Replaces the fingerprint in a `DigestResponse` that the requester didn't request. It means that the requester is missing
 /// something.
 pub const UNSOLICITED: u64 = 0;
 
@@ -73,7 +73,7 @@ pub enum Lane {
 /// A frame between the state machines of two nodes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum PeerFrame {
-    // From a gateway to an owner, on the data lane.
+    // From a requester to an owner, on the data lane.
     /// A numbered operation. The owner applies it once, in the order of the numbers.
     Operation(Operation),
     /// A publication to an ephemeral channel: one without history. The owner forwards it to all nodes with subscribers.
@@ -113,7 +113,7 @@ pub enum PeerFrame {
         channel: Channel,
         /// The client.
         client: ClientId,
-        /// Whether the client was the gateway's last subscriber. If so, the gateway withdraws its interest in the
+        /// Whether the client was the requester's last subscriber. If so, the requester withdraws its interest in the
         /// channel.
         detach: bool,
     },
@@ -131,7 +131,7 @@ pub enum PeerFrame {
         span: InterestSpan,
     },
 
-    // To a gateway, on the data lane unless a comment says otherwise.
+    // To a requester, on the data lane unless a comment says otherwise.
     /// The outcome of an operation.
     Result {
         /// The slot.
@@ -188,14 +188,14 @@ pub enum PeerFrame {
         /// Whether the client has joined.
         joined: bool,
     },
-    /// The subscriptions or the status of a user have changed: the gateway must fetch them.
+    /// The subscriptions or the status of a user have changed: the requester must fetch them.
     UserChanged {
         /// The user's slot.
         slot: Slot,
         /// The user's inbox or status channel.
         channel: Channel,
     },
-    /// The stream that the gateway follows can't be continued.
+    /// The stream that the requester follows can't be continued.
     #[serde(rename = "Lost")]
     StreamLost {
         /// The channel's slot.
@@ -434,7 +434,7 @@ pub enum PeerFrame {
     },
     /// Asks an owner which of these requests it doesn't have (data lane).
     Inquiry(Inquiry),
-    /// The response to `Inquiry`, with the requests that the gateway must send again. It is omitted if there are none.
+    /// The response to `Inquiry`, with the requests that the requester must send again. It is omitted if there are none.
     InquiryReply(Inquiry),
     /// The sender owns slots although it isn't in the view, and lists those that it doesn't hand over yet (control lane).
     Handover {

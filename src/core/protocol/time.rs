@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-/// How long a gateway waits for an owner. The request then times out, and the client gets a retryable error before the
+/// How long a requester waits for an owner. The request then times out, and the client gets a retryable error before the
 /// SDK's own timeout of 5 s.
 pub const OWNER_TIMEOUT_MS: u64 = 4_500;
 /// How long a request may stay parked while it waits for an owner. Its sender has timed out by then.

@@ -1,5 +1,5 @@
 //! Values: replicated key-value entries with an optional TTL. Jobs in a queue are values, too. This module defines the
-//! requests that a gateway (the node of the caller, for any frontend) sends to the owner of a key, and the owner's
+//! requests that a requester (the node of the caller, for any frontend) sends to the owner of a key, and the owner's
 //! replies.
 mod cache;
 mod group;
@@ -318,7 +318,7 @@ pub enum ValueQuery {
         from: u32,
     },
     /// A worker is idle. The response is [`ValueResponse::JobAvailable`], once a job is available for it. Like any query, it
-    /// times out at the gateway after a few seconds.
+    /// times out at the requester after a few seconds.
     Reserve(QueueName),
 
     // Version 5.

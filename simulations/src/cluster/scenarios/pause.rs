@@ -1,4 +1,4 @@
-//! Node processes are paused and resumed: the owner of a channel, its successor, and the gateway of some clients. The
+//! Node processes are paused and resumed: the owner of a channel, its successor, and the requester of some clients. The
 //! order is random, and no node is paused twice. Decisions that the others make in the meantime remain valid. No client
 //! misses a publication.
 use anyhow::ensure;
@@ -12,12 +12,12 @@ use crate::cluster::{Cluster, STABLE_AFTER};
 enum Role {
     Owner,
     Successor,
-    Gateway,
+    Requester,
 }
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (mut roles, mut already_paused) =
-        ([Role::Owner, Role::Successor, Role::Gateway], Vec::new());
+        ([Role::Owner, Role::Successor, Role::Requester], Vec::new());
     roles.shuffle(&mut cluster.rng);
     for role in roles {
         sleep(STABLE_AFTER).await;
@@ -49,7 +49,7 @@ async fn pick(
             Role::Owner => owner,
             Role::Successor => successor,
             // Clients are spread over all nodes.
-            Role::Gateway => {
+            Role::Requester => {
                 let others =
                     cluster.running().into_iter().filter(|node| ![owner, successor].contains(node));
                 others.into_iter().find(|node| !already_paused.contains(node)).unwrap_or(owner)

@@ -76,7 +76,7 @@ pub(super) struct ApplyWaits {
 /// The coordinator's side.
 impl ApplyWaits {
     /// Sends the request to the nodes that, according to the owner, have connections of the user.
-    pub(super) fn handle_gateways(
+    pub(super) fn handle_requesters(
         &mut self,
         request: RequestId,
         user: Channel,
@@ -84,7 +84,7 @@ impl ApplyWaits {
         response: Response,
         context: &mut Context<'_>,
     ) {
-        let Response::Gateways(nodes) = response else {
+        let Response::Requesters(nodes) = response else {
             return context.reply(request, response.into());
         };
         let cluster_state = context.ownership.cluster_state();

@@ -82,7 +82,7 @@ impl ControlCommands {
             ControlCommand::Connections { user, .. } if !user.is_anonymous() => {
                 let to = Destination { slot: context.slot(user), channel: user.clone(), options };
                 let purpose = Purpose::Control { request, command };
-                queries.submit_or_fail(request, to, Query::Gateways, purpose, context);
+                queries.submit_or_fail(request, to, Query::Requesters, purpose, context);
             }
             ControlCommand::Keys(_) if context.ownership.cluster_state().has_older_nodes => {
                 context.fail(request, ErrorCode::Internal);
@@ -90,20 +90,20 @@ impl ControlCommands {
             // No owner tracks where anonymous clients are connected.
             _ => {
                 let nodes = context.ownership.cluster_state().live.iter().copied().collect();
-                self.handle_gateways(request, command, Response::Gateways(nodes), context);
+                self.handle_requesters(request, command, Response::Requesters(nodes), context);
             }
         }
     }
 
     /// Sends a command to the nodes listed in the response.
-    pub(super) fn handle_gateways(
+    pub(super) fn handle_requesters(
         &mut self,
         request: RequestId,
         command: Arc<ControlCommand>,
         response: Response,
         context: &mut Context<'_>,
     ) {
-        let Response::Gateways(pending_nodes) = response else {
+        let Response::Requesters(pending_nodes) = response else {
             return context.reply(request, response.into());
         };
         if self.calls.len() >= QUERIES_MAX {

@@ -70,7 +70,7 @@ impl Router {
             }
             Purpose::Reply(request) => context.reply(request, response.into()),
             Purpose::AwaitApplied { request, channel } => {
-                self.apply_waits.handle_gateways(
+                self.apply_waits.handle_requesters(
                     request,
                     pending.to.channel,
                     channel,
@@ -79,7 +79,7 @@ impl Router {
                 );
             }
             Purpose::Control { request, command } => {
-                self.control.handle_gateways(request, command, response, context);
+                self.control.handle_requesters(request, command, response, context);
             }
             Purpose::Record(remote_id) => {
                 self.apply_waits.handle_record(

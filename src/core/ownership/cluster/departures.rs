@@ -14,7 +14,7 @@ const DEPARTURE_TTL_MS: u64 = 2 * REJOIN_WINDOW_MS;
 /// For this long after the replication factor is raised, some slots may still have the old number of replicas. Most new
 /// replicas are created sooner.
 const REPLICATION_GRACE_MS: u64 = 60_000;
-/// How often an owner scans its subscribers for dead gateways.
+/// How often an owner scans its subscribers for dead requesters.
 const SWEEP_INTERVAL_MS: u64 = 5_000;
 /// Maximum number of nodes remembered as ever seen. Above it, only the currently live nodes are remembered.
 const KNOWN_MAX: usize = 1_024;
@@ -31,11 +31,11 @@ pub(crate) struct Departures {
     rejoined_until: Millis,
     /// The replication factor before it was raised, and until when it still applies.
     previous_factor: Option<(u8, Millis)>,
-    /// When the next scan for dead gateways is due.
+    /// When the next scan for dead requesters is due.
     next_sweep: Millis,
-    /// For each dead gateway whose operation numbers are still tracked in a slot, since when it is known to be gone.
+    /// For each dead requester whose operation numbers are still tracked in a slot, since when it is known to be gone.
     absent_since: BTreeMap<Incarnation, Millis>,
-    /// Gateways that weren't alive at the last scan.
+    /// Requesters that weren't alive at the last scan.
     suspected: BTreeSet<Incarnation>,
 }
 
@@ -108,18 +108,18 @@ impl Departures {
         self.observed.get(&node).is_some_and(|departure| departure.was_member)
     }
 
-    /// How long a dead gateway has been gone, counted from the first call for it.
-    pub(crate) fn absent_ms(&mut self, gateway: Incarnation, now: Millis) -> u64 {
+    /// How long a dead requester has been gone, counted from the first call for it.
+    pub(crate) fn absent_ms(&mut self, requester: Incarnation, now: Millis) -> u64 {
         if self.absent_since.len() > KNOWN_MAX {
             self.absent_since.clear();
         }
-        now.since(*self.absent_since.entry(gateway).or_insert(now))
+        now.since(*self.absent_since.entry(requester).or_insert(now))
     }
 
-    /// Returns the dead ones among these gateways, if a scan is due.
+    /// Returns the dead ones among these requesters, if a scan is due.
     pub(crate) fn sweep(
         &mut self,
-        gateways: impl Iterator<Item = Incarnation>,
+        requesters: impl Iterator<Item = Incarnation>,
         cluster: &ClusterState,
         now: Millis,
     ) -> Vec<Incarnation> {
@@ -127,9 +127,9 @@ impl Departures {
             return vec![];
         }
         self.next_sweep = now + SWEEP_INTERVAL_MS;
-        let suspected = gateways.filter(|gateway| !cluster.is_live(*gateway)).collect();
+        let suspected = requesters.filter(|requester| !cluster.is_live(*requester)).collect();
         let before = std::mem::replace(&mut self.suspected, suspected);
-        // A gateway that isn't among the live nodes may be new. It counts as dead on the second consecutive scan.
+        // A requester that isn't among the live nodes may be new. It counts as dead on the second consecutive scan.
         before.intersection(&self.suspected).copied().collect()
     }
 

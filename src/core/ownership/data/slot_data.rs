@@ -71,7 +71,7 @@ pub struct SlotData {
 /// A committed publication, ready for delivery.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CommittedPublication {
-    /// The previous position, as gateways know it.
+    /// The previous position, as requesters know it.
     pub previous: Position,
     /// The publication.
     pub publication: Publication,
@@ -285,7 +285,7 @@ impl SlotData {
         Some(CommittedPublication { previous, publication, operation })
     }
 
-    /// Marks as committed the publications that a gateway has delivered on its channels of interest. Removed
+    /// Marks as committed the publications that a requester has delivered on its channels of interest. Removed
     /// publications are then dropped.
     pub fn commit_delivered(&mut self, channels: &[ChannelInterest]) {
         for ChannelInterest { channel, position, .. } in channels {
@@ -316,9 +316,9 @@ impl SlotData {
         }
     }
 
-    /// Discards the operation numbers of dead gateways, if too many gateways are tracked.
-    pub fn prune_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) {
-        if self.applied.prune_gateways(is_live) {
+    /// Discards the operation numbers of dead requesters, if too many requesters are tracked.
+    pub fn prune_requesters(&mut self, is_live: impl Fn(Incarnation) -> bool) {
+        if self.applied.prune_requesters(is_live) {
             self.invalidate_digest();
         }
     }

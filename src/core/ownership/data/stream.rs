@@ -91,7 +91,7 @@ impl Stream {
         Position { epoch: self.epoch(), offset: self.last_offset }
     }
 
-    /// The last committed position. For clients and gateways, the stream ends here.
+    /// The last committed position. For clients and requesters, the stream ends here.
     pub fn committed(&self) -> Position {
         self.position_at(self.committed)
     }
@@ -206,13 +206,13 @@ impl Stream {
         self.needs_new_epoch = true;
     }
 
-    /// Makes the next publication start a new epoch if the current epoch has a later operation from the same gateway.
+    /// Makes the next publication start a new epoch if the current epoch has a later operation from the same requester.
     /// This keeps each sender's publications in order within an epoch.
     pub fn preserve_sender_order(&mut self, next: OperationId) {
         let epoch = self.epoch();
         let current = self.entries.iter().rev().take_while(|it| it.publication.epoch == epoch);
         let mut others = current.map(|entry| entry.operation);
-        if others.any(|other| other.gateway == next.gateway && other.number > next.number) {
+        if others.any(|other| other.requester == next.requester && other.number > next.number) {
             self.force_new_epoch();
         }
     }
@@ -278,8 +278,8 @@ impl Stream {
         }
     }
 
-    /// Returns the previous position to send to gateways. This is the given position, unless a gap comes right after
-    /// it. In that case it is a position that matches no gateway's own, so each gateway detects the gap and queries the
+    /// Returns the previous position to send to requesters. This is the given position, unless a gap comes right after
+    /// it. In that case it is a position that matches no requester's own, so each requester detects the gap and queries the
     /// owner.
     pub fn previous_for_clients(&self, previous: Position) -> Position {
         match self.gaps().any(|gap_end| gap_end == previous.offset + 1) {

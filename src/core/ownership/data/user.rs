@@ -384,7 +384,7 @@ impl UserRecord {
     }
 }
 
-/// The fingerprint that gateways and owners use to compare a user's state, or 0 if the state is empty.
+/// The fingerprint that requesters and owners use to compare a user's state, or 0 if the state is empty.
 pub fn user_digest(state: &UserState) -> u64 {
     match state {
         UserState::Subscriptions(channels) if !channels.is_empty() => {

@@ -331,7 +331,7 @@ fn into_parts(value: Option<StoredValue>) -> impl Iterator<Item = Option<StoredV
 
 // Mutations.
 impl ValueTable {
-    /// Merges the later change of each key, and the replies. The gateways of those replies have no pending operation
+    /// Merges the later change of each key, and the replies. The requesters of those replies have no pending operation
     /// below `lowest_pending`.
     fn merge_by_stamps(&mut self, snapshot: &ValuesSnapshot, lowest_pending: u64, now: Millis) {
         self.touched_at = now;

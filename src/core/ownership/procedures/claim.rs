@@ -59,7 +59,7 @@ pub(crate) struct Claim {
     started_at: Millis,
     /// When it started, or was last split; see `claim/split.rs`.
     split_at: Millis,
-    /// How many requests this node had received when the claim started. The responses of gateways are newer than these.
+    /// How many requests this node had received when the claim started. The responses of requesters are newer than these.
     requests_received: u64,
     /// When the slots were won. The claim then stays open for late responses.
     won_at: Option<Millis>,
@@ -225,7 +225,7 @@ impl Claims {
             };
             // If the slot was lost and won again since, the later claim still waits for nodes.
             if claim.won_at == Some(owned.won_at) {
-                owned.unreported_gateways = vec![];
+                owned.unreported_requesters = vec![];
             }
             owned.missing = missing.unwrap_or(owned.missing);
         }
@@ -379,7 +379,7 @@ impl Ownership {
                     self.slots.owned(*slot).filter(|it| claim.won_at == Some(it.state.won_at));
                 owned
                     .into_iter()
-                    .for_each(|it| it.state.unreported_gateways.retain(|node| *node != from));
+                    .for_each(|it| it.state.unreported_requesters.retain(|node| *node != from));
             }
         }
         self.check_claim(number, now, out);

@@ -1,5 +1,5 @@
-//! Replies to a gateway that asks about its unanswered requests. The reply lists those that this node doesn't have:
-//! they were lost, or their responses were. The gateway sends only these again.
+//! Replies to a requester that asks about its unanswered requests. The reply lists those that this node doesn't have:
+//! they were lost, or their responses were. The requester sends only these again.
 use std::collections::BTreeSet;
 
 use crate::owner::Ownership;
@@ -10,7 +10,7 @@ use crate::slot::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Inquiry, PeerFrame};
 
-/// The numbers of a gateway's requests that wait on this node, and will get a response.
+/// The numbers of a requester's requests that wait on this node, and will get a response.
 #[derive(Default)]
 struct WaitingRequests {
     operations: BTreeSet<u64>,
@@ -18,8 +18,12 @@ struct WaitingRequests {
 }
 
 impl WaitingRequests {
-    fn add<'a>(&mut self, gateway: Incarnation, requests: impl Iterator<Item = &'a OwnerRequest>) {
-        for request in requests.filter(|request| request.from == gateway) {
+    fn add<'a>(
+        &mut self,
+        requester: Incarnation,
+        requests: impl Iterator<Item = &'a OwnerRequest>,
+    ) {
+        for request in requests.filter(|request| request.from == requester) {
             match &request.frame {
                 PeerFrame::Operation(operation) => self.operations.extend([operation.number]),
                 PeerFrame::Query { number, .. } => self.queries.extend([*number]),
@@ -33,26 +37,26 @@ impl Ownership {
     /// Replies to an inquiry, unless all of its requests are parked or wait for a commit.
     pub(crate) fn handle_inquiry(
         &self,
-        gateway: Incarnation,
+        requester: Incarnation,
         mut inquiry: Inquiry,
         out: &mut Output,
     ) {
         let mut waiting = WaitingRequests::default();
-        waiting.add(gateway, self.node.parked.iter(inquiry.slot));
+        waiting.add(requester, self.node.parked.iter(inquiry.slot));
         let log = self.slots.get(inquiry.slot).and_then(SlotState::log);
         for change in log.into_iter().flat_map(|log| &log.uncommitted) {
-            let waiters = change.waiters.iter().filter(|(from, _)| *from == gateway);
+            let waiters = change.waiters.iter().filter(|(from, _)| *from == requester);
             waiting.operations.extend(waiters.map(|(_, number)| number));
-            waiting.add(gateway, change.queries.iter());
+            waiting.add(requester, change.queries.iter());
             if let Some(ChangeTarget::Values(values)) = &change.target {
-                let responses = values.responses.iter().filter(|response| response.to == gateway);
+                let responses = values.responses.iter().filter(|response| response.to == requester);
                 waiting.queries.extend(responses.map(|response| response.number));
             }
         }
         inquiry.operations.retain(|number| !waiting.operations.contains(number));
         inquiry.queries.retain(|number| !waiting.queries.contains(number));
         if !inquiry.operations.is_empty() || !inquiry.queries.is_empty() {
-            out.send(gateway, inquiry.reply_lane, PeerFrame::InquiryReply(inquiry));
+            out.send(requester, inquiry.reply_lane, PeerFrame::InquiryReply(inquiry));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Routes requests from gateways. The owner of a slot serves them. Other nodes redirect them to the owner, or park
+//! Routes requests from requesters. The owner of a slot serves them. Other nodes redirect them to the owner, or park
 //! (queue) them while they claim the slot.
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;

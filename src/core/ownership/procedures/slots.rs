@@ -9,7 +9,7 @@ use crate::slot::log::Log;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;
-use crate::slot::state::{GatewayInterest, PromiseResult, Role, SlotState};
+use crate::slot::state::{PromiseResult, RequesterInterest, Role, SlotState};
 use crate::slot::subscribers::Subscribers;
 use crate::slot::values::KEYS_PER_CHANGE;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
@@ -142,13 +142,13 @@ impl Slots {
         [state.promised(), state.start_claim(claim, me)]
     }
 
-    /// Makes this node the owner of a slot that it has claimed. Returns the interest that gateways have reported.
+    /// Makes this node the owner of a slot that it has claimed. Returns the interest that requesters have reported.
     pub(crate) fn win(
         &mut self,
         slot: Slot,
         now: Millis,
         missing: MissingDataWindow,
-    ) -> Vec<GatewayInterest> {
+    ) -> Vec<RequesterInterest> {
         self.invalidate_roles();
         self.get_mut(slot).map(|state| state.win(now, missing)).unwrap_or_default()
     }
@@ -204,19 +204,19 @@ impl Slots {
         }
     }
 
-    /// Compares the fingerprints of a gateway's interest with this node's records for the slots that it owns.
+    /// Compares the fingerprints of a requester's interest with this node's records for the slots that it owns.
     pub(crate) fn compare_interest(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         slots: &[SlotDigest],
         cx: &mut SlotContext<'_>,
     ) {
         let compared = slots.iter().filter_map(|remote| {
-            Some(self.owned(remote.slot)?.compare_interest(gateway, remote.digest, cx.now))
+            Some(self.owned(remote.slot)?.compare_interest(requester, remote.digest, cx.now))
         });
         let slots: Vec<_> = compared.collect();
         if !slots.is_empty() {
-            cx.out.send(gateway, Lane::Data, PeerFrame::DigestResponse { slots });
+            cx.out.send(requester, Lane::Data, PeerFrame::DigestResponse { slots });
         }
     }
 
@@ -251,19 +251,19 @@ impl Slots {
         }
     }
 
-    /// Removes a dead gateway from all owned slots.
-    pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
-        self.all_owned().for_each(|mut slot| slot.remove_gateway(gateway, cx));
+    /// Removes a dead requester from all owned slots.
+    pub(crate) fn remove_requester(&mut self, requester: Incarnation, cx: &mut SlotContext<'_>) {
+        self.all_owned().for_each(|mut slot| slot.remove_requester(requester, cx));
     }
 
-    /// Removes dead gateways that are still subscribed. A late frame can add a dead gateway to the subscribers again.
+    /// Removes dead requesters that are still subscribed. A late frame can add a dead requester to the subscribers again.
     pub(crate) fn sweep_subscribers(&mut self, cx: &mut SlotContext<'_>) {
         let NodeState { me, departures, cluster, pending, .. } = cx.node;
         let subscribers =
             pending.with_subscribers.iter().filter_map(|slot| self.get(*slot)?.subscribers());
-        let gateways = subscribers.flat_map(Subscribers::all_gateways).filter(|it| it != me);
-        for gateway in departures.sweep(gateways, cluster, cx.now) {
-            self.remove_gateway(gateway, cx);
+        let requesters = subscribers.flat_map(Subscribers::all_requesters).filter(|it| it != me);
+        for requester in departures.sweep(requesters, cluster, cx.now) {
+            self.remove_requester(requester, cx);
         }
     }
 

@@ -8,7 +8,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 
 impl PresenceTracker<'_, '_> {
-    /// Notifies gateways that clients have `joined`, or have left, and syncs the presence entries of their users.
+    /// Notifies requesters that clients have `joined`, or have left, and syncs the presence entries of their users.
     pub(super) fn broadcast(
         &mut self,
         changes: impl IntoIterator<Item = PresenceChange>,
@@ -16,12 +16,12 @@ impl PresenceTracker<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) {
         let mut entries = Vec::new();
-        for PresenceChange { channel, gateways, info } in changes {
+        for PresenceChange { channel, requesters, info } in changes {
             if cx.node.webhook_filter.includes_members(&channel) {
                 entries.extend(channel.presence_entry(&info.user));
             }
             let frame = PeerFrame::Presence { slot: self.slot.id, channel, info, joined };
-            cx.out.send_all(&gateways, Lane::Data, frame);
+            cx.out.send_all(&requesters, Lane::Data, frame);
         }
         entries.iter().for_each(|entry| self.sync_status(entry, cx));
     }

@@ -35,7 +35,7 @@ impl PresenceTracker<'_, '_> {
             connected.difference(&recorded).take(capacity).copied().map(UserChange::Connected);
         let left = recorded.difference(&connected).copied().map(UserChange::Disconnected);
         let (joined, left): (Vec<_>, Vec<_>) = (joined.collect(), left.collect());
-        // A gateway may not have reported yet that a client is connected.
+        // A requester may not have reported yet that a client is connected.
         let is_certain = left.is_empty() || !self.slot.state.may_miss_replica(cx.now);
         let left = left.into_iter().filter(|_| is_certain);
         let mut changes = left.chain(joined);

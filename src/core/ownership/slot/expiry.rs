@@ -8,8 +8,8 @@ use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Change;
 
-/// After a gateway has been gone for this long, none of its operations is in flight or has a stored reply.
-const GATEWAY_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
+/// After a requester has been gone for this long, none of its operations is in flight or has a stored reply.
+const REQUESTER_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
 
 impl SlotState {
     /// Drops what has expired.
@@ -26,7 +26,7 @@ impl SlotState {
         let is_follower = self.follower().is_some() && cluster.is_live(self.promised().owner);
         let must_keep = is_claimant || is_follower;
         if let Some(log) = self.owner_mut().and_then(|owned| owned.log.as_deref_mut()) {
-            log.retain_gateways(|gateway| cluster.is_live(gateway));
+            log.retain_requesters(|requester| cluster.is_live(requester));
             log.shrink();
         }
         if let Some((follower, _)) = self.follower_mut() {
@@ -45,7 +45,7 @@ impl SlotState {
         let may_keep_tombstones =
             cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
         data.expire(cx.now, is_owner);
-        data.prune_gateways(|gateway| cluster.is_live(gateway));
+        data.prune_requesters(|requester| cluster.is_live(requester));
         // Protocol version 4 compares fingerprints without change ranges (`ChangeRange`).
         let mut dropped = cluster.has_older_nodes && data.drop_ranges();
         if is_replica {
@@ -92,7 +92,7 @@ impl SlotState {
             }
         }
         if let Some(mut owned) = self.owned() {
-            owned.expire_gateways(cx);
+            owned.expire_requesters(cx);
             owned.presence().sync_all(cx);
             owned.presence().expire_sessions(cx);
         } else if empty {
@@ -102,14 +102,14 @@ impl SlotState {
 }
 
 impl OwnedSlot<'_> {
-    /// Deletes the deduplication state of gateways that are gone, once their publications and idempotency keys have
-    /// expired. Each restart of a node leaves such a gateway behind in every slot.
-    fn expire_gateways(&mut self, cx: &mut SlotContext<'_>) {
+    /// Deletes the deduplication state of requesters that are gone, once their publications and idempotency keys have
+    /// expired. Each restart of a node leaves such a requester behind in every slot.
+    fn expire_requesters(&mut self, cx: &mut SlotContext<'_>) {
         let can_append = self.state.can_append(cx.node) && !cx.node.cluster.has_older_nodes;
         let Some(data) = self.data().filter(|_| can_append) else { return };
-        let known = data.applied().last_operations().map(|last| last.gateway);
-        let mut gateways: Vec<_> = known.filter(|it| !cx.node.cluster.is_live(*it)).collect();
-        if gateways.is_empty() {
+        let known = data.applied().last_operations().map(|last| last.requester);
+        let mut requesters: Vec<_> = known.filter(|it| !cx.node.cluster.is_live(*it)).collect();
+        if requesters.is_empty() {
             return;
         }
         let ttls = data.streams().map(|(_, stream)| stream.options().history_ttl_ms);
@@ -117,11 +117,11 @@ impl OwnedSlot<'_> {
             .chain((!data.idempotency_keys().is_empty()).then_some(IDEMPOTENCY_TTL_MS))
             .max()
             .unwrap_or(0);
-        gateways.retain(|it| {
-            cx.node.departures.absent_ms(*it, cx.now) >= GATEWAY_EXPIRY_MS + longest_ms
+        requesters.retain(|it| {
+            cx.node.departures.absent_ms(*it, cx.now) >= REQUESTER_EXPIRY_MS + longest_ms
         });
-        if !gateways.is_empty() {
-            self.apply_change(Change::ForgetGateways { gateways }, None, cx);
+        if !requesters.is_empty() {
+            self.apply_change(Change::ForgetRequesters { requesters }, None, cx);
         }
     }
 }

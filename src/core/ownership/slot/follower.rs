@@ -171,7 +171,7 @@ impl FollowerState {
             let CommittedPublication { previous, publication, operation } = committed;
             let position = Some(publication.position());
             out.send(me, Lane::Data, delivery_frame(slot, channel, previous, publication));
-            if operation.gateway == me {
+            if operation.requester == me {
                 let outcome = Outcome::Published { position, replicas: EARLY_DELIVERY_REPLICAS };
                 let number = operation.number;
                 out.send(me, Lane::Data, PeerFrame::Result { slot, number, outcome });

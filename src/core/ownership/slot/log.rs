@@ -58,7 +58,7 @@ pub(crate) struct Log {
     /// publication that isn't in the log, and that followers therefore don't know.
     pub(crate) owner_delivers_upto: u64,
     pub(crate) followers: SmallMap<Incarnation, FollowerProgress, 1>,
-    /// For each gateway, the first and the last number of a contiguous range of operations. This owner knows the
+    /// For each requester, the first and the last number of a contiguous range of operations. This owner knows the
     /// outcome of each. Some changed nothing, so they aren't in the log.
     decided: SmallMap<Incarnation, (u64, u64)>,
     /// Operations that were refused. If a duplicate of one is still in flight, it is refused again.
@@ -226,7 +226,7 @@ pub(crate) fn change_bytes(change: &Change) -> usize {
         Change::PurgeValueTombstones { keys } => {
             keys.iter().map(|it| it.key.name().len() + ENTRY_OVERHEAD_BYTES).sum()
         }
-        Change::ForgetGateways { gateways } => gateways.len() * ENTRY_OVERHEAD_BYTES,
+        Change::ForgetRequesters { requesters } => requesters.len() * ENTRY_OVERHEAD_BYTES,
         Change::CreateStream { .. }
         | Change::DeleteStream { .. }
         | Change::PurgeUserTombstones { .. }

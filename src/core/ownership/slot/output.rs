@@ -1,5 +1,5 @@
 //! The output of the state machines: the frames to send, collected in order while an event is handled.
-use crate::slot::subscribers::GatewayNodes;
+use crate::slot::subscribers::RequesterNodes;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -9,7 +9,7 @@ use orbweb_protocol::value::{ScriptJob, ValueKey};
 #[derive(Debug)]
 pub struct OutgoingFrame {
     /// The receivers.
-    pub to: GatewayNodes,
+    pub to: RequesterNodes,
     /// The lane.
     pub lane: Lane,
     /// The frame.

@@ -7,7 +7,7 @@ use super::log::{Log, UncommittedChange};
 use super::node_state::NodeState;
 use super::presence::DisconnectedUser;
 use super::state::data_or_insert;
-use super::subscribers::{GatewayNodes, Subscribers};
+use super::subscribers::{RequesterNodes, Subscribers};
 use super::values::{IdleWorkers, OwnerValueState, RunningScript};
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
@@ -33,11 +33,11 @@ pub(crate) struct OwnerState {
     /// Until when missing nodes may have data that this owner doesn't have.
     pub(crate) missing: MissingDataWindow,
     /// Nodes that had not reported their interest when the slot was won, and still have not.
-    pub(crate) unreported_gateways: Vec<Incarnation>,
+    pub(crate) unreported_requesters: Vec<Incarnation>,
     pub(crate) lease: Lease,
     /// `None` while the slot is empty.
     pub(crate) log: Option<Box<Log>>,
-    /// The gateways that subscribe to channels of the slot. `None` until the first one subscribes.
+    /// The requesters that subscribe to channels of the slot. `None` until the first one subscribes.
     pub(crate) subscribers: Option<Box<Subscribers>>,
     /// Users without a connection, by inbox.
     pub(crate) disconnected_users: BTreeMap<Channel, DisconnectedUser>,
@@ -56,7 +56,7 @@ impl OwnerState {
             last_tracked: 0,
             won_at,
             missing,
-            unreported_gateways: vec![],
+            unreported_requesters: vec![],
             lease: Lease::default(),
             log: None,
             subscribers: None,
@@ -104,15 +104,15 @@ impl OwnerState {
         self.log.as_deref().is_none_or(Log::has_capacity)
     }
 
-    /// Whether any gateway subscribes to a channel.
+    /// Whether any requester subscribes to a channel.
     pub(crate) fn has_subscribers(&self, channel: &Channel) -> bool {
         self.subscribers.as_deref().is_some_and(|subscribers| subscribers.has_subscribers(channel))
     }
 
-    /// The gateways that subscribe to a channel.
-    pub(crate) fn gateways(&self, channel: &Channel) -> GatewayNodes {
+    /// The requesters that subscribe to a channel.
+    pub(crate) fn requesters(&self, channel: &Channel) -> RequesterNodes {
         let subscribers = self.subscribers.as_deref();
-        subscribers.map(|it| it.gateways(channel).iter().copied().collect()).unwrap_or_default()
+        subscribers.map(|it| it.requesters(channel).iter().copied().collect()).unwrap_or_default()
     }
 
     /// Returns the subscribers, and creates them if there are none yet.

@@ -13,7 +13,7 @@ pub const PARKED_MAX: usize = 65_536;
 /// The maximum payload bytes of the parked frames in all slots together.
 pub const PARKED_BYTES_MAX: usize = 64 << 20;
 
-/// A frame for a slot's owner. It comes from a gateway, or from a node that assumed that this node is the owner.
+/// A frame for a slot's owner. It comes from a requester, or from a node that assumed that this node is the owner.
 #[derive(Clone, PartialEq, Debug)]
 pub struct OwnerRequest {
     /// Its sequence number among all requests to this node. The requests of one sender are served in this order,
@@ -35,7 +35,7 @@ impl OwnerRequest {
                 PeerFrame::Result { slot, number, outcome: Outcome::NotOwner(owner) }
             }
             PeerFrame::Query { number, .. } => PeerFrame::NotOwner { number, owner },
-            // Other requests need no response: the comparison of fingerprints repairs a gateway's interest, and
+            // Other requests need no response: the comparison of fingerprints repairs a requester's interest, and
             // ephemeral publications are sent at most once.
             _ => return,
         };

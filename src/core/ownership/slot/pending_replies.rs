@@ -13,7 +13,7 @@ pub(crate) struct PendingReplies {
     fenced: BTreeMap<Incarnation, Vec<SlotEpoch>>,
     /// For each owner: the acknowledgements of its changes.
     acks: BTreeMap<Incarnation, Vec<TailAck>>,
-    /// For gateways: responses to requests that waited for a slot that this node has lost.
+    /// For requesters: responses to requests that waited for a slot that this node has lost.
     redirects: Vec<(Incarnation, PeerFrame)>,
 }
 
@@ -43,9 +43,9 @@ impl PendingReplies {
         }
     }
 
-    /// Queues a frame for a gateway.
-    pub(crate) fn redirect(&mut self, gateway: Incarnation, frame: PeerFrame) {
-        self.redirects.push((gateway, frame));
+    /// Queues a frame for a requester.
+    pub(crate) fn redirect(&mut self, requester: Incarnation, frame: PeerFrame) {
+        self.redirects.push((requester, frame));
     }
 
     /// Sends all buffered replies.
@@ -63,8 +63,8 @@ impl PendingReplies {
                 out.send(owner, Lane::Control, PeerFrame::Replicated { slots });
             }
         }
-        for (gateway, frame) in std::mem::take(&mut self.redirects) {
-            out.send(gateway, Lane::Data, frame);
+        for (requester, frame) in std::mem::take(&mut self.redirects) {
+            out.send(requester, Lane::Data, frame);
         }
     }
 }

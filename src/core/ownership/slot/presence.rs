@@ -1,6 +1,6 @@
 //! Tracks which users of an owned slot are online. Each connection of a user subscribes to the user's inbox, so the
 //! owner can tell from the subscribers whether there is one. It writes the status into the user's record. A new owner
-//! has the record, and the gateways report their interest again.
+//! has the record, and the requesters report their interest again.
 use std::collections::btree_map::Entry;
 
 use super::node_state::SlotContext;
@@ -128,7 +128,7 @@ impl PresenceTracker<'_, '_> {
         cx.node.pending.offline_timers.insert((next_start, self.slot.id, user.clone()));
         let is_gone = !self.slot.state.has_subscribers(user) && self.is_online(user);
         if is_gone && self.slot.state.may_miss_replica(cx.now) {
-            // A gateway may not have reported yet that the user is connected.
+            // A requester may not have reported yet that the user is connected.
             return;
         }
         if !is_gone || self.slot.log_user_change(user, change, cx) {

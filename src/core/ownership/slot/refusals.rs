@@ -1,4 +1,4 @@
-//! The last operation on values that this node has refused, for each slot and gateway. A gateway is here the node that
+//! The last operation on values that this node has refused, for each slot and requester. A requester is here the node that
 //! sent the operation, for any frontend, even for a Redis client. It may send an operation more than once, and reports
 //! to its client after the first refusal that nothing was executed. So no later duplicate may be executed, even if this
 //! node has lost the slot and won it again.
@@ -11,7 +11,7 @@ use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
-/// The sequence number and the error of the last refused operation, by slot and gateway (the sending node).
+/// The sequence number and the error of the last refused operation, by slot and requester (the sending node).
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
 
 /// A deduplication cache: the refused operations of the current period and of the previous one. A period is as long as
@@ -25,13 +25,13 @@ pub(crate) struct RefusedOperations {
 
 impl RefusedOperations {
     pub(crate) fn record(&mut self, slot: Slot, id: OperationId, code: ErrorCode) {
-        self.recent.insert((slot, id.gateway), (id.number, code));
+        self.recent.insert((slot, id.requester), (id.number, code));
     }
 
     /// The error for an operation that must not be executed. An operation before the last refused one may have been
     /// executed on another node.
     pub(crate) fn get(&self, slot: Slot, id: OperationId) -> Option<ErrorCode> {
-        let key = (slot, id.gateway);
+        let key = (slot, id.requester);
         let (last, code) = *self.recent.get(&key).or_else(|| self.previous.get(&key))?;
         let code = if id.number == last { code } else { ErrorCode::Internal };
         (id.number <= last && !is_disabled(Rule::RefusedStaysRefused)).then_some(code)

@@ -88,17 +88,17 @@ impl OwnedSlot<'_> {
                 let data = self.data_mut();
                 let committed = data.and_then(|data| data.commit(&channel, position));
                 if let Some(CommittedPublication { previous, publication, operation }) = committed {
-                    let mut gateways = self.state.gateways(&channel);
+                    let mut requesters = self.state.requesters(&channel);
                     if let Some(log) = self.log_mut() {
                         let has_delivered = |node: Incarnation| log.is_delivered_by(node, index);
-                        gateways.retain(|gateway| !has_delivered(*gateway));
-                        let OperationId { gateway, number } = operation;
+                        requesters.retain(|requester| !has_delivered(*requester));
+                        let OperationId { requester, number } = operation;
                         waiters.retain(|waiter| {
-                            *waiter != (gateway, number) || !has_delivered(gateway)
+                            *waiter != (requester, number) || !has_delivered(requester)
                         });
                     }
                     let frame = delivery_frame(self.id, &channel, previous, publication);
-                    cx.out.send_all(&gateways, Lane::Data, frame);
+                    cx.out.send_all(&requesters, Lane::Data, frame);
                 }
                 Outcome::Published { position: Some(position), replicas }
             }
@@ -116,9 +116,9 @@ impl OwnedSlot<'_> {
             }
             None => Outcome::Changed { replicas },
         };
-        for (gateway, number) in waiters {
+        for (requester, number) in waiters {
             let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
-            cx.out.send(gateway, Lane::Data, frame);
+            cx.out.send(requester, Lane::Data, frame);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests from gateways to a slot's owner: operations, queries and interest. This file decides whether a request is
+//! Requests from requesters to a slot's owner: operations, queries and interest. This file decides whether a request is
 //! served at once or waits.
 mod backup;
 mod interest;
@@ -22,7 +22,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
 
 impl OwnerState {
-    /// Sends an ephemeral publication, which no history stores, to the gateways that have subscribers.
+    /// Sends an ephemeral publication, which no history stores, to the requesters that have subscribers.
     pub(super) fn fan_out(
         &self,
         slot: Slot,
@@ -30,9 +30,9 @@ impl OwnerState {
         message: Arc<Message>,
         out: &mut Output,
     ) {
-        let gateways = self.gateways(&channel);
+        let requesters = self.requesters(&channel);
         let frame = PeerFrame::Ephemeral { slot, channel, message };
-        out.send_all(&gateways, Lane::Data, frame);
+        out.send_all(&requesters, Lane::Data, frame);
     }
 
     /// Whether another node may know a position that this node doesn't: a node that was missing when the slot was won,
@@ -42,15 +42,15 @@ impl OwnerState {
         has_returned && !is_disabled(Rule::NoGapWhileIncomplete) || self.may_miss_replica(cx.now)
     }
 
-    /// Whether another node may know a position that a gateway sent and that this owner doesn't know. That is also
-    /// possible if the gateway was unreachable and sends frames again, but isn't in the cluster state yet: it may come
+    /// Whether another node may know a position that a requester sent and that this owner doesn't know. That is also
+    /// possible if the requester was unreachable and sends frames again, but isn't in the cluster state yet: it may come
     /// from a side of a partition that kept serving on its own.
     pub(crate) fn peers_or_sender_may_be_ahead(
         &self,
-        gateway: Incarnation,
+        requester: Incarnation,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let sender_may_be_ahead = cx.node.departures.may_have_diverged(gateway, cx.now);
+        let sender_may_be_ahead = cx.node.departures.may_have_diverged(requester, cx.now);
         sender_may_be_ahead && !is_disabled(Rule::NoGapWhileIncomplete)
             || self.peers_may_be_ahead(cx)
     }
@@ -76,7 +76,7 @@ impl OwnedSlot<'_> {
                     number,
                     ..
                 }) => {
-                    let id = OperationId { gateway: request.from, number: *number };
+                    let id = OperationId { requester: request.from, number: *number };
                     !self.state.accepts_operations(self.id, cx)
                         || !OwnedValues(self).accepts_writes(cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
@@ -124,7 +124,7 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// The frame that delivers a publication to gateways.
+/// The frame that delivers a publication to requesters.
 pub(super) fn delivery_frame(
     slot: Slot,
     channel: &Channel,

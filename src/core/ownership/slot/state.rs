@@ -34,12 +34,12 @@ pub(crate) enum Role {
 pub(crate) struct ClaimantState {
     /// The claim's number.
     pub(crate) claim: u64,
-    /// The interest that gateways have reported in their responses so far.
-    pub(crate) interest: Vec<GatewayInterest>,
+    /// The interest that requesters have reported in their responses so far.
+    pub(crate) interest: Vec<RequesterInterest>,
 }
 
-/// A gateway, and the channels of a slot that it subscribes to.
-pub(crate) type GatewayInterest = (Incarnation, Vec<ChannelInterest>);
+/// A requester, and the channels of a slot that it subscribes to.
+pub(crate) type RequesterInterest = (Incarnation, Vec<ChannelInterest>);
 
 /// The result of a request for a promise.
 #[derive(Debug)]
@@ -121,8 +121,12 @@ impl SlotState {
         epoch
     }
 
-    /// Makes this node the owner of the slot that it has claimed. Returns the interest that gateways have reported.
-    pub(crate) fn win(&mut self, now: Millis, missing: MissingDataWindow) -> Vec<GatewayInterest> {
+    /// Makes this node the owner of the slot that it has claimed. Returns the interest that requesters have reported.
+    pub(crate) fn win(
+        &mut self,
+        now: Millis,
+        missing: MissingDataWindow,
+    ) -> Vec<RequesterInterest> {
         let owner = Role::Owner(Box::new(OwnerState::new(now, missing)));
         match std::mem::replace(&mut self.role, owner) {
             Role::Claimant(claimant) => claimant.interest,

@@ -1,4 +1,4 @@
-//! Cleanup after an owner has lost a slot. Gateways that wait for its changes are redirected to the new owner.
+//! Cleanup after an owner has lost a slot. Requesters that wait for its changes are redirected to the new owner.
 use super::log::{ChangeTarget, DeferredResponse, UncommittedChange};
 use super::node_state::NodeState;
 use super::owned::OwnerState;
@@ -6,7 +6,7 @@ use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Outcome, PeerFrame};
 
 impl OwnerState {
-    /// Redirects the gateways that wait for changes of the lost slot to its new `owner`. If the replication log has
+    /// Redirects the requesters that wait for changes of the lost slot to its new `owner`. If the replication log has
     /// only a publication's idempotency key, the publication is delivered right away: the new owner may know the key,
     /// and assume that it was delivered.
     pub(crate) fn redirect_waiters(self, slot: Slot, owner: Incarnation, node: &mut NodeState) {
@@ -15,10 +15,10 @@ impl OwnerState {
         for UncommittedChange { target, waiters, queries, .. } in log.uncommitted {
             match target {
                 Some(ChangeTarget::KeyOnly(channel, message)) => {
-                    for gateway in subscribers.iter().flat_map(|it| it.gateways(&channel)) {
+                    for requester in subscribers.iter().flat_map(|it| it.requesters(&channel)) {
                         let (channel, message) = (channel.clone(), message.clone());
                         let frame = PeerFrame::Ephemeral { slot, channel, message };
-                        node.replies.redirect(*gateway, frame);
+                        node.replies.redirect(*requester, frame);
                     }
                 }
                 Some(ChangeTarget::Values(waiting)) => {
@@ -29,9 +29,9 @@ impl OwnerState {
                 }
                 Some(ChangeTarget::Stream(..) | ChangeTarget::User(..)) | None => {}
             }
-            for (gateway, number) in waiters {
+            for (requester, number) in waiters {
                 let outcome = Outcome::NotOwner(Some(owner));
-                node.replies.redirect(gateway, PeerFrame::Result { slot, number, outcome });
+                node.replies.redirect(requester, PeerFrame::Result { slot, number, outcome });
             }
             for query in queries {
                 if let PeerFrame::Query { number, .. } = query.frame {

@@ -1,5 +1,5 @@
-//! The subscribers of one slot: which gateways subscribe to which channels, and which clients are present in them. Only
-//! the owner keeps this. Gateways report their interest to the owner, and again to each new owner.
+//! The subscribers of one slot: which requesters subscribe to which channels, and which clients are present in them. Only
+//! the owner keeps this. Requesters report their interest to the owner, and again to each new owner.
 mod channel;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,22 +20,22 @@ pub const PRESENCE_CLIENTS_MAX: usize = 20_000;
 /// The maximum size of a channel's presence in bytes, because the response to a presence query is one frame.
 pub const PRESENCE_BYTES_MAX: usize = 20 << 20;
 const _: () = assert!(PRESENCE_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "it must fit in a frame");
-/// The approximate size in bytes of one part of a gateway's interest. Parts are small to limit head-of-line blocking.
+/// The approximate size in bytes of one part of a requester's interest. Parts are small to limit head-of-line blocking.
 pub(crate) const PART_BYTES: usize = 256 * 1024;
 
 /// The bytes counted for each channel in a part, in addition to its name and its clients.
 const CHANNEL_OVERHEAD_BYTES: usize = 128;
 
-/// A list of gateways.
-pub type GatewayNodes = SmallVec<[Incarnation; 4]>;
+/// A list of requesters.
+pub type RequesterNodes = SmallVec<[Incarnation; 4]>;
 
-/// A client that has joined or left a channel, and the gateways to notify.
+/// A client that has joined or left a channel, and the requesters to notify.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PresenceChange {
     /// The channel.
     pub channel: Channel,
-    /// The gateways to notify.
-    pub gateways: GatewayNodes,
+    /// The requesters to notify.
+    pub requesters: RequesterNodes,
     /// The client.
     pub info: ClientInfo,
 }
@@ -54,18 +54,18 @@ impl Subscribers {
         self.bytes
     }
 
-    /// The gateways that subscribe to a channel.
-    pub fn gateways(&self, channel: &Channel) -> &[Incarnation] {
-        self.channels.get(channel).map_or(&[], |subscribers| &subscribers.gateways)
+    /// The requesters that subscribe to a channel.
+    pub fn requesters(&self, channel: &Channel) -> &[Incarnation] {
+        self.channels.get(channel).map_or(&[], |subscribers| &subscribers.requesters)
     }
 
-    /// Whether any gateway subscribes to a channel. For a presence entry: whether its user is in the channel.
+    /// Whether any requester subscribes to a channel. For a presence entry: whether its user is in the channel.
     pub fn has_subscribers(&self, channel: &Channel) -> bool {
         match channel.as_presence_entry() {
             Some((user, channel)) => {
                 self.channels.get(&channel).is_some_and(|it| it.has_user(user))
             }
-            None => !self.gateways(channel).is_empty(),
+            None => !self.requesters(channel).is_empty(),
         }
     }
 
@@ -76,47 +76,47 @@ impl Subscribers {
         users.filter_map(|user| channel.presence_entry(user))
     }
 
-    /// Whether a gateway subscribes to a channel and, if a client is given, has reported it as present.
+    /// Whether a requester subscribes to a channel and, if a client is given, has reported it as present.
     pub(crate) fn contains(
         &self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channel: &Channel,
         client: Option<ClientId>,
     ) -> bool {
         self.channels.get(channel).is_some_and(|subscribers| {
-            subscribers.gateways.contains(&gateway)
-                && client.is_none_or(|client| subscribers.has_client(client, gateway))
+            subscribers.requesters.contains(&requester)
+                && client.is_none_or(|client| subscribers.has_client(client, requester))
         })
     }
 
-    /// Adds a gateway to a channel, and a client to its presence. Returns the join event to broadcast, if the client is
+    /// Adds a requester to a channel, and a client to its presence. Returns the join event to broadcast, if the client is
     /// new and the channel has join and leave events.
     pub fn subscribe(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channel: &Channel,
         join_leave: bool,
         info: Option<ClientInfo>,
     ) -> Option<PresenceChange> {
         let subscribers = self.channels.get_or_default(channel.clone());
         subscribers.join_leave = join_leave;
-        if let Err(at) = subscribers.gateways.binary_search(&gateway) {
-            subscribers.gateways.insert(at, gateway);
+        if let Err(at) = subscribers.requesters.binary_search(&requester) {
+            subscribers.requesters.insert(at, requester);
         }
         let info = info?;
         let before = subscribers.bytes();
         let was_present = subscribers.remove(info.client).is_some();
         let announced = (join_leave && !was_present).then(|| info.clone());
-        let is_listed = subscribers.add(gateway, info);
+        let is_listed = subscribers.add(requester, info);
         self.bytes = self.bytes + subscribers.bytes() - before;
         announced.filter(|_| is_listed).map(|info| subscribers.presence_change(channel, info))
     }
 
-    /// Removes a client from a channel's presence. With `detach`, removes the gateway from the channel with all its
+    /// Removes a client from a channel's presence. With `detach`, removes the requester from the channel with all its
     /// clients. Returns the leave events to broadcast.
     pub fn unsubscribe(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channel: &Channel,
         client: ClientId,
         detach: bool,
@@ -124,14 +124,14 @@ impl Subscribers {
         let Some(subscribers) = self.channels.get_mut(channel) else { return vec![] };
         let left: Vec<ClientId> = match detach {
             true => {
-                subscribers.listed_of(gateway).chain(subscribers.unlisted_of(gateway)).collect()
+                subscribers.listed_of(requester).chain(subscribers.unlisted_of(requester)).collect()
             }
             false => {
-                Some(client).filter(|c| subscribers.has_client(*c, gateway)).into_iter().collect()
+                Some(client).filter(|c| subscribers.has_client(*c, requester)).into_iter().collect()
             }
         };
         if detach {
-            subscribers.gateways.retain(|g| *g != gateway);
+            subscribers.requesters.retain(|g| *g != requester);
         }
         let before = subscribers.bytes();
         let left: Vec<ClientInfo> =
@@ -139,16 +139,16 @@ impl Subscribers {
         self.bytes -= before - subscribers.bytes();
         let announced = left.into_iter().filter(|_| subscribers.join_leave);
         let changes = announced.map(|info| subscribers.presence_change(channel, info)).collect();
-        if subscribers.gateways.is_empty() {
+        if subscribers.requesters.is_empty() {
             self.channels.remove(channel);
         }
         changes
     }
 
-    /// Replaces a gateway's interest within one span of the slot. Returns the join and the leave events to broadcast.
+    /// Replaces a requester's interest within one span of the slot. Returns the join and the leave events to broadcast.
     pub fn replace(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         interest: Vec<ChannelInterest>,
         span: &InterestSpan,
     ) -> (Vec<PresenceChange>, Vec<PresenceChange>) {
@@ -157,31 +157,31 @@ impl Subscribers {
             .iter()
             .map(|c| (c.channel.clone(), c.present.iter().map(|info| info.client).collect()))
             .collect();
-        let left = self.retain(gateway, |channel, client| {
+        let left = self.retain(requester, |channel, client| {
             if !span.contains(channel, client) {
                 return Some(true);
             }
             kept.get(channel).map(|clients| client.is_none_or(|c| clients.contains(&c)))
         });
         for ChannelInterest { channel, options, present, .. } in interest {
-            joined.extend(self.subscribe(gateway, &channel, options.join_leave, None));
+            joined.extend(self.subscribe(requester, &channel, options.join_leave, None));
             for info in present {
-                joined.extend(self.subscribe(gateway, &channel, options.join_leave, Some(info)));
+                joined.extend(self.subscribe(requester, &channel, options.join_leave, Some(info)));
             }
         }
         (joined, left)
     }
 
-    /// Removes a gateway with all its clients. Returns the leave events to broadcast.
-    pub fn remove_gateway(&mut self, gateway: Incarnation) -> Vec<PresenceChange> {
-        self.retain(gateway, |_, _| None)
+    /// Removes a requester with all its clients. Returns the leave events to broadcast.
+    pub fn remove_requester(&mut self, requester: Incarnation) -> Vec<PresenceChange> {
+        self.retain(requester, |_, _| None)
     }
 
-    /// Removes a part of a gateway's interest. `keep` returns `None` if the gateway has unsubscribed from the channel,
+    /// Removes a part of a requester's interest. `keep` returns `None` if the requester has unsubscribed from the channel,
     /// and otherwise whether to keep the client.
     fn retain(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         keep: impl Fn(&Channel, Option<ClientId>) -> Option<bool>,
     ) -> Vec<PresenceChange> {
         let mut left = Vec::new();
@@ -189,9 +189,10 @@ impl Subscribers {
         self.channels.retain(|channel, subscribers| {
             let before = subscribers.bytes();
             if keep(channel, None).is_none() {
-                subscribers.gateways.retain(|g| *g != gateway);
+                subscribers.requesters.retain(|g| *g != requester);
             }
-            let clients = subscribers.listed_of(gateway).chain(subscribers.unlisted_of(gateway));
+            let clients =
+                subscribers.listed_of(requester).chain(subscribers.unlisted_of(requester));
             let removed = clients.filter(|client| !keep(channel, Some(*client)).unwrap_or(false));
             for client in removed.collect::<Vec<_>>() {
                 if let Some(info) = subscribers.remove(client)
@@ -201,7 +202,7 @@ impl Subscribers {
                 }
             }
             *bytes -= before - subscribers.bytes();
-            !subscribers.gateways.is_empty()
+            !subscribers.requesters.is_empty()
         });
         left
     }
@@ -219,37 +220,38 @@ impl Subscribers {
             .unwrap_or_default()
     }
 
-    /// The fingerprint of a gateway's interest, as the owner knows it. If the gateway's own ([`interest_digest`])
-    /// differs, the gateway resends everything. It also differs once presence has capacity for unlisted clients.
-    pub fn digest(&self, gateway: Incarnation) -> u64 {
-        let channels = self.channels.iter().filter(|(_, a)| a.gateways.contains(&gateway));
+    /// The fingerprint of a requester's interest, as the owner knows it. If the requester's own ([`interest_digest`])
+    /// differs, the requester resends everything. It also differs once presence has capacity for unlisted clients.
+    pub fn digest(&self, requester: Incarnation) -> u64 {
+        let channels = self.channels.iter().filter(|(_, a)| a.requesters.contains(&requester));
         interest_digest(channels.map(|(channel, subscribers)| {
             let unlisted =
-                subscribers.unlisted_of(gateway).filter(|_| subscribers.is_nearly_full());
-            let mut clients: Vec<_> = subscribers.listed_of(gateway).chain(unlisted).collect();
+                subscribers.unlisted_of(requester).filter(|_| subscribers.is_nearly_full());
+            let mut clients: Vec<_> = subscribers.listed_of(requester).chain(unlisted).collect();
             clients.sort_unstable();
             (channel, clients)
         }))
     }
 
-    /// The gateways that subscribe to any channel, possibly with duplicates.
-    pub fn all_gateways(&self) -> impl Iterator<Item = Incarnation> {
-        self.channels.values().flat_map(|subscribers| subscribers.gateways.iter().copied())
+    /// The requesters that subscribe to any channel, possibly with duplicates.
+    pub fn all_requesters(&self) -> impl Iterator<Item = Incarnation> {
+        self.channels.values().flat_map(|subscribers| subscribers.requesters.iter().copied())
     }
 
-    /// The channels that any gateway subscribes to.
+    /// The channels that any requester subscribes to.
     pub fn channels(&self) -> impl Iterator<Item = &Channel> {
         self.channels.keys()
     }
 
-    /// The channels that a gateway subscribes to.
-    pub fn channels_of(&self, gateway: Incarnation) -> impl Iterator<Item = &Channel> {
-        let subscribed = self.channels.iter().filter(move |(_, a)| a.gateways.contains(&gateway));
+    /// The channels that a requester subscribes to.
+    pub fn channels_of(&self, requester: Incarnation) -> impl Iterator<Item = &Channel> {
+        let subscribed =
+            self.channels.iter().filter(move |(_, a)| a.requesters.contains(&requester));
         subscribed.map(|(channel, _)| channel)
     }
 }
 
-/// Splits a gateway's interest in a slot into parts of about `PART_BYTES`, in order. Each part comes with the span that
+/// Splits a requester's interest in a slot into parts of about `PART_BYTES`, in order. Each part comes with the span that
 /// it replaces.
 pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInterest>, InterestSpan)> {
     let mut parts = Vec::new();

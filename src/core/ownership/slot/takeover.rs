@@ -1,20 +1,20 @@
-//! Initializes a slot that was just won. The owner starts with this node's data and with the interest that gateways
+//! Initializes a slot that was just won. The owner starts with this node's data and with the interest that requesters
 //! have reported, and appends detached publications again. Nodes that were missing may report their interest later.
 use super::log::Log;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::requests::PublicationOrigin;
-use super::state::GatewayInterest;
+use super::state::RequesterInterest;
 use super::subscribers::Subscribers;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ChannelInterest;
 
 impl OwnedSlot<'_> {
-    /// Starts to own the slot. `interest`: what the gateways have reported.
+    /// Starts to own the slot. `interest`: what the requesters have reported.
     pub(crate) fn start_ownership(
         &mut self,
-        interest: Vec<GatewayInterest>,
+        interest: Vec<RequesterInterest>,
         cx: &mut SlotContext<'_>,
     ) {
         if let Some(data) = self.data_mut() {
@@ -28,10 +28,10 @@ impl OwnedSlot<'_> {
             self.schedule_events(cx.node);
         }
         let mut subscribers = Subscribers::default();
-        for (gateway, channels) in interest {
-            self.catch_up(gateway, &channels, cx);
+        for (requester, channels) in interest {
+            self.catch_up(requester, &channels, cx);
             if !is_disabled(Rule::InterestInClaims) {
-                channels.into_iter().for_each(|it| add_interest(&mut subscribers, gateway, it));
+                channels.into_iter().for_each(|it| add_interest(&mut subscribers, requester, it));
             }
         }
         if subscribers != Subscribers::default() {
@@ -40,17 +40,17 @@ impl OwnedSlot<'_> {
         self.presence().sync_all(cx);
     }
 
-    /// Adds the interest of a gateway that responds after the slot was won.
+    /// Adds the interest of a requester that responds after the slot was won.
     pub(crate) fn add_late_interest(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channels: Vec<ChannelInterest>,
         cx: &mut SlotContext<'_>,
     ) {
         self.data_mut().into_iter().for_each(|data| data.commit_delivered(&channels));
-        self.catch_up(gateway, &channels, cx);
+        self.catch_up(requester, &channels, cx);
         let subscribers = self.state.subscribers_mut(self.id, cx.node);
-        channels.into_iter().for_each(|it| add_interest(subscribers, gateway, it));
+        channels.into_iter().for_each(|it| add_interest(subscribers, requester, it));
         self.presence().sync_all(cx);
     }
 
@@ -73,12 +73,12 @@ impl OwnedSlot<'_> {
     }
 }
 
-/// Adds the interest from a gateway's response to a claim. No joins are broadcast, because these clients were already
+/// Adds the interest from a requester's response to a claim. No joins are broadcast, because these clients were already
 /// present.
-fn add_interest(subscribers: &mut Subscribers, gateway: Incarnation, interest: ChannelInterest) {
+fn add_interest(subscribers: &mut Subscribers, requester: Incarnation, interest: ChannelInterest) {
     let ChannelInterest { channel, options, present, .. } = interest;
-    subscribers.subscribe(gateway, &channel, options.join_leave, None);
+    subscribers.subscribe(requester, &channel, options.join_leave, None);
     for info in present {
-        subscribers.subscribe(gateway, &channel, options.join_leave, Some(info));
+        subscribers.subscribe(requester, &channel, options.join_leave, Some(info));
     }
 }

@@ -103,7 +103,7 @@ impl OwnedSlot<'_> {
         if let Some(waiting) =
             self.log_mut().and_then(|log| log.find_uncommitted_field(user, &field))
         {
-            let is_waiting = waiting.add_waiter(id.gateway, id.number);
+            let is_waiting = waiting.add_waiter(id.requester, id.number);
             return (!is_waiting).then_some(Outcome::NotOwner(None));
         }
         let replicas = self.state.committed_replicas();
@@ -140,7 +140,7 @@ impl OwnedSlot<'_> {
         true
     }
 
-    /// Marks a change as committed, and notifies the gateways that subscribe to the user, so that they query the new
+    /// Marks a change as committed, and notifies the requesters that subscribe to the user, so that they query the new
     /// state.
     pub(super) fn commit_user_change(
         &mut self,
@@ -155,8 +155,8 @@ impl OwnedSlot<'_> {
             Some(UserNotification::Status) if user.inbox_user().is_none() => return,
             Some(UserNotification::Status) => user.to_status_channel(),
         };
-        let gateways = self.state.gateways(&channel);
-        out.send_all(&gateways, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
+        let requesters = self.state.requesters(&channel);
+        out.send_all(&requesters, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
     }
 
     /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node

@@ -37,9 +37,9 @@ pub(crate) use workers::IdleWorkers;
 #[derive(Clone, Copy)]
 pub(super) struct SequencedOperation {
     pub(super) id: OperationId,
-    /// Its gateway (the sending node) waits for no operation below this number.
+    /// Its requester (the sending node) waits for no operation below this number.
     pub(super) lowest: u64,
-    /// Whether this operation or a later one of its gateway was already applied or refused.
+    /// Whether this operation or a later one of its requester was already applied or refused.
     pub(super) is_retry: bool,
 }
 
@@ -175,7 +175,7 @@ impl OwnedValues<'_, '_> {
         Execution::new(self.table(), mode, Stamp { epoch, index }, cx.now)
     }
 
-    /// Applies and logs a change of values. `lowest`: the number of the gateway's oldest pending operation.
+    /// Applies and logs a change of values. `lowest`: the number of the requester's oldest pending operation.
     pub(super) fn log(&mut self, change: ValuesSnapshot, lowest: u64, cx: &mut SlotContext<'_>) {
         self.log_with_expired(change, Vec::new(), lowest, cx);
     }

@@ -1,7 +1,7 @@
 //! Samples of each kind of frame.
 use super::*;
 
-/// Frames from gateways to owners and back.
+/// Frames from requesters to owners and back.
 pub(super) fn requests() -> Vec<PeerFrame> {
     let (slot, epoch, options) = (SLOT, EPOCH, OPTIONS);
     let operation = |channel, body| {

@@ -8,7 +8,7 @@ pub(super) const EPOCH: Epoch = Epoch { term: 7, owner: NODE };
 pub(super) const STREAM: StreamEpoch = StreamEpoch { epoch: EPOCH, index: 3 };
 pub(super) const POSITION: Position = Position { epoch: STREAM, offset: 300 };
 pub(super) const STAMP: Stamp = Stamp { epoch: EPOCH, index: 9 };
-pub(super) const OPERATION: OperationId = OperationId { gateway: NODE, number: 70_000 };
+pub(super) const OPERATION: OperationId = OperationId { requester: NODE, number: 70_000 };
 pub(super) const OPTIONS: ChannelOptions = ChannelOptions {
     history_size: 100,
     history_ttl_ms: 300_000,
@@ -78,7 +78,7 @@ pub(super) fn queries() -> Vec<Query> {
         Query::Attributes(None),
         Query::Attributes(Some("theme".into())),
         Query::Fanout(message()),
-        Query::Gateways,
+        Query::Requesters,
     ]
 }
 
@@ -129,7 +129,7 @@ pub(super) fn responses() -> Vec<Response> {
             value: Bytes::from_static(b"\"dark\""),
         }]),
         Response::Accepted,
-        Response::Gateways(vec![NODE]),
+        Response::Requesters(vec![NODE]),
     ];
     responses.extend(codes.map(Response::Failed));
     responses
@@ -199,7 +199,7 @@ pub(super) fn slot_snapshot() -> SlotSnapshot {
     let field = FieldSnapshot { stamped: stamped(UserChange::Online), committed: true, age_ms: 77 };
     SlotSnapshot {
         slot: SLOT,
-        applied: vec![OperationId { gateway: NODE, number: 70_000 }],
+        applied: vec![OperationId { requester: NODE, number: 70_000 }],
         streams: vec![stream],
         detached: vec![DetachedSnapshot { channel: channel(), publication: detached }],
         keys: vec![KeySnapshot {

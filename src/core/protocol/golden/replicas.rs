@@ -27,7 +27,7 @@ pub(super) fn tail() -> SlotTail {
     let changes = [
         Change::TakeOverValues { epoch: EPOCH, base: 99 },
         Change::Values { change: ValuesSnapshot::new(EPOCH).into(), lowest_pending: 1, link },
-        Change::ForgetGateways { gateways: vec![NODE] },
+        Change::ForgetRequesters { requesters: vec![NODE] },
         Change::IdempotencyKey {
             channel: channel(),
             key: "k".into(),

@@ -115,7 +115,7 @@ pub enum Change {
         user: Channel,
         /// The TTL of the user's record, in milliseconds.
         ttl_ms: u64,
-        /// The gateway's operation that requested the change; `None` if there is none, or if it is recorded already.
+        /// The requester's operation that requested the change; `None` if there is none, or if it is recorded already.
         operation: Option<OperationId>,
         /// The change.
         stamped: StampedChange,
@@ -174,7 +174,7 @@ pub enum Change {
         /// The values and the replies.
         #[serde(deserialize_with = "crate::deserialize::arc")]
         change: Arc<ValuesSnapshot>,
-        /// The gateways of these operations have no pending operation below this number.
+        /// The requesters of these operations have no pending operation below this number.
         lowest_pending: u64,
         /// Links the change to the previous change of values (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -195,9 +195,10 @@ pub enum Change {
         /// The fingerprint of the owner's values; 0 if it has none.
         base: u64,
     },
-    /// These gateways are gone, so the owner discards its record of their applied operations.
-    ForgetGateways {
-        /// The gateways.
-        gateways: Vec<Incarnation>,
+    /// These requesters are gone, so the owner discards its record of their applied operations.
+    #[serde(rename = "ForgetGateways")]
+    ForgetRequesters {
+        /// The requesters.
+        requesters: Vec<Incarnation>,
     },
 }

@@ -19,7 +19,7 @@ pub struct ClaimResponse {
     pub digests: Vec<SlotDigest>,
     /// The sender's interest in the slots.
     pub interest: Vec<SlotInterest>,
-    /// The live nodes in the sender's view, and gateways that it has served. See [`ClaimOmissions::same_live_nodes`].
+    /// The live nodes in the sender's view, and requesters that it has served. See [`ClaimOmissions::same_live_nodes`].
     pub live: Vec<Incarnation>,
     /// Members that the sender recently saw fail.
     pub failed: Vec<FailedMember>,

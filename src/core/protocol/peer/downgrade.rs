@@ -105,7 +105,7 @@ fn downgrade_change(logged: &mut Arc<Change>) {
             }
         }
         // Replace the change with a no-op, so that it keeps its index.
-        Change::TakeOverValues { .. } | Change::ForgetGateways { .. } => {
+        Change::TakeOverValues { .. } | Change::ForgetRequesters { .. } => {
             *logged = Arc::new(Change::PurgeValueTombstones { keys: vec![] });
         }
         _ => {}

@@ -1,4 +1,4 @@
-//! A gateway's question whether an owner still has its requests. It replaces a blind retry, which would send a large
+//! A requester's question whether an owner still has its requests. It replaces a blind retry, which would send a large
 //! request or its response again while the first is still in transit.
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use crate::time::Millis;
 pub struct Inquiry {
     /// The slot.
     pub slot: Slot,
-    /// When the gateway sent the inquiry, by its own clock.
+    /// When the requester sent the inquiry, by its own clock.
     pub sent_at: Millis,
     /// The lane of the reply. It is the slowest lane of the responses, so that the reply arrives after them.
     pub reply_lane: Lane,

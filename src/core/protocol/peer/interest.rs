@@ -1,17 +1,17 @@
-//! A gateway's interest: the channels of a slot that it subscribes to at the owner, with the clients present in them.
-//! Gateways send it complete or in spans.
+//! A requester's interest: the channels of a slot that it subscribes to at the owner, with the clients present in them.
+//! Requesters send it complete or in spans.
 use serde::{Deserialize, Serialize};
 
 use crate::channel::{Channel, ChannelOptions};
 use crate::ids::{ClientId, Position, Slot};
 use crate::message::ClientInfo;
 
-/// A gateway's interest in one slot.
+/// A requester's interest in one slot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotInterest {
     /// The slot.
     pub slot: Slot,
-    /// The slot's channels that have subscribers at the gateway.
+    /// The slot's channels that have subscribers at the requester.
     pub channels: Vec<ChannelInterest>,
 }
 
@@ -24,7 +24,7 @@ impl SlotInterest {
     }
 }
 
-/// A bound of a span in a gateway's sorted interest in a slot. Each channel sorts directly before the clients that are
+/// A bound of a span in a requester's sorted interest in a slot. Each channel sorts directly before the clients that are
 /// present in it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InterestBound {
@@ -34,7 +34,7 @@ pub struct InterestBound {
     pub client: Option<ClientId>,
 }
 
-/// A contiguous range of a gateway's interest in a slot.
+/// A contiguous range of a requester's interest in a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct InterestSpan {
     /// The exclusive lower bound; `None` = unbounded.
@@ -54,14 +54,14 @@ impl InterestSpan {
     }
 }
 
-/// A gateway's interest in one channel.
+/// A requester's interest in one channel.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ChannelInterest {
     /// The channel.
     pub channel: Channel,
-    /// The gateway's configuration of the channel.
+    /// The requester's configuration of the channel.
     pub options: ChannelOptions,
-    /// The position up to which the gateway has delivered; `None` for ephemeral channels.
+    /// The position up to which the requester has delivered; `None` for ephemeral channels.
     pub position: Option<Position>,
     /// The clients that are present.
     pub present: Vec<ClientInfo>,

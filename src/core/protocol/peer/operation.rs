@@ -1,4 +1,4 @@
-//! Operations: changes that gateways ask owners to make, and their outcomes. The gateway numbers each
+//! Operations: changes that requesters ask owners to make, and their outcomes. The requester numbers each
 //! operation, and the owner applies it once.
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::message::Message;
 use crate::user::UserChange;
 use crate::value::{ValueOperation, ValueReply};
 
-/// An operation on a slot, numbered by the gateway that sends it.
+/// An operation on a slot, numbered by the requester that sends it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Operation {
     /// The slot.
@@ -106,7 +106,7 @@ pub enum Outcome {
         /// The number of nodes that are known to have stored it, including the owner.
         replicas: u8,
     },
-    /// Earlier operations are missing: the gateway must resend from this number.
+    /// Earlier operations are missing: the requester must resend from this number.
     Expected(u64),
     /// The receiver doesn't own the slot. It returns the owner, if it knows one.
     NotOwner(Option<Incarnation>),

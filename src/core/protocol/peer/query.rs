@@ -1,5 +1,5 @@
-//! Queries to the owner of a channel, and their responses. Some come from clients or the server API: the gateway
-//! forwards these, and returns the responses. A gateway may retry a query, also at another owner, unless
+//! Queries to the owner of a channel, and their responses. Some come from clients or the server API: the requester
+//! forwards these, and returns the responses. A requester may retry a query, also at another owner, unless
 //! [`Query::is_at_most_once`] forbids it.
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use crate::value::{ValueQuery, ValueResponse};
 /// A query to the owner of a channel.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Query {
-    /// Start delivering to the requesting gateway, and add the client in `info` to the presence.
+    /// Start delivering to the requester, and add the client in `info` to the presence.
     Subscribe {
         /// The client, if the channel has presence or announces who joins and leaves.
         info: Option<ClientInfo>,
         /// The point from which the client recovers.
         recover: Recover,
     },
-    /// The gateway itself is missing the publications after this position.
+    /// The requester itself is missing the publications after this position.
     Resume(Position),
     /// Read a stream.
     History(HistoryQuery),
@@ -37,10 +37,11 @@ pub enum Query {
     Attributes(Option<Arc<str>>),
 
     // Version 2.
-    /// Publish to a channel without history, and acknowledge it. A gateway sends this to one owner only.
+    /// Publish to a channel without history, and acknowledge it. A requester sends this to one owner only.
     Fanout(Arc<Message>),
     /// The nodes that have subscribers of the channel.
-    Gateways,
+    #[serde(rename = "Gateways")]
+    Requesters,
 
     // Version 4.
     /// A query on values. Their keys determine the slot; the channel is ignored.
@@ -52,7 +53,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// Whether the gateway must not retry the query, because the owner may have acted on it.
+    /// Whether the requester must not retry the query, because the owner may have acted on it.
     pub fn is_at_most_once(&self) -> bool {
         matches!(self, Self::Fanout(_))
     }
@@ -64,7 +65,7 @@ impl Query {
             Self::Attributes(key) => key.as_ref().map_or(0, |key| key.len()),
             Self::Fanout(message) => message.size_bytes(),
             Self::Values(query) => query.size_bytes(),
-            Self::Gateways
+            Self::Requesters
             | Self::Export(_)
             | Self::Resume(_)
             | Self::History(_)
@@ -107,8 +108,9 @@ pub enum Response {
     /// The response to `Fanout`: the publication is being sent to all subscribers.
     #[serde(rename = "Taken")]
     Accepted,
-    /// The response to `Gateways`.
-    Gateways(Vec<Incarnation>),
+    /// The response to `Requesters`.
+    #[serde(rename = "Gateways")]
+    Requesters(Vec<Incarnation>),
 
     // Version 4.
     /// The response to `Values`.
@@ -153,7 +155,7 @@ impl Response {
             Self::Attributes(attributes) => {
                 attributes.iter().map(|it| it.key.len() + it.value.len()).sum()
             }
-            Self::Gateways(nodes) => size_of_val(&nodes[..]),
+            Self::Requesters(nodes) => size_of_val(&nodes[..]),
             Self::Value(response) => response.size_bytes(),
             Self::Export(page) => page.entries.iter().map(Entry::size_bytes).sum(),
             Self::PresenceStats { .. } | Self::User(_) | Self::Failed(_) | Self::Accepted => 0,

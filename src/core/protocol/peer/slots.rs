@@ -61,7 +61,7 @@ pub struct SlotDigest {
     pub digest: u64,
 }
 
-/// The result of an owner comparing a gateway's interest in a slot with its own record of that interest.
+/// The result of an owner comparing a requester's interest in a slot with its own record of that interest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotComparison {
     /// The slot.

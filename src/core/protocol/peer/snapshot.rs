@@ -16,7 +16,7 @@ use crate::user::{Stamp, StampedChange};
 pub struct SlotSnapshot {
     /// The slot.
     pub slot: Slot,
-    /// For each gateway, the first and the last id of each contiguous range of applied operations. Released versions
+    /// For each requester, the first and the last id of each contiguous range of applied operations. Released versions
     /// send and use only the last one.
     pub applied: Vec<OperationId>,
     /// The slot's streams.

@@ -2,7 +2,7 @@
 //! drains over time, so a larger response causes a longer delay.
 use orbweb_protocol::time::Millis;
 
-/// The response bytes per millisecond that all gateways together may request for one channel. Building and sending them
+/// The response bytes per millisecond that all requesters together may request for one channel. Building and sending them
 /// takes about a tenth of the owner's time.
 const BYTES_PER_MS: u64 = 96 << 10;
 /// The bytes that may be requested without a delay, so that small pages of a history don't wait for each other.

@@ -45,9 +45,9 @@ fn a_deleted_attribute_stays_deleted_however_long_a_replica_was_offline() {
 #[test]
 fn an_attribute_deleted_while_all_replicas_are_offline_stays_deleted() {
     let (mut mesh, [owner, follower, rest @ ..]) = with_attributes();
-    let gateway = rest[2];
+    let requester = rest[2];
     run_without(&mut mesh, &[owner, follower], 6_000);
-    delete_role_and_wait(&mut mesh, gateway);
+    delete_role_and_wait(&mut mesh, requester);
     // A substitute follower receives the old tombstone with its snapshot.
     let has_replica = |node: &&Incarnation| {
         mesh.machines[node].ownership().slot_data(alice().slot(SLOTS)).is_some()
@@ -57,7 +57,7 @@ fn an_attribute_deleted_while_all_replicas_are_offline_stays_deleted() {
     run_without(&mut mesh, &[owner, follower, second], 2_000);
     run_without(&mut mesh, &[owner, follower], 8_000);
     heal(&mut mesh);
-    assert_eq!(mesh.attributes(gateway), [("theme".into(), "dark".into())]);
+    assert_eq!(mesh.attributes(requester), [("theme".into(), "dark".into())]);
 }
 
 #[test]

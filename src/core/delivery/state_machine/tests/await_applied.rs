@@ -65,14 +65,14 @@ fn a_publication_without_history_is_acknowledged_once_its_owner_accepts_it() {
 #[test]
 fn an_api_subscription_completes_when_all_connections_have_applied_it() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.connect(follower, 2);
     mesh.request(owner, RequestKind::Operation(OperationBody::User(UserChange::Subscribe(room()))));
     let applied = mesh.start_request(owner, alice(), RequestKind::AwaitApplied(room()));
     mesh.run(100);
     assert_eq!(mesh.replies.get(&applied), None, "no connection has subscribed");
-    mesh.start_ephemeral_request(gateway, room(), subscribe(1));
+    mesh.start_ephemeral_request(requester, room(), subscribe(1));
     mesh.run(100);
     assert_eq!(mesh.replies.get(&applied), None, "only one of two has subscribed");
     mesh.start_ephemeral_request(follower, room(), subscribe(2));
@@ -80,13 +80,17 @@ fn an_api_subscription_completes_when_all_connections_have_applied_it() {
     assert_eq!(mesh.replies.remove(&applied), Some(Reply::Applied));
 
     // The API has unsubscribed a single connection, and subscribes the user again.
-    mesh.start_ephemeral_request(gateway, room(), RequestKind::Unsubscribe { client: ClientId(1) });
+    mesh.start_ephemeral_request(
+        requester,
+        room(),
+        RequestKind::Unsubscribe { client: ClientId(1) },
+    );
     mesh.executed.clear();
     let applied = mesh.start_request(owner, alice(), RequestKind::AwaitApplied(room()));
     mesh.run(100);
     let resubscribe = ConnectionAction::Subscribe(Subscription::new(room()).into());
-    assert!(mesh.executed.contains(&(gateway, resubscribe)), "it must subscribe again");
-    mesh.start_ephemeral_request(gateway, room(), subscribe(1));
+    assert!(mesh.executed.contains(&(requester, resubscribe)), "it must subscribe again");
+    mesh.start_ephemeral_request(requester, room(), subscribe(1));
     mesh.run(100);
     assert_eq!(mesh.replies.remove(&applied), Some(Reply::Applied));
 
@@ -102,16 +106,16 @@ fn an_api_subscription_completes_when_all_connections_have_applied_it() {
 #[test]
 fn a_call_for_a_user_without_connections_completes_immediately() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.request(
-        gateway,
+        requester,
         RequestKind::Operation(OperationBody::User(UserChange::Subscribe(room()))),
     );
-    let applied = mesh.start_request(gateway, alice(), RequestKind::AwaitApplied(room()));
+    let applied = mesh.start_request(requester, alice(), RequestKind::AwaitApplied(room()));
     assert_eq!(mesh.replies.remove(&applied), Some(Reply::Applied));
 
     mesh.connect(owner, 1);
-    let never_applied = mesh.start_request(gateway, alice(), RequestKind::AwaitApplied(room()));
+    let never_applied = mesh.start_request(requester, alice(), RequestKind::AwaitApplied(room()));
     mesh.run(OPERATION_TIMEOUT_MS + 100);
     let failed = Some(Reply::Failed(ErrorCode::Internal));
     assert_eq!(mesh.replies.remove(&never_applied), failed, "the connection never subscribes");

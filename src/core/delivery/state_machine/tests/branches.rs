@@ -1,4 +1,4 @@
-//! Branches of a stream that diverged and are merged again: which publications gateways deliver, and which positions
+//! Branches of a stream that diverged and are merged again: which publications requesters deliver, and which positions
 //! they report to their clients.
 use super::*;
 
@@ -6,13 +6,13 @@ use super::*;
 fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge() {
     for sees_new_owner in [true, false] {
         let mut mesh = Mesh::with_copies(1);
-        let [owner, follower, gateway] = mesh.roles();
-        mesh.connect(gateway, 1);
+        let [owner, follower, requester] = mesh.roles();
+        mesh.connect(requester, 1);
         ["1", "2", "3"].into_iter().for_each(|data| mesh.publish(owner, data));
-        // The next owner doesn't know these publications, and restarts the stream. The gateway either queries it for
+        // The next owner doesn't know these publications, and restarts the stream. The requester either queries it for
         // missed publications, or doesn't reach it before the first owner returns.
         let mut offline = vec![owner];
-        offline.extend((!sees_new_owner).then_some(gateway));
+        offline.extend((!sees_new_owner).then_some(requester));
         let machines =
             offline.iter().map(|node| (*node, mesh.machines.remove(node).expect("a node")));
         let machines: Vec<_> = machines.collect();
@@ -21,7 +21,7 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         mesh.run(1_000);
         mesh.publish(follower, "4");
         mesh.machines.extend(machines);
-        mesh.set_view(&[owner, follower, gateway]);
+        mesh.set_view(&[owner, follower, requester]);
         mesh.run(2_000);
         let take_delivered = |mesh: &mut Mesh| {
             let take_delivered = std::mem::take(&mut mesh.delivered).into_iter();

@@ -22,13 +22,13 @@ fn a_won_claim_is_not_announced_to_unaffected_nodes() {
 }
 
 #[test]
-fn a_request_reaches_the_successor_before_its_gateway_detects_the_failure() {
+fn a_request_reaches_the_successor_before_its_requester_detects_the_failure() {
     for kind in [publication("1"), RequestKind::Read(Query::PresenceStats)] {
         let mut mesh = Mesh::new();
-        let [dead, successor, gateway] = mesh.roles();
+        let [dead, successor, requester] = mesh.roles();
         mesh.machines.remove(&dead);
-        let number = mesh.start_request(gateway, alice(), kind);
-        mesh.set_view_on(&[successor], &[successor, gateway], &[]);
+        let number = mesh.start_request(requester, alice(), kind);
+        mesh.set_view_on(&[successor], &[successor, requester], &[]);
         mesh.run(60);
         let reply = mesh.replies.get(&number);
         assert!(matches!(reply, Some(Reply::Published { .. } | Reply::Read(_))), "{reply:?}");

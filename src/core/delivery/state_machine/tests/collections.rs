@@ -46,7 +46,7 @@ impl Mesh {
 #[test]
 fn a_change_of_a_large_list_is_replicated_in_a_small_frame() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.write(owner, push(0..20_000));
     mesh.drop_if = |frame| {
         assert!(
@@ -55,8 +55,8 @@ fn a_change_of_a_large_list_is_replicated_in_a_small_frame() {
         );
         false
     };
-    mesh.write(gateway, push(["last"]));
-    mesh.write(gateway, pop());
+    mesh.write(requester, push(["last"]));
+    mesh.write(requester, pop());
     assert_eq!(mesh.elements(follower), mesh.elements(owner));
     assert_eq!(mesh.elements(follower)[0], "1");
 }
@@ -92,9 +92,9 @@ fn after_a_partition_a_list_has_the_pushes_of_both_sides_and_no_popped_element()
 #[test]
 fn a_waiting_client_is_notified_of_a_push() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     let wait = RequestKind::Read(Query::Values(ValueQuery::AwaitMembers(key(), List)));
-    let number = mesh.start_request(gateway, alice(), wait);
+    let number = mesh.start_request(requester, alice(), wait);
     mesh.run(1_000);
     assert_eq!(mesh.replies.get(&number), None);
     mesh.write(owner, push(["job"]));
@@ -104,10 +104,10 @@ fn a_waiting_client_is_notified_of_a_push() {
 #[test]
 fn writes_wait_for_a_script_which_runs_once() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.write(owner, push(["before"]));
     let script = ValueRequest::Script(ScriptRequest { key: key(), code: "code".into() });
-    let script = mesh.start_request(gateway, alice(), operation(script));
+    let script = mesh.start_request(requester, alice(), operation(script));
     let write =
         mesh.start_request(follower, alice(), operation(ValueRequest::Run(push(["after"]).into())));
     mesh.run(2_000);

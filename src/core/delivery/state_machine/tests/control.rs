@@ -53,13 +53,13 @@ impl Mesh {
 #[test]
 fn a_command_is_executed_once_on_each_node_with_connections_of_the_user() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    assert_eq!(connections(mesh.request(gateway, control_command(close()))), 0);
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    assert_eq!(connections(mesh.request(requester, control_command(close()))), 0);
+    mesh.connect(requester, 1);
     mesh.connect(owner, 2);
     assert_eq!(connections(mesh.request(follower, control_command(close()))), 2);
     mesh.executed.sort_by_key(|(node, _)| *node);
-    let mut both = [(owner, close()), (gateway, close())];
+    let mut both = [(owner, close()), (requester, close())];
     both.sort_by_key(|(node, _)| *node);
     assert_eq!(mesh.executed, both);
 
@@ -77,8 +77,8 @@ fn a_command_is_executed_once_on_each_node_with_connections_of_the_user() {
 #[test]
 fn a_new_owner_also_lists_nodes_that_have_not_reported_their_interest_yet() {
     let mut mesh = Mesh::with_copies(1);
-    let [owner, next, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, next, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| match frame {
         PeerFrame::Promise(promise) => !promise.interest.is_empty(),
         PeerFrame::Interest { .. } => true,
@@ -87,14 +87,14 @@ fn a_new_owner_also_lists_nodes_that_have_not_reported_their_interest_yet() {
     mesh.kill(owner);
     mesh.run(1_000);
     assert_eq!(connections(mesh.request(next, control_command(close()))), 1);
-    assert_eq!(mesh.executed, [(gateway, close())]);
+    assert_eq!(mesh.executed, [(requester, close())]);
 }
 
 #[test]
 fn a_read_only_command_is_executed_again_on_retry() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::ControlResult { .. });
     let request = mesh.start_request(owner, alice(), control_command(ConnectionAction::Describe));
     mesh.run(700);
@@ -107,23 +107,23 @@ fn a_read_only_command_is_executed_again_on_retry() {
 #[test]
 fn a_command_times_out_on_an_unresponsive_node_and_completes_on_a_dead_one() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::ControlCommand { .. });
     let request = mesh.start_request(follower, alice(), control_command(close()));
     mesh.run(OPERATION_TIMEOUT_MS + 100);
     assert_eq!(mesh.replies.remove(&request), Some(Reply::Failed(ErrorCode::Internal)));
 
     let request = mesh.start_request(owner, alice(), control_command(close()));
-    mesh.kill(gateway);
+    mesh.kill(requester);
     assert_eq!(connections(mesh.replies.remove(&request).expect("a reply")), 0);
 }
 
 #[test]
 fn all_nodes_list_their_channels_and_unresponsive_nodes_are_reported() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.connect(owner, 2);
     mesh.connect(owner, 3);
     let channels = |pattern: &str| {
@@ -141,10 +141,10 @@ fn all_nodes_list_their_channels_and_unresponsive_nodes_are_reported() {
         }
         other => panic!("unexpected reply: {other:?}"),
     };
-    assert_eq!(count(&mesh.request(gateway, channels("#al*"))), (3, 0));
-    assert_eq!(count(&mesh.request(gateway, channels("bob"))), (0, 0));
+    assert_eq!(count(&mesh.request(requester, channels("#al*"))), (3, 0));
+    assert_eq!(count(&mesh.request(requester, channels("bob"))), (0, 0));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::ControlCommand { .. });
-    let request = mesh.start_request(gateway, alice(), channels(""));
+    let request = mesh.start_request(requester, alice(), channels(""));
     mesh.run(3_000);
     assert_eq!(count(&mesh.replies.remove(&request).expect("a reply")), (1, 2));
 }
@@ -153,27 +153,28 @@ fn all_nodes_list_their_channels_and_unresponsive_nodes_are_reported() {
 fn many_channels_are_scanned_in_batches() {
     const CHANNELS: usize = 1_000;
     let mut mesh = Mesh::new();
-    let [_, _, gateway] = mesh.roles();
+    let [_, _, requester] = mesh.roles();
     let subscribe =
         || RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
     for n in 0..CHANNELS {
         mesh.start_request(
-            gateway,
+            requester,
             Channel::parse(&format!("room:{n}")).expect("a valid name"),
             subscribe(),
         );
     }
     let replies_before = mesh.replies.len();
     let channels = ControlCommand::Channels { pattern: "room:*".into() };
-    let requests = [channels, ControlCommand::Count]
-        .map(|command| mesh.start_request(gateway, alice(), RequestKind::Control(command.into())));
+    let requests = [channels, ControlCommand::Count].map(|command| {
+        mesh.start_request(requester, alice(), RequestKind::Control(command.into()))
+    });
     let mut steps = 0;
-    while mesh.machines[&gateway].is_searching() {
+    while mesh.machines[&requester].is_searching() {
         assert!(
             mesh.replies.len() < replies_before + 2,
             "both replies arrived while a search is still running"
         );
-        mesh.inject(gateway, Event::ContinueSearch);
+        mesh.inject(requester, Event::ContinueSearch);
         steps += 1;
     }
     assert!((20..100).contains(&steps), "{steps} steps");
@@ -196,11 +197,11 @@ fn many_channels_are_scanned_in_batches() {
 #[test]
 fn a_node_that_dies_during_a_cluster_wide_query_is_reported() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.connect(owner, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::ControlCommand { .. });
     let request =
-        mesh.start_request(gateway, alice(), RequestKind::Control(ControlCommand::Count.into()));
+        mesh.start_request(requester, alice(), RequestKind::Control(ControlCommand::Count.into()));
     mesh.kill(owner);
     mesh.drop_if = |_| false;
     mesh.run(1_000);
@@ -214,30 +215,30 @@ fn a_node_that_dies_during_a_cluster_wide_query_is_reported() {
 #[test]
 fn a_command_for_anonymous_clients_goes_to_all_shards_of_all_nodes() {
     let mut mesh = Mesh::new();
-    let [.., gateway] = mesh.roles();
+    let [.., requester] = mesh.roles();
     mesh.machines.values_mut().for_each(|machine| machine.set_shards(1));
     let (user, selection) = (Channel::anonymous(), ConnectionSelector::default());
     let command = RequestKind::Control(
         ControlCommand::Connections { user, selector: selection, action: close() }.into(),
     );
-    assert_eq!(connections(mesh.request(gateway, command)), 3);
+    assert_eq!(connections(mesh.request(requester, command)), 3);
     assert_eq!(mesh.executed.len(), 3);
 }
 
 #[test]
 fn a_revocation_reaches_connections_and_survives_owner_changes_until_it_expires() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     let revoke = RequestKind::Operation(OperationBody::User(revoked().into_change(HOUR_MS)));
     assert_eq!(mesh.request(follower, revoke), Reply::Changed { copies: 2 });
-    assert_eq!(mesh.revoked, [(gateway, vec![revoked()])]);
-    assert_eq!(mesh.attributes(gateway), [], "the revocation isn't visible as an attribute");
+    assert_eq!(mesh.revoked, [(requester, vec![revoked()])]);
+    assert_eq!(mesh.attributes(requester), [], "the revocation isn't visible as an attribute");
 
-    mesh.disconnect(gateway, 1);
+    mesh.disconnect(requester, 1);
     mesh.kill(owner);
-    assert_eq!(mesh.connect_and_get_revoked(gateway, 2), [revoked()]);
-    mesh.disconnect(gateway, 2);
+    assert_eq!(mesh.connect_and_get_revoked(requester, 2), [revoked()]);
+    mesh.disconnect(requester, 2);
     // The record's other data expires with the session, whose TTL is much shorter.
     mesh.run(3 * SESSIONS.ttl_ms);
     assert_eq!(mesh.connect_and_get_revoked(follower, 3), [revoked()]);

@@ -130,17 +130,17 @@ fn a_new_follower_stores_later_writes_if_an_expiry_overtakes_its_snapshot() {
 }
 
 #[test]
-fn a_new_owner_delivers_to_a_gateway_that_only_another_node_sees() {
+fn a_new_owner_delivers_to_a_requester_that_only_another_node_sees() {
     let mut mesh = Mesh::new();
-    let (all @ [owner, successor, third], gateway) = (mesh.roles(), Incarnation(9));
-    mesh.machines.insert(gateway, StateMachine::new(gateway, SETTINGS, 9));
-    mesh.set_view_on(&[gateway], &all, &[]);
-    mesh.connect(gateway, 1);
+    let (all @ [owner, successor, third], requester) = (mesh.roles(), Incarnation(9));
+    mesh.machines.insert(requester, StateMachine::new(requester, SETTINGS, 9));
+    mesh.set_view_on(&[requester], &all, &[]);
+    mesh.connect(requester, 1);
     mesh.machines.remove(&owner);
-    mesh.inject(third, cluster_state_event(&[successor, third], &[gateway], Serving::Full));
+    mesh.inject(third, cluster_state_event(&[successor, third], &[requester], Serving::Full));
     mesh.inject(successor, cluster_state_event(&[successor, third], &[], Serving::Full));
     mesh.publish(successor, "1");
-    assert_eq!(mesh.take_publications(), [(gateway, "1".to_owned())]);
+    assert_eq!(mesh.take_publications(), [(requester, "1".to_owned())]);
 }
 
 #[test]

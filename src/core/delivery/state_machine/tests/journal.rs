@@ -109,11 +109,11 @@ fn undelivered_webhook_events_of_publications_and_connections_survive_a_restart(
         let mut mesh = Mesh::new();
         mesh.machines.values_mut().for_each(|it| it.set_webhook_filter(filter.clone()));
         let mut disks = Disks::attach(&mut mesh);
-        let [gateway, ..] = mesh.roles();
+        let [requester, ..] = mesh.roles();
         if channel == news() {
-            mesh.request_on(gateway, news(), publication("1"));
+            mesh.request_on(requester, news(), publication("1"));
         } else {
-            mesh.connect(gateway, 1);
+            mesh.connect(requester, 1);
             mesh.run(500);
         }
         disks.sync(&mut mesh);

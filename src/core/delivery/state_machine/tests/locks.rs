@@ -60,11 +60,11 @@ fn is_replication(frame: &PeerFrame) -> bool {
 }
 
 /// Adds a node that has clients and owns nothing.
-fn add_gateway(mesh: &mut Mesh) -> Incarnation {
-    let (members, gateway) = (mesh.roles(), Incarnation(9));
-    mesh.machines.insert(gateway, StateMachine::new(gateway, SETTINGS, 9));
-    mesh.set_view_on(&[gateway], &members, &[]);
-    gateway
+fn add_requester(mesh: &mut Mesh) -> Incarnation {
+    let (members, requester) = (mesh.roles(), Incarnation(9));
+    mesh.machines.insert(requester, StateMachine::new(requester, SETTINGS, 9));
+    mesh.set_view_on(&[requester], &members, &[]);
+    requester
 }
 
 /// Disconnects the owner until `meanwhile` has run. The other two nodes take over its slots.
@@ -83,11 +83,11 @@ fn without_owner(mesh: &mut Mesh, meanwhile: impl FnOnce(&mut Mesh)) {
 #[test]
 fn a_read_does_not_return_a_lock_that_is_lost_with_its_owner() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     make_first_write(&mut mesh, owner);
     mesh.drop_if = is_replication;
     mesh.start_request(owner, alice(), lock("a"));
-    let read_request = mesh.start_request(gateway, alice(), read());
+    let read_request = mesh.start_request(requester, alice(), read());
     mesh.run(100);
     mesh.drop_if = |_| false;
     mesh.kill(owner);
@@ -98,35 +98,35 @@ fn a_read_does_not_return_a_lock_that_is_lost_with_its_owner() {
 #[test]
 fn a_returning_owner_does_not_grant_a_lock_that_its_successor_granted() {
     let mut mesh = Mesh::new();
-    let ([.., gateway], paused) = (mesh.roles(), add_gateway(&mut mesh));
-    make_first_write(&mut mesh, gateway);
+    let ([.., requester], paused) = (mesh.roles(), add_requester(&mut mesh));
+    make_first_write(&mut mesh, requester);
     mesh.drop_if = is_replication;
     let first = mesh.start_request(paused, alice(), lock("a"));
-    let machine = mesh.machines.remove(&paused).expect("a gateway");
+    let machine = mesh.machines.remove(&paused).expect("a requester");
     without_owner(&mut mesh, |mesh| {
-        assert_eq!(is_granted(mesh.request(gateway, lock("b"))), Ok(true))
+        assert_eq!(is_granted(mesh.request(requester, lock("b"))), Ok(true))
     });
     // The retry reaches the first owner, which still has the reply that it never sent.
     mesh.machines.insert(paused, machine);
     mesh.run(500);
     assert_eq!(mesh.replies.remove(&first).map(is_granted), Some(Err(ErrorCode::Internal)));
-    assert_eq!(lock_holder(mesh.request(gateway, read())), Some("b".into()));
+    assert_eq!(lock_holder(mesh.request(requester, read())), Some("b".into()));
 }
 
 #[test]
 fn a_refused_lock_is_not_acquired_when_a_previous_owner_returns() {
     let mut mesh = Mesh::new();
-    let ([.., gateway], dying) = (mesh.roles(), add_gateway(&mut mesh));
+    let ([.., requester], dying) = (mesh.roles(), add_requester(&mut mesh));
     assert_eq!(is_granted(mesh.request(dying, lock("a"))), Ok(true));
     // The owner releases the lock and grants it again, but commits neither. Only the second request is retried.
     mesh.drop_if = is_replication;
     mesh.start_request(dying, alice(), unlock());
     mesh.machines.remove(&dying);
-    let second = mesh.start_request(gateway, alice(), lock("b"));
+    let second = mesh.start_request(requester, alice(), lock("b"));
     without_owner(&mut mesh, |mesh| {
         assert_eq!(mesh.replies.remove(&second).map(is_granted), Some(Ok(false)));
     });
-    assert_eq!(lock_holder(mesh.request(gateway, read())), Some("a".into()));
+    assert_eq!(lock_holder(mesh.request(requester, read())), Some("a".into()));
 }
 
 #[test]

@@ -93,41 +93,41 @@ fn full_nodes_refuse_new_data_and_keep_accepted_data() {
 #[test]
 fn reads_and_deletes_work_on_full_nodes() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.set_attribute(gateway, "k", "1");
+    let [owner, _, requester] = mesh.roles();
+    mesh.set_attribute(requester, "k", "1");
     mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(200));
     mesh.run(200);
-    assert_eq!(mesh.set_attribute(gateway, "other", "1"), Reply::Failed(ErrorCode::NoMemory));
+    assert_eq!(mesh.set_attribute(requester, "other", "1"), Reply::Failed(ErrorCode::NoMemory));
     assert_eq!(mesh.attributes(owner), single_attribute("k", "1"));
     let delete =
         RequestKind::Operation(OperationBody::User(UserChange::Delete { key: "k".into() }));
-    assert_eq!(mesh.request(gateway, delete), Reply::Changed { copies: 2 });
+    assert_eq!(mesh.request(requester, delete), Reply::Changed { copies: 2 });
     assert_eq!(mesh.attributes(owner), []);
     let subscribe =
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
-    let reply = mesh.request_on(gateway, channel(1), subscribe);
+    let reply = mesh.request_on(requester, channel(1), subscribe);
     assert_eq!(reply, Reply::Failed(ErrorCode::NoMemory), "it would create a stream");
     mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(MEMORY_LIMIT));
     mesh.run(200);
-    assert!(matches!(mesh.set_attribute(gateway, "other", "1"), Reply::Changed { .. }));
+    assert!(matches!(mesh.set_attribute(requester, "other", "1"), Reply::Changed { .. }));
 }
 
 #[test]
 fn presence_counts_toward_the_memory_limit() {
     let mut mesh = Mesh::new();
-    let [_, _, gateway] = mesh.roles();
+    let [_, _, requester] = mesh.roles();
     let join = |client: u128| {
         let conn_info = vec![b' '; 10_000].into();
         let (user, client) = ("u".into(), ClientId(client));
         let info = ClientInfo { user, client, conn_info, chan_info: Default::default() };
         RequestKind::Subscribe { client, info: Some(info), recover: Recover::No }
     };
-    assert!(matches!(mesh.request_on(gateway, channel(1), join(1)), Reply::Subscribed(_)));
+    assert!(matches!(mesh.request_on(requester, channel(1), join(1)), Reply::Subscribed(_)));
     mesh.run(1_000);
     assert!(mesh.machines.values().any(|machine| machine.usage().stored_bytes > 10_000));
     mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(5_000));
     mesh.run(1_000);
-    assert_eq!(mesh.request_on(gateway, channel(1), join(2)), Reply::Failed(ErrorCode::NoMemory));
+    assert_eq!(mesh.request_on(requester, channel(1), join(2)), Reply::Failed(ErrorCode::NoMemory));
 }
 
 #[test]
@@ -159,27 +159,27 @@ fn an_owner_refuses_data_that_a_full_follower_would_have_to_store() {
 #[test]
 fn a_refused_publication_is_not_accepted_by_a_later_owner() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.inject(owner, Event::Headroom([(follower, Headroom::Exhausted)].into()));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
-    let refused = mesh.start_request(gateway, alice(), publication("1"));
+    let refused = mesh.start_request(requester, alice(), publication("1"));
     mesh.run(100);
     mesh.inject(owner, Event::Headroom(BTreeMap::new()));
     mesh.drop_if = |_| false;
-    // The gateway retries because the response was lost. The publication stays refused, although there is headroom
+    // The requester retries because the response was lost. The publication stays refused, although there is headroom
     // again.
     mesh.run(1_000);
     assert_eq!(mesh.replies.get(&refused), Some(&Reply::Failed(ErrorCode::NoMemory)));
-    mesh.publish(gateway, "2");
+    mesh.publish(requester, "2");
     mesh.kill(owner);
-    mesh.publish(gateway, "3");
+    mesh.publish(requester, "3");
     assert_eq!(mesh.history_len(follower), Ok(2));
 }
 
 #[test]
 fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     let message = Arc::new(Message { data: "1".into(), ..Message::default() });
     let idempotent =
         RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
@@ -187,23 +187,27 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
         Reply::Published { position: Some(position), .. } => position,
         other => panic!("no position: {other:?}"),
     };
-    mesh.publish(gateway, "0");
-    let first = position(mesh.request(gateway, idempotent.clone()));
+    mesh.publish(requester, "0");
+    let first = position(mesh.request(requester, idempotent.clone()));
     assert_eq!(first.offset, 2);
-    (0..2 * OPTIONS.history_size).for_each(|_| mesh.publish(gateway, "later"));
-    assert_eq!(position(mesh.request(gateway, idempotent.clone())), first);
-    assert_eq!(position(mesh.request(owner, idempotent.clone())), first, "on any gateway");
+    (0..2 * OPTIONS.history_size).for_each(|_| mesh.publish(requester, "later"));
+    assert_eq!(position(mesh.request(requester, idempotent.clone())), first);
+    assert_eq!(position(mesh.request(owner, idempotent.clone())), first, "on any requester");
     mesh.kill(owner);
     // The owner returns the position once another node has a replica again.
     mesh.run(500);
-    assert_eq!(position(mesh.request(gateway, idempotent.clone())), first, "the follower knows it");
+    assert_eq!(
+        position(mesh.request(requester, idempotent.clone())),
+        first,
+        "the follower knows it"
+    );
     // Nodes that join later get the key with a snapshot.
     let newcomers = [9, 10].map(Incarnation);
     mesh.machines
         .extend(newcomers.map(|node| (node, StateMachine::new(node, SETTINGS, node.0 as u64))));
     let nodes: Vec<Incarnation> = mesh.machines.keys().copied().collect();
     mesh.set_view(&nodes);
-    for original in [follower, gateway] {
+    for original in [follower, requester] {
         mesh.run(3_000);
         mesh.kill(original);
     }

@@ -20,11 +20,11 @@ fn a_write_on_one_node_is_visible_on_every_other() {
 #[test]
 fn a_change_is_acknowledged_and_visible_only_when_two_nodes_store_it() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let (key, value) = ("k".into(), Bytes::from_static(b"1"));
     let number = mesh.start_request(
-        gateway,
+        requester,
         alice(),
         RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })),
     );
@@ -34,17 +34,17 @@ fn a_change_is_acknowledged_and_visible_only_when_two_nodes_store_it() {
     mesh.drop_if = |_| false;
     mesh.run(2_500);
     assert_eq!(mesh.replies.get(&number), Some(&Reply::Changed { copies: 2 }));
-    assert_eq!(mesh.attributes(gateway), single_attribute("k", "1"));
+    assert_eq!(mesh.attributes(requester), single_attribute("k", "1"));
 }
 
 #[test]
 fn a_change_whose_response_is_lost_is_applied_once() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
     let (key, value) = ("k".into(), Bytes::from_static(b"1"));
     let number = mesh.start_request(
-        gateway,
+        requester,
         alice(),
         RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })),
     );
@@ -54,19 +54,19 @@ fn a_change_whose_response_is_lost_is_applied_once() {
     mesh.drop_if = |_| false;
     mesh.run(1_000);
     assert_eq!(mesh.replies.get(&number), Some(&Reply::Changed { copies: 2 }));
-    assert_eq!(mesh.attributes(gateway), single_attribute("k", "2"));
+    assert_eq!(mesh.attributes(requester), single_attribute("k", "2"));
 }
 
 #[test]
 fn a_duplicate_of_an_uncommitted_idempotent_publication_blocks_nothing() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let mut publish = |data: &'static str, key: Option<&str>| {
         let message = Arc::new(Message { data: data.into(), ..Message::default() });
         let key = key.map(Into::into);
         mesh.start_request(
-            gateway,
+            requester,
             alice(),
             RequestKind::Operation(OperationBody::Publish { message, key }),
         )
@@ -75,7 +75,7 @@ fn a_duplicate_of_an_uncommitted_idempotent_publication_blocks_nothing() {
         .map(|(data, key)| publish(data, key));
     let slot_data = mesh.machines[&owner].ownership().slot_data(alice().slot(SLOTS));
     assert_eq!(
-        slot_data.map(|slot_data| slot_data.applied().last(gateway)),
+        slot_data.map(|slot_data| slot_data.applied().last(requester)),
         Some(5),
         "all but the duplicates"
     );
@@ -92,14 +92,14 @@ fn a_duplicate_of_an_uncommitted_idempotent_publication_blocks_nothing() {
 #[test]
 fn a_duplicate_idempotent_publication_is_acknowledged_once_two_nodes_store_it() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     let size = OPTIONS.history_size;
     (0..=size).for_each(|_| mesh.publish(owner, "0"));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let message = Arc::new(Message { data: "1".into(), ..Message::default() });
     let publish = RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });
-    let requests = [(); 2].map(|()| mesh.start_request(gateway, alice(), publish.clone()));
-    // The gateway resends both in the meantime. The stream has evicted publications that are as old as these might be.
+    let requests = [(); 2].map(|()| mesh.start_request(requester, alice(), publish.clone()));
+    // The requester resends both in the meantime. The stream has evicted publications that are as old as these might be.
     mesh.run(1_500);
     assert!(mesh.replies.is_empty(), "no other node stores it: {:?}", mesh.replies);
     mesh.drop_if = |_| false;
@@ -116,12 +116,12 @@ fn a_duplicate_idempotent_publication_is_acknowledged_once_two_nodes_store_it() 
 #[test]
 fn a_snapshot_from_a_follower_does_not_count_as_its_acknowledgement() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.publish(owner, "0");
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
-    let number = mesh.start_request(gateway, alice(), publication("1"));
+    let number = mesh.start_request(requester, alice(), publication("1"));
     mesh.run(50);
-    // The follower reports its replica to the owner, which merges it. The gateway retries in the meantime.
+    // The follower reports its replica to the owner, which merges it. The requester retries in the meantime.
     let slots = vec![SlotDigest { slot: alice().slot(SLOTS), digest: 1 }];
     let frames = vec![PeerFrame::OrphanReport { slots }];
     mesh.inject(owner, Event::Frames { from: follower, frames });
@@ -136,11 +136,11 @@ fn a_snapshot_from_a_follower_does_not_count_as_its_acknowledgement() {
 #[test]
 fn a_change_survives_an_owner_that_dies_before_acknowledging_it() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
     let (key, value) = ("k".into(), Bytes::from_static(b"1"));
     let number = mesh.start_request(
-        gateway,
+        requester,
         alice(),
         RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })),
     );
@@ -150,7 +150,7 @@ fn a_change_survives_an_owner_that_dies_before_acknowledging_it() {
     mesh.drop_if = |_| false;
     mesh.run(2_000);
     assert_eq!(mesh.replies.get(&number), Some(&Reply::Changed { copies: 2 }));
-    for node in [follower, gateway] {
+    for node in [follower, requester] {
         assert_eq!(mesh.attributes(node), single_attribute("k", "1"));
     }
 }
@@ -176,7 +176,7 @@ fn too_many_subscriptions_are_refused() {
 #[test]
 fn requests_to_an_unresponsive_owner_are_limited_and_time_out_with_unknown_outcome() {
     let mut mesh = Mesh::new();
-    let [_, _, gateway] = mesh.roles();
+    let [_, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Operation(_) | PeerFrame::Query { .. });
     let set = || {
         RequestKind::Operation(OperationBody::User(UserChange::Set {
@@ -188,9 +188,9 @@ fn requests_to_an_unresponsive_owner_are_limited_and_time_out_with_unknown_outco
         [(SLOT_OPERATIONS_MAX, set()), (QUERIES_MAX, RequestKind::Read(Query::PresenceStats))]
     {
         let requests: Vec<u64> =
-            (0..limit).map(|_| mesh.start_request(gateway, alice(), kind.clone())).collect();
+            (0..limit).map(|_| mesh.start_request(requester, alice(), kind.clone())).collect();
         assert!(mesh.replies.is_empty());
-        let refused = mesh.start_request(gateway, alice(), kind.clone());
+        let refused = mesh.start_request(requester, alice(), kind.clone());
         let busy = Reply::Failed(ErrorCode::TooManyRequests);
         assert_eq!(mesh.replies.remove(&refused), Some(busy));
         mesh.now += OPERATION_TIMEOUT_MS - 1_000;
@@ -202,34 +202,34 @@ fn requests_to_an_unresponsive_owner_are_limited_and_time_out_with_unknown_outco
         assert!(replies.values().all(|reply| *reply == Reply::Failed(ErrorCode::Internal)));
     }
     mesh.drop_if = |_| false;
-    assert_eq!(mesh.set_attribute(gateway, "k", "2"), Reply::Changed { copies: 2 });
+    assert_eq!(mesh.set_attribute(requester, "k", "2"), Reply::Changed { copies: 2 });
 }
 
 #[test]
 fn a_cancelled_subscribe_gets_a_reply() {
     let mut mesh = Mesh::new();
-    let [_, _, gateway] = mesh.roles();
+    let [_, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { .. });
     let client = ClientId(1);
     let subscribe = || RequestKind::Subscribe { client, info: None, recover: Recover::No };
-    let first = mesh.start_request(gateway, alice(), subscribe());
-    let second = mesh.start_request(gateway, alice(), subscribe());
+    let first = mesh.start_request(requester, alice(), subscribe());
+    let second = mesh.start_request(requester, alice(), subscribe());
     let failed = Reply::Failed(ErrorCode::Internal);
     assert_eq!(mesh.replies, [(first, failed.clone())].into(), "the second replaces the first");
-    mesh.start_request(gateway, alice(), RequestKind::Unsubscribe { client });
+    mesh.start_request(requester, alice(), RequestKind::Unsubscribe { client });
     assert_eq!(mesh.replies.get(&second), Some(&failed));
 }
 
 #[test]
 fn publications_refused_as_busy_are_not_applied_and_the_others_are() {
     let mut mesh = Mesh::new();
-    let [_, _, gateway] = mesh.roles();
+    let [_, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let data = Bytes::from(vec![b' '; 1 << 20]);
     let publish = |mesh: &mut Mesh| {
         let message = Arc::new(Message { data: data.clone(), ..Message::default() });
         mesh.start_request(
-            gateway,
+            requester,
             alice(),
             RequestKind::Operation(OperationBody::Publish { message, key: None }),
         )
@@ -238,7 +238,7 @@ fn publications_refused_as_busy_are_not_applied_and_the_others_are() {
     let refused = mesh.replies.len();
     let busy = Reply::Failed(ErrorCode::TooManyRequests);
     assert!(refused > 0 && mesh.replies.values().all(|reply| *reply == busy));
-    // The gateway resends the pending ones in the meantime.
+    // The requester resends the pending ones in the meantime.
     mesh.run(1_500);
     assert_eq!(mesh.replies.len(), refused);
     mesh.drop_if = |_| false;
@@ -261,12 +261,12 @@ fn publications_refused_as_busy_are_not_applied_and_the_others_are() {
 #[test]
 fn the_next_owner_does_not_report_refused_publications_as_published() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. } | PeerFrame::Result { .. });
     let publish = |mesh: &mut Mesh, data: Vec<u8>| {
         let message = Arc::new(Message { data: data.into(), ..Message::default() });
         mesh.start_request(
-            gateway,
+            requester,
             alice(),
             RequestKind::Operation(OperationBody::Publish { message, key: None }),
         )
@@ -295,9 +295,9 @@ fn the_next_owner_does_not_report_refused_publications_as_published() {
 #[test]
 fn the_next_owner_deduplicates_a_retry_even_after_the_publication_was_evicted() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
-    let first = mesh.start_request(gateway, alice(), publication("1"));
+    let first = mesh.start_request(requester, alice(), publication("1"));
     for _ in 0..OPTIONS.history_size {
         mesh.start_request(owner, alice(), publication("2"));
     }
@@ -317,7 +317,7 @@ fn the_next_owner_deduplicates_a_retry_even_after_the_publication_was_evicted() 
 #[test]
 fn a_refused_change_is_not_applied_later() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let data = Bytes::from(vec![b' '; 1 << 20]);
     for _ in 0..40 {
@@ -339,7 +339,7 @@ fn a_refused_change_is_not_applied_later() {
         options: OPTIONS,
         body: set,
     });
-    let frames = |frame: &PeerFrame| Event::Frames { from: gateway, frames: vec![frame.clone()] };
+    let frames = |frame: &PeerFrame| Event::Frames { from: requester, frames: vec![frame.clone()] };
     mesh.inject(owner, frames(&operation));
     mesh.drop_if = |_| false;
     mesh.run(1_500);
@@ -352,11 +352,11 @@ fn a_refused_change_is_not_applied_later() {
 #[test]
 fn an_idempotency_key_outlives_its_stream() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     let publish = |mesh: &mut Mesh, key: &str| {
         let message = Arc::new(Message { data: "1".into(), ..Message::default() });
         let reply = mesh.request(
-            gateway,
+            requester,
             RequestKind::Operation(OperationBody::Publish { message, key: Some(key.into()) }),
         );
         let Reply::Published { position, .. } = reply else { panic!("not published: {reply:?}") };
@@ -377,11 +377,11 @@ fn an_idempotency_key_outlives_its_stream() {
 }
 
 /// Publishes a version, and returns the offset in the reply.
-fn publish_version(mesh: &mut Mesh, gateway: Incarnation, epoch: &str, number: u64) -> u64 {
+fn publish_version(mesh: &mut Mesh, requester: Incarnation, epoch: &str, number: u64) -> u64 {
     let message = Arc::new(Message { data: number.to_string().into(), ..Message::default() });
     let key = Some(version_key(epoch, number));
     let reply =
-        mesh.request(gateway, RequestKind::Operation(OperationBody::Publish { message, key }));
+        mesh.request(requester, RequestKind::Operation(OperationBody::Publish { message, key }));
     let Reply::Published { position: Some(position), copies: 2 } = reply else {
         panic!("not published: {reply:?}")
     };
@@ -391,25 +391,25 @@ fn publish_version(mesh: &mut Mesh, gateway: Incarnation, epoch: &str, number: u
 #[test]
 fn a_stale_version_is_not_published_even_if_the_owner_dies() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    let offsets = [3, 5, 4, 5, 6].map(|number| publish_version(&mut mesh, gateway, "", number));
+    let [owner, _, requester] = mesh.roles();
+    let offsets = [3, 5, 4, 5, 6].map(|number| publish_version(&mut mesh, requester, "", number));
     assert_eq!(offsets, [1, 2, 2, 2, 3]);
     mesh.kill(owner);
     mesh.run(1_000);
-    let offsets = [6, 1, 7].map(|number| publish_version(&mut mesh, gateway, "", number));
+    let offsets = [6, 1, 7].map(|number| publish_version(&mut mesh, requester, "", number));
     assert_eq!(offsets, [3, 3, 4]);
     assert_eq!(
-        publish_version(&mut mesh, gateway, "restarted", 1),
+        publish_version(&mut mesh, requester, "restarted", 1),
         5,
         "a new version epoch restarts the count"
     );
-    assert_eq!(mesh.history_len(gateway), Ok(5));
+    assert_eq!(mesh.history_len(requester), Ok(5));
 }
 
 #[test]
 fn a_version_is_stale_only_once_the_newer_one_is_committed() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let requests = [5, 4].map(|number| {
         let message = Arc::new(Message::default());
@@ -417,11 +417,11 @@ fn a_version_is_stale_only_once_the_newer_one_is_committed() {
             message,
             key: Some(version_key("", number)),
         });
-        mesh.start_request(gateway, alice(), publish)
+        mesh.start_request(requester, alice(), publish)
     });
     mesh.run(200);
     assert!(mesh.replies.is_empty(), "only the owner has the newer one: {:?}", mesh.replies);
-    // The newer one is lost with the owner. The gateway resends both, in order.
+    // The newer one is lost with the owner. The requester resends both, in order.
     mesh.kill(owner);
     mesh.drop_if = |_| false;
     mesh.run(2_000);
@@ -437,7 +437,7 @@ fn a_version_is_stale_only_once_the_newer_one_is_committed() {
 #[test]
 fn the_client_info_of_pending_subscriptions_is_limited_in_size() {
     let mut mesh = Mesh::new();
-    let [_, _, gateway] = mesh.roles();
+    let [_, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { .. });
     let conn_info = Bytes::from(vec![b' '; 1 << 20]);
     let mut subscribe = |client| {
@@ -445,7 +445,7 @@ fn the_client_info_of_pending_subscriptions_is_limited_in_size() {
         let client = ClientId(client);
         let info = ClientInfo { user, client, conn_info: conn_info.clone(), chan_info };
         let kind = RequestKind::Subscribe { client, info: Some(info), recover: Recover::No };
-        let number = mesh.start_request(gateway, alice(), kind);
+        let number = mesh.start_request(requester, alice(), kind);
         mesh.replies.remove(&number)
     };
     let max = (QUERY_BYTES_MAX >> 20) as u128;
@@ -465,9 +465,9 @@ fn the_client_info_of_pending_subscriptions_is_limited_in_size() {
 #[test]
 fn a_follower_delivers_before_the_owner_gets_its_ack_and_the_owner_skips_it() {
     let mut mesh = Mesh::new();
-    let [_, follower, gateway] = mesh.roles();
+    let [_, follower, requester] = mesh.roles();
     mesh.connect(follower, 1);
-    mesh.connect(gateway, 2);
+    mesh.connect(requester, 2);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
     let number = mesh.start_request(follower, alice(), publication("1"));
     let reply = mesh.replies.get(&number);
@@ -475,20 +475,20 @@ fn a_follower_delivers_before_the_owner_gets_its_ack_and_the_owner_skips_it() {
     assert_eq!(mesh.take_publications(), [(follower, "1".to_owned())]);
     mesh.drop_if = |_| false;
     mesh.run(1_000);
-    assert_eq!(mesh.take_publications(), [(gateway, "1".to_owned())]);
+    assert_eq!(mesh.take_publications(), [(requester, "1".to_owned())]);
     mesh.delivery_targets.clear();
-    mesh.publish(gateway, "2");
-    assert_eq!(mesh.take_publications(), [follower, gateway].map(|node| (node, "2".to_owned())));
-    assert_eq!(mesh.delivery_targets, [gateway]);
+    mesh.publish(requester, "2");
+    assert_eq!(mesh.take_publications(), [follower, requester].map(|node| (node, "2".to_owned())));
+    assert_eq!(mesh.delivery_targets, [requester]);
 }
 
 #[test]
 fn a_client_that_subscribes_at_a_follower_during_an_early_delivery_misses_nothing() {
     let mut mesh = Mesh::new();
-    let [_, follower, gateway] = mesh.roles();
-    mesh.publish(gateway, "1");
+    let [_, follower, requester] = mesh.roles();
+    mesh.publish(requester, "1");
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
-    mesh.start_request(gateway, alice(), publication("2"));
+    mesh.start_request(requester, alice(), publication("2"));
     let (client, recover) = (ClientId(1), Recover::No);
     let subscribe = RequestKind::Subscribe { client, info: None, recover };
     let number = mesh.start_request(follower, alice(), subscribe);
@@ -499,21 +499,21 @@ fn a_client_that_subscribes_at_a_follower_during_an_early_delivery_misses_nothin
         other => panic!("not subscribed: {other:?}"),
     };
     assert_eq!(position.map(|position| position.offset), Some(2));
-    mesh.publish(gateway, "3");
+    mesh.publish(requester, "3");
     assert_eq!(mesh.take_publications(), [(follower, "3".to_owned())]);
 }
 
 #[test]
 fn later_reads_include_a_publication_that_a_follower_acknowledged_before_it_died() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
     let number = mesh.start_request(follower, alice(), publication("1"));
     assert!(matches!(mesh.replies.get(&number), Some(Reply::Published { .. })));
     mesh.machines.remove(&follower);
-    mesh.set_view(&[owner, gateway]);
+    mesh.set_view(&[owner, requester]);
     let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
-    let number = mesh.start_request(gateway, alice(), RequestKind::Read(Query::History(history)));
+    let number = mesh.start_request(requester, alice(), RequestKind::Read(Query::History(history)));
     mesh.run(100);
     mesh.drop_if = |_| false;
     mesh.run(1_000);
@@ -526,11 +526,11 @@ fn later_reads_include_a_publication_that_a_follower_acknowledged_before_it_died
 #[test]
 fn a_follower_that_was_stalled_leaves_delivery_to_the_owner() {
     let mut mesh = Mesh::new();
-    let [_, follower, gateway] = mesh.roles();
+    let [_, follower, requester] = mesh.roles();
     mesh.connect(follower, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
     mesh.now += 400;
-    mesh.start_request(gateway, alice(), publication("1"));
+    mesh.start_request(requester, alice(), publication("1"));
     assert_eq!(mesh.take_publications(), []);
     mesh.drop_if = |_| false;
     mesh.run(2_000);
@@ -542,15 +542,15 @@ fn a_follower_that_was_stalled_leaves_delivery_to_the_owner() {
 fn a_refusal_is_definite_only_if_no_other_node_got_the_operation() {
     for (is_rerouted, expected) in [(false, ErrorCode::NoMemory), (true, ErrorCode::Internal)] {
         let mut mesh = Mesh::new();
-        let [owner, successor, gateway] = mesh.roles();
+        let [owner, successor, requester] = mesh.roles();
         mesh.drop_if = |frame| matches!(frame, PeerFrame::Operation(_));
-        let request = mesh.start_request(gateway, alice(), publication("1"));
+        let request = mesh.start_request(requester, alice(), publication("1"));
         if is_rerouted {
-            mesh.set_view_on(&[gateway], &[successor, gateway], &[]);
+            mesh.set_view_on(&[requester], &[successor, requester], &[]);
         }
         let (slot, outcome) = (alice().slot(SLOTS), Outcome::Failed(ErrorCode::NoMemory));
         let frames = vec![PeerFrame::Result { slot, number: 1, outcome }];
-        mesh.inject(gateway, Event::Frames { from: owner, frames });
+        mesh.inject(requester, Event::Frames { from: owner, frames });
         let reply = mesh.replies.get(&request);
         assert!(matches!(reply, Some(Reply::Failed(code)) if *code == expected), "{reply:?}");
     }

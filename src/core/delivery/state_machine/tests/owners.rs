@@ -10,20 +10,20 @@ use orbweb_protocol::peer::{
 #[test]
 fn a_new_owner_serves_reads_immediately_after_a_single_failure() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.publish(gateway, "1");
+    let [owner, _, requester] = mesh.roles();
+    mesh.publish(requester, "1");
     mesh.kill(owner);
-    assert_eq!(mesh.history_len(gateway), Ok(1));
+    assert_eq!(mesh.history_len(requester), Ok(1));
 }
 
 #[test]
 fn a_new_owner_serves_no_reads_while_a_live_node_is_unresponsive() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.publish(gateway, "1");
-    mesh.set_attribute(gateway, "k", "1");
+    let [owner, follower, requester] = mesh.roles();
+    mesh.publish(requester, "1");
+    mesh.set_attribute(requester, "k", "1");
     let slot = alice().slot(SLOTS);
-    let members_with = |unresponsive| [follower, gateway, unresponsive];
+    let members_with = |unresponsive| [follower, requester, unresponsive];
     let keeps_slot_on_follower = |unresponsive: &_| {
         Placement::compute(&view(&members_with(*unresponsive)), SLOTS).preferred_owner(slot)
             == Some(follower)
@@ -34,41 +34,41 @@ fn a_new_owner_serves_no_reads_while_a_live_node_is_unresponsive() {
     mesh.set_view(&members_with(unresponsive));
     mesh.run(1_500);
     assert!(mesh.machines[&follower].ownership().owns(slot));
-    assert_eq!(mesh.history_len(gateway), Err(ErrorCode::Internal));
+    assert_eq!(mesh.history_len(requester), Err(ErrorCode::Internal));
     assert_eq!(
-        mesh.request(gateway, RequestKind::Read(Query::Attributes(None))),
+        mesh.request(requester, RequestKind::Read(Query::Attributes(None))),
         Reply::Failed(ErrorCode::Internal)
     );
     mesh.machines.insert(unresponsive, StateMachine::new(unresponsive, SETTINGS, 4));
     mesh.set_view_on(&[unresponsive], &members_with(unresponsive), &[]);
     mesh.run(1_500);
-    assert_eq!(mesh.history_len(gateway), Ok(1));
-    assert_eq!(mesh.attributes(gateway), single_attribute("k", "1"));
+    assert_eq!(mesh.history_len(requester), Ok(1));
+    assert_eq!(mesh.attributes(requester), single_attribute("k", "1"));
 }
 
 #[test]
 fn a_claimant_with_fewer_promises_than_the_replication_factor_wins_no_slot() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     let slot = alice().slot(SLOTS);
     let claims = |mesh: &Mesh| {
         let ownership = mesh.machines[&follower].ownership();
         (ownership.promised(slot).owner == follower, ownership.owns(slot))
     };
-    mesh.publish(gateway, "1");
+    mesh.publish(requester, "1");
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Promise { .. });
     mesh.kill(owner);
     mesh.run(3_000);
     assert_eq!(claims(&mesh), (true, false));
     // Nor does it take the slot while that belongs to another node.
-    mesh.set_view_on(&[follower], &[gateway], &[]);
+    mesh.set_view_on(&[follower], &[requester], &[]);
     mesh.drop_if = |_| false;
     mesh.run(3_000);
     assert_eq!(claims(&mesh), (true, false));
-    mesh.set_view(&[follower, gateway]);
+    mesh.set_view(&[follower, requester]);
     mesh.run(1_500);
     assert_eq!(claims(&mesh), (true, true));
-    assert_eq!(mesh.history_len(gateway), Ok(1));
+    assert_eq!(mesh.history_len(requester), Ok(1));
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
     // The publication has another owner's epoch, and comes after everything in the snapshot below.
     let epoch = StreamEpoch { epoch: Epoch { term: term - 1, owner: third }, index: 1 };
     let publication = Publication { epoch, offset: 3, message: Arc::default() };
-    let operation = OperationId { gateway: third, number: 3 };
+    let operation = OperationId { requester: third, number: 3 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let (channel, options) = (alice(), OPTIONS);
     let change =
@@ -353,11 +353,14 @@ fn a_slot_moves_to_a_joining_node_once_and_parks_nothing_even_if_views_lag() {
     let before = won(&mesh);
     mesh.set_view_on(&[joiner], &members_with(joiner), &[]);
     let mut value = 1;
-    for gateway in [old, old].concat() {
+    for requester in [old, old].concat() {
         value += 1;
         let set = UserChange::Set { key: "k".into(), value: Bytes::from(value.to_string()) };
-        let number =
-            mesh.start_request(gateway, alice(), RequestKind::Operation(OperationBody::User(set)));
+        let number = mesh.start_request(
+            requester,
+            alice(),
+            RequestKind::Operation(OperationBody::User(set)),
+        );
         assert_eq!(
             mesh.replies.remove(&number),
             Some(Reply::Changed { copies: 2 }),
@@ -452,7 +455,7 @@ fn a_reappended_publication_keeps_its_idempotency_key() {
     mesh.run(500);
     mesh.publish(third, "2");
     mesh.machines.insert(owner, old);
-    // The gateway can't resend it, and no node gets a complete snapshot from the old owner.
+    // The requester can't resend it, and no node gets a complete snapshot from the old owner.
     mesh.drop_if =
         |frame| matches!(frame, PeerFrame::Operation(_) | PeerFrame::Pulled { claim: 0, .. });
     mesh.set_view(&[owner, follower, third]);

@@ -9,7 +9,7 @@ use orbweb_protocol::peer::{
 };
 
 #[test]
-fn an_owner_responds_to_a_gateway_that_has_made_no_promise() {
+fn an_owner_responds_to_a_requester_that_has_made_no_promise() {
     let mut mesh = Mesh::new();
     let nodes = mesh.roles();
     mesh.publish(nodes[0], "1");
@@ -23,10 +23,10 @@ fn an_owner_responds_to_a_gateway_that_has_made_no_promise() {
 }
 
 #[test]
-fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_data() {
+fn a_requester_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_data() {
     let mut mesh = Mesh::new();
-    let [dead, owner, gateway] = mesh.roles();
-    mesh.publish(gateway, "1");
+    let [dead, owner, requester] = mesh.roles();
+    mesh.publish(requester, "1");
     mesh.kill(dead);
     mesh.run(1_000);
     let slot = alice().slot(SLOTS);
@@ -42,11 +42,11 @@ fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_da
         let resets = |frame: &PeerFrame| {
             matches!(frame, PeerFrame::StreamLost { .. } | PeerFrame::DigestResponse { .. })
         };
-        mesh.inject_frame(owner, gateway, frame).iter().any(resets)
+        mesh.inject_frame(owner, requester, frame).iter().any(resets)
     };
     assert!(
         !is_reset(&mut mesh),
-        "the dead node may return with the publications that the gateway has delivered"
+        "the dead node may return with the publications that the requester has delivered"
     );
     mesh.run(6_000);
     assert!(is_reset(&mut mesh));
@@ -56,12 +56,12 @@ fn a_gateway_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_da
 fn a_slot_is_compared_until_no_stale_query_can_reach_an_owner() {
     for by_owner in [true, false] {
         let mut mesh = Mesh::new();
-        let [owner, other, gateway] = mesh.roles();
-        mesh.connect(gateway, 1);
-        mesh.disconnect(gateway, 1);
+        let [owner, other, requester] = mesh.roles();
+        mesh.connect(requester, 1);
+        mesh.disconnect(requester, 1);
         let (slot, mut compared) = (alice().slot(SLOTS), Vec::new());
         let from = if by_owner { owner } else { other };
-        let mut machine = mesh.machines.remove(&gateway).expect("a node");
+        let mut machine = mesh.machines.remove(&requester).expect("a node");
         let started_at = mesh.now;
         for now in (started_at..started_at + 40_000).step_by(50) {
             let mut actions = Vec::new();
@@ -107,7 +107,7 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     let last_position = theirs.last_positions()[0].position;
     let at = |offset| Position { offset, ..last_position };
     for number in 2..=4 {
-        let operation = OperationId { gateway: third, number };
+        let operation = OperationId { requester: third, number };
         let stream_epoch = (last_position.epoch.epoch, last_position.epoch.index);
         theirs.append(
             &alice(),
@@ -125,7 +125,7 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     let channel = names.find(|channel| channel.slot(SLOTS) == slot).expect("a channel in the slot");
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: replica }, index: 1 };
     let publication = Publication { epoch, offset: 4, message: Arc::default() };
-    let operation = OperationId { gateway: replica, number: 9 };
+    let operation = OperationId { requester: replica, number: 9 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let previous = Position { epoch, offset: 3 };
     let publication = DetachedPublication { options: OPTIONS, previous, entry };
@@ -146,20 +146,20 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
 #[test]
 fn a_late_retry_of_a_refused_publication_does_not_break_the_senders_order() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.inject(
         owner,
         Event::Headroom([(follower, orbweb_protocol::headroom::Headroom::Exhausted)].into()),
     );
-    // The gateway receives no response, and the others consider it dead for a while.
+    // The requester receives no response, and the others consider it dead for a while.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
-    mesh.start_request(gateway, alice(), publication("1"));
+    mesh.start_request(requester, alice(), publication("1"));
     mesh.inject(owner, Event::Headroom(BTreeMap::new()));
-    mesh.start_request(gateway, alice(), publication("2"));
+    mesh.start_request(requester, alice(), publication("2"));
     mesh.set_view_on(&[owner, follower], &[owner, follower], &[]);
     mesh.run(2_500);
     mesh.drop_if = |_| false;
-    mesh.set_view(&[owner, follower, gateway]);
+    mesh.set_view(&[owner, follower, requester]);
     mesh.run(1_000);
     let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
     let read = into_response(mesh.request(owner, RequestKind::Read(Query::History(history))));

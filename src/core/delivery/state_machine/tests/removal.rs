@@ -57,7 +57,7 @@ fn a_node_that_was_offline_does_not_resurrect_a_removed_history() {
 #[test]
 fn a_removed_publication_whose_response_is_lost_is_reported_as_published() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     let idempotent = || {
         RequestKind::Operation(OperationBody::Publish {
             message: Arc::default(),
@@ -66,10 +66,10 @@ fn a_removed_publication_whose_response_is_lost_is_reported_as_published() {
     };
     mesh.request(follower, idempotent());
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
-    let first = mesh.start_request(gateway, alice(), publication("a"));
+    let first = mesh.start_request(requester, alice(), publication("a"));
     // This duplicate has its own sequence number, and only the owner knows its outcome.
-    mesh.start_request(gateway, alice(), idempotent());
-    mesh.start_request(gateway, alice(), publication("b"));
+    mesh.start_request(requester, alice(), idempotent());
+    mesh.start_request(requester, alice(), publication("b"));
     assert_eq!(remove(&mut mesh, owner), Reply::Changed { copies: 2 });
     mesh.kill(owner);
     mesh.drop_if = |_| false;

@@ -126,7 +126,7 @@ fn a_late_duplicate_of_a_refused_operation_does_not_run() {
     let slot = key().slot(SLOTS);
     let owns = |node: &Incarnation| mesh.machines[node].ownership().owns(slot);
     let successor = rest.into_iter().find(owns).expect("an owner");
-    let gateway = rest.into_iter().find(|node| !owns(node)).expect("another node");
+    let requester = rest.into_iter().find(|node| !owns(node)).expect("another node");
     let epoch = mesh.machines[&successor].ownership().promised(slot);
     let operation = |number| {
         let RequestKind::Operation(body) = lock("b") else {
@@ -144,7 +144,7 @@ fn a_late_duplicate_of_a_refused_operation_does_not_run() {
         })
     };
     let send = |mesh: &mut Mesh, number| {
-        mesh.inject(successor, Event::Frames { from: gateway, frames: vec![operation(number)] });
+        mesh.inject(successor, Event::Frames { from: requester, frames: vec![operation(number)] });
         mesh.run(200);
     };
     send(&mut mesh, 1);
@@ -276,15 +276,15 @@ fn a_deleted_value_stays_deleted_however_long_a_replica_was_offline() {
 }
 
 #[test]
-fn nodes_forget_the_operations_of_a_gateway_that_is_gone() {
-    let (mut mesh, [owner, follower, .., gateway]) = five_nodes_with_lock();
-    assert_eq!(is_granted(mesh.request(gateway, unlock())), Ok(true));
+fn nodes_forget_the_operations_of_a_requester_that_is_gone() {
+    let (mut mesh, [owner, follower, .., requester]) = five_nodes_with_lock();
+    assert_eq!(is_granted(mesh.request(requester, unlock())), Ok(true));
     let remembered = |mesh: &Mesh| {
         let slot_data = [owner, follower]
             .map(|node| mesh.machines[&node].ownership().slot_data(key().slot(SLOTS)));
-        slot_data.map(|slot_data| slot_data.expect("values").applied().last(gateway) > 0)
+        slot_data.map(|slot_data| slot_data.expect("values").applied().last(requester) > 0)
     };
-    mesh.kill(gateway);
+    mesh.kill(requester);
     mesh.run(10_000);
     assert_eq!(remembered(&mesh), [true; 2], "its requests may still be in flight");
     mesh.run(10_000);

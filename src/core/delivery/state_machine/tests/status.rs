@@ -11,13 +11,13 @@ fn offline_for_ms(status: Status) -> u64 {
 #[test]
 fn a_user_is_online_from_the_first_connection_until_a_grace_period_after_the_last() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     assert_eq!(mesh.watch_status(follower, 9), Status::Unknown);
-    mesh.connect(gateway, 1);
+    mesh.connect(requester, 1);
     mesh.connect(owner, 2);
     assert_eq!(mesh.take_status_changes(), [(follower, true)]);
-    assert_eq!(mesh.watch_status(gateway, 8), Status::Online);
-    mesh.disconnect(gateway, 1);
+    assert_eq!(mesh.watch_status(requester, 8), Status::Online);
+    mesh.disconnect(requester, 1);
     mesh.run(20_000);
     assert_eq!(mesh.take_status_changes(), [], "one connection is left");
     let left_at = mesh.now;
@@ -27,11 +27,11 @@ fn a_user_is_online_from_the_first_connection_until_a_grace_period_after_the_las
     mesh.run(200);
     let mut received = mesh.take_status_changes();
     received.sort();
-    let mut both = [(follower, false), (gateway, false)];
+    let mut both = [(follower, false), (requester, false)];
     both.sort();
     assert_eq!(received, both);
     mesh.run(5_000);
-    let offline_ms = offline_for_ms(mesh.status(gateway));
+    let offline_ms = offline_for_ms(mesh.status(requester));
     let elapsed = mesh.now - left_at;
     assert!((elapsed - 200..=elapsed).contains(&offline_ms), "{offline_ms} of {elapsed}");
 }
@@ -39,32 +39,32 @@ fn a_user_is_online_from_the_first_connection_until_a_grace_period_after_the_las
 #[test]
 fn a_user_who_reconnects_within_the_grace_period_stays_online() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.watch_status(owner, 9);
     for client in 2..6 {
-        mesh.disconnect(gateway, client - 1);
+        mesh.disconnect(requester, client - 1);
         mesh.run(8_000);
-        mesh.connect(gateway, client);
+        mesh.connect(requester, client);
         mesh.run(4_000);
     }
-    mesh.disconnect(gateway, 5);
+    mesh.disconnect(requester, 5);
     mesh.connect(follower, 6);
     mesh.run(30_000);
     assert_eq!((mesh.take_status_changes(), mesh.status(owner)), (vec![], Status::Online));
 }
 
 #[test]
-fn a_subscribe_waiting_for_a_commit_when_its_gateway_dies_brings_no_user_online() {
+fn a_subscribe_waiting_for_a_commit_when_its_requester_dies_brings_no_user_online() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let change = UserChange::Set { key: "a".into(), value: Bytes::from_static(b"1") };
-    mesh.start_request(gateway, alice(), RequestKind::Operation(OperationBody::User(change)));
+    mesh.start_request(requester, alice(), RequestKind::Operation(OperationBody::User(change)));
     let subscribe =
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
-    mesh.start_request(gateway, alice(), subscribe);
-    mesh.machines.remove(&gateway);
+    mesh.start_request(requester, alice(), subscribe);
+    mesh.machines.remove(&requester);
     mesh.set_view(&[owner, follower]);
     mesh.drop_if = |_| false;
     mesh.run(500);
@@ -77,13 +77,13 @@ fn a_subscribe_waiting_for_a_commit_when_its_gateway_dies_brings_no_user_online(
 }
 
 #[test]
-fn users_of_a_dead_gateway_go_offline_only_if_they_do_not_reconnect() {
+fn users_of_a_dead_requester_go_offline_only_if_they_do_not_reconnect() {
     for reconnects in [true, false] {
         let mut mesh = Mesh::new();
-        let [_, follower, gateway] = mesh.roles();
-        mesh.connect(gateway, 1);
+        let [_, follower, requester] = mesh.roles();
+        mesh.connect(requester, 1);
         assert_eq!(mesh.watch_status(follower, 9), Status::Online);
-        mesh.kill(gateway);
+        mesh.kill(requester);
         mesh.run(3_000);
         if reconnects {
             mesh.connect(follower, 2);
@@ -98,10 +98,10 @@ fn users_of_a_dead_gateway_go_offline_only_if_they_do_not_reconnect() {
 fn the_next_owner_continues_tracking_the_status() {
     for reconnects in [true, false] {
         let mut mesh = Mesh::new();
-        let [owner, follower, gateway] = mesh.roles();
+        let [owner, follower, requester] = mesh.roles();
         // The owner and the connection fail together: the user was connected to the owner itself.
         mesh.connect(owner, 1);
-        assert_eq!(mesh.watch_status(gateway, 9), Status::Online);
+        assert_eq!(mesh.watch_status(requester, 9), Status::Online);
         mesh.kill(owner);
         if reconnects {
             mesh.connect(follower, 2);
@@ -109,21 +109,21 @@ fn the_next_owner_continues_tracking_the_status() {
         mesh.run(9_000);
         assert_eq!(mesh.take_status_changes(), [], "reconnects: {reconnects}");
         mesh.run(3_000);
-        let expected = if reconnects { vec![] } else { vec![(gateway, false)] };
+        let expected = if reconnects { vec![] } else { vec![(requester, false)] };
         assert_eq!(mesh.take_status_changes(), expected, "reconnects: {reconnects}");
     }
 }
 
 #[test]
-fn users_of_a_live_gateway_stay_online_when_their_owner_dies() {
+fn users_of_a_live_requester_stay_online_when_their_owner_dies() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.watch_status(follower, 9);
     mesh.kill(owner);
     mesh.run(30_000);
-    assert_eq!((mesh.take_status_changes(), mesh.status(gateway)), (vec![], Status::Online));
-    mesh.disconnect(gateway, 1);
+    assert_eq!((mesh.take_status_changes(), mesh.status(requester)), (vec![], Status::Online));
+    mesh.disconnect(requester, 1);
     mesh.run(11_000);
     assert_eq!(mesh.take_status_changes(), [(follower, false)]);
 }
@@ -131,10 +131,10 @@ fn users_of_a_live_gateway_stay_online_when_their_owner_dies() {
 #[test]
 fn a_watcher_whose_notification_was_lost_is_updated_by_anti_entropy() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.watch_status(follower, 9);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::UserChanged { .. });
-    mesh.connect(gateway, 1);
+    mesh.connect(requester, 1);
     assert_eq!(mesh.take_status_changes(), []);
     mesh.run(6_000);
     assert_eq!(
@@ -146,28 +146,28 @@ fn a_watcher_whose_notification_was_lost_is_updated_by_anti_entropy() {
 #[test]
 fn a_record_expires_with_the_session_and_not_before() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.set_attribute(owner, "k", "1");
     mesh.request(owner, RequestKind::Operation(OperationBody::User(UserChange::Subscribe(news()))));
     mesh.run(300_000);
-    mesh.disconnect(gateway, 1);
+    mesh.disconnect(requester, 1);
     mesh.run(110_000);
     assert_eq!(mesh.attributes(follower), single_attribute("k", "1"));
-    assert_eq!(mesh.connect(gateway, 2), [news()]);
+    assert_eq!(mesh.connect(requester, 2), [news()]);
     mesh.run(20_000);
-    mesh.disconnect(gateway, 2);
+    mesh.disconnect(requester, 2);
     mesh.run(130_000);
-    assert_eq!((mesh.attributes(follower), mesh.connect(gateway, 3)), (vec![], vec![]));
+    assert_eq!((mesh.attributes(follower), mesh.connect(requester, 3)), (vec![], vec![]));
 }
 
 #[test]
 fn the_record_of_a_user_who_never_connected_expires_too() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.set_attribute(owner, "k", "1");
     mesh.run(100_000);
-    assert_eq!(mesh.attributes(gateway), single_attribute("k", "1"));
+    assert_eq!(mesh.attributes(requester), single_attribute("k", "1"));
     mesh.run(40_000);
-    assert_eq!(mesh.attributes(gateway), []);
+    assert_eq!(mesh.attributes(requester), []);
 }

@@ -4,8 +4,8 @@ use super::*;
 #[test]
 fn connections_everywhere_learn_of_subscriptions_once() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
-    assert_eq!(mesh.connect(gateway, 1), []);
+    let [owner, follower, requester] = mesh.roles();
+    assert_eq!(mesh.connect(requester, 1), []);
     assert_eq!(mesh.connect(owner, 2), []);
     let mut updates_after = |change| {
         mesh.subscription_updates.clear();
@@ -14,7 +14,7 @@ fn connections_everywhere_learn_of_subscriptions_once() {
         mesh.subscription_updates.clone()
     };
     let both = |channels: Vec<Channel>| {
-        let mut both = vec![(owner, channels.clone()), (gateway, channels)];
+        let mut both = vec![(owner, channels.clone()), (requester, channels)];
         both.sort();
         both
     };
@@ -27,12 +27,12 @@ fn connections_everywhere_learn_of_subscriptions_once() {
 #[test]
 fn a_connect_returns_the_subscriptions_from_any_owner() {
     let mut mesh = Mesh::new();
-    let [owner, follower, gateway] = mesh.roles();
+    let [owner, follower, requester] = mesh.roles();
     mesh.request(
-        gateway,
+        requester,
         RequestKind::Operation(OperationBody::User(UserChange::Subscribe(news()))),
     );
-    assert_eq!(mesh.connect(gateway, 1), [news()]);
+    assert_eq!(mesh.connect(requester, 1), [news()]);
     mesh.kill(owner);
     assert_eq!(mesh.connect(follower, 2), [news()]);
 }
@@ -40,12 +40,12 @@ fn a_connect_returns_the_subscriptions_from_any_owner() {
 #[test]
 fn no_client_gets_a_position_in_a_stream_that_only_the_owner_has() {
     let mut mesh = Mesh::with_copies(3);
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     mesh.start_request(owner, alice(), publication("begins the stream"));
     let (client, info, recover) = (ClientId(1), None, Recover::No);
     let subscribed =
-        mesh.start_request(gateway, alice(), RequestKind::Subscribe { client, info, recover });
+        mesh.start_request(requester, alice(), RequestKind::Subscribe { client, info, recover });
     mesh.run(100);
     assert_eq!(mesh.replies.get(&subscribed), None);
     mesh.drop_if = |_| false;
@@ -59,12 +59,12 @@ fn no_client_gets_a_position_in_a_stream_that_only_the_owner_has() {
 #[test]
 fn an_offset_without_an_epoch_refers_to_the_current_stream() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
+    let [owner, _, requester] = mesh.roles();
     let mut client = 0;
     let mut missed = |mesh: &mut Mesh, offset| {
         client += 1;
         let (client, recover) = (ClientId(client), Recover::Offset(offset));
-        match mesh.request(gateway, RequestKind::Subscribe { client, info: None, recover }) {
+        match mesh.request(requester, RequestKind::Subscribe { client, info: None, recover }) {
             Reply::Subscribed(Subscribed { recovered, publications, .. }) => {
                 (recovered, publications.iter().map(|p| p.offset).collect::<Vec<_>>())
             }
@@ -74,8 +74,8 @@ fn an_offset_without_an_epoch_refers_to_the_current_stream() {
     assert_eq!(missed(&mut mesh, 0), (true, vec![]));
     mesh.publish(owner, "1");
     mesh.kill(owner);
-    mesh.publish(gateway, "2");
-    mesh.publish(gateway, "3");
+    mesh.publish(requester, "2");
+    mesh.publish(requester, "3");
     assert_eq!(missed(&mut mesh, 0), (true, vec![1, 2, 3]));
     assert_eq!(missed(&mut mesh, 1), (true, vec![2, 3]), "the epoch has changed since offset 1");
     mesh.run(6_000);
@@ -83,54 +83,54 @@ fn an_offset_without_an_epoch_refers_to_the_current_stream() {
 }
 
 #[test]
-fn a_gateway_that_missed_a_change_learns_of_it_by_anti_entropy() {
+fn a_requester_that_missed_a_change_learns_of_it_by_anti_entropy() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::UserChanged { .. });
     mesh.request(owner, RequestKind::Operation(OperationBody::User(UserChange::Subscribe(news()))));
     assert_eq!(mesh.subscription_updates, []);
     mesh.run(6_000);
-    assert_eq!(mesh.subscription_updates, [(gateway, vec![news()])]);
+    assert_eq!(mesh.subscription_updates, [(requester, vec![news()])]);
 }
 
 #[test]
 fn an_unannounced_change_is_delivered_by_the_next_owner() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::UserChanged { .. });
     mesh.request(owner, RequestKind::Operation(OperationBody::User(UserChange::Subscribe(news()))));
     mesh.kill(owner);
-    assert_eq!(mesh.subscription_updates, [(gateway, vec![news()])]);
+    assert_eq!(mesh.subscription_updates, [(requester, vec![news()])]);
 }
 
 #[test]
 fn an_inbox_name_can_exceed_255_bytes_because_of_commas() {
     let mut mesh = Mesh::new();
-    let [.., gateway] = mesh.roles();
+    let [.., requester] = mesh.roles();
     let inbox = Channel::inbox(&"Alice,".repeat(40)).expect("less than 255 bytes");
     assert!(inbox.as_str().len() > 255);
     let (client, info, recover) = (ClientId(1), None, Recover::No);
     let reply =
-        mesh.request_on(gateway, inbox.clone(), RequestKind::Subscribe { client, info, recover });
+        mesh.request_on(requester, inbox.clone(), RequestKind::Subscribe { client, info, recover });
     assert!(matches!(reply, Reply::Subscribed(_)), "{reply:?}");
     let change = RequestKind::Operation(OperationBody::User(UserChange::Subscribe(inbox)));
-    assert_eq!(mesh.request(gateway, change), Reply::Changed { copies: 2 });
+    assert_eq!(mesh.request(requester, change), Reply::Changed { copies: 2 });
 }
 
 #[test]
 fn a_new_subscriber_misses_nothing_while_other_local_subscribers_catch_up() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Deliver { .. });
     mesh.publish(owner, "missed here");
     mesh.drop_if = |_| false;
     let (client, info, recover) = (ClientId(2), None, Recover::No);
     let subscribed =
-        mesh.start_request(gateway, alice(), RequestKind::Subscribe { client, info, recover });
-    mesh.start_request(gateway, alice(), publication("its own"));
+        mesh.start_request(requester, alice(), RequestKind::Subscribe { client, info, recover });
+    mesh.start_request(requester, alice(), publication("its own"));
     mesh.run(200);
     let Some(Reply::Subscribed(reply)) = mesh.replies.get(&subscribed) else {
         panic!("not subscribed: {:?}", mesh.replies)
@@ -142,42 +142,42 @@ fn a_new_subscriber_misses_nothing_while_other_local_subscribers_catch_up() {
 #[test]
 fn a_new_subscription_is_not_closed_when_an_earlier_query_times_out() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { .. } | PeerFrame::Deliver { .. });
     let subscribe =
         RequestKind::Subscribe { client: ClientId(2), info: None, recover: Recover::No };
-    let second = mesh.start_request(gateway, alice(), subscribe);
+    let second = mesh.start_request(requester, alice(), subscribe);
     mesh.run(3_000);
     mesh.publish(owner, "1");
-    // The next publication reveals a gap, and the gateway's catch-up query is lost.
+    // The next publication reveals a gap, and the requester's catch-up query is lost.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { .. });
     mesh.publish(owner, "2");
-    mesh.disconnect(gateway, 1);
+    mesh.disconnect(requester, 1);
     mesh.run(2_000);
     assert_eq!(mesh.replies.remove(&second), Some(Reply::Failed(ErrorCode::Internal)));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { query: Query::Resume(_), .. });
-    mesh.connect(gateway, 3);
+    mesh.connect(requester, 3);
     mesh.run(OPERATION_TIMEOUT_MS);
-    assert_eq!(mesh.machines[&gateway].status().channels, 1, "the third client is subscribed");
+    assert_eq!(mesh.machines[&requester].status().channels, 1, "the third client is subscribed");
 }
 
 #[test]
 fn a_late_unsubscribe_does_not_cancel_a_newer_subscription() {
     let mut mesh = Mesh::new();
-    let [owner, _, gateway] = mesh.roles();
-    mesh.connect(gateway, 1);
+    let [owner, _, requester] = mesh.roles();
+    mesh.connect(requester, 1);
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicated { .. });
-    mesh.start_request(gateway, alice(), publication("not committed yet"));
-    mesh.disconnect(gateway, 1);
+    mesh.start_request(requester, alice(), publication("not committed yet"));
+    mesh.disconnect(requester, 1);
     let (channel, present) = (alice(), vec![]);
     let channels = vec![ChannelInterest { channel, options: OPTIONS, position: None, present }];
     let interest = SlotInterest { slot: alice().slot(SLOTS), channels };
     let newer = PeerFrame::Interest { interest, span: InterestSpan { after: None, up_to: None } };
-    mesh.inject(owner, Event::Frames { from: gateway, frames: vec![newer] });
+    mesh.inject(owner, Event::Frames { from: requester, frames: vec![newer] });
     mesh.drop_if = |_| false;
     mesh.run(200);
     mesh.delivery_targets.clear();
     mesh.publish(owner, "for the newer one");
-    assert!(mesh.delivery_targets.contains(&gateway), "{:?}", mesh.delivery_targets);
+    assert!(mesh.delivery_targets.contains(&requester), "{:?}", mesh.delivery_targets);
 }

@@ -31,8 +31,8 @@ pub(super) fn set_large_value() -> RequestKind {
 fn a_large_write_crosses_each_link_once() {
     for write in [set_large_value(), large_publication(SIZE)] {
         let mut links = links(Mesh::new(), 1_500);
-        let [.., gateway] = links.mesh.roles();
-        let reply = links.request(gateway, alice(), write);
+        let [.., requester] = links.mesh.roles();
+        let reply = links.request(requester, alice(), write);
         assert!(matches!(reply, Reply::Values(_) | Reply::Published { .. }), "{reply:?}");
         assert_eq!(take_crossings(&mut links), 2, "to the owner, and to its follower");
     }
@@ -44,10 +44,10 @@ fn a_large_response_crosses_its_link_once() {
     let reads = [Query::Values(ValueQuery::Read(key())), Query::History(history)];
     for (write, read) in [set_large_value(), large_publication(SIZE)].into_iter().zip(reads) {
         let mut mesh = Mesh::new();
-        let [.., gateway] = mesh.roles();
-        mesh.request(gateway, write);
+        let [.., requester] = mesh.roles();
+        mesh.request(requester, write);
         let mut links = links(mesh, 3_000);
-        let reply = links.request(gateway, alice(), RequestKind::Read(read));
+        let reply = links.request(requester, alice(), RequestKind::Read(read));
         assert!(matches!(reply, Reply::Value(_) | Reply::Read(_)), "{reply:?}");
         assert_eq!(take_crossings(&mut links), 1);
     }
@@ -90,10 +90,10 @@ fn a_lost_request_or_response_is_sent_again() {
     ];
     for loss in losses {
         let mut mesh = Mesh::new();
-        let [.., gateway] = mesh.roles();
+        let [.., requester] = mesh.roles();
         mesh.drop_if = loss;
         let requests = [publication("1"), RequestKind::Read(Query::Presence)];
-        let numbers = requests.map(|kind| mesh.start_request(gateway, alice(), kind));
+        let numbers = requests.map(|kind| mesh.start_request(requester, alice(), kind));
         mesh.drop_if = |_| false;
         mesh.run(2_500);
         let replies = numbers.map(|number| mesh.replies.remove(&number));

@@ -1,4 +1,4 @@
-//! Deduplication: the numbers of the operations applied to a slot. A gateway retries an operation until it gets a
+//! Deduplication: the numbers of the operations applied to a slot. A requester retries an operation until it gets a
 //! response, so an owner must know whether it was applied, even if no other trace of it is left.
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::small_map::SmallMap;
 
-/// Maximum number of gateways whose last operation number a slot tracks. Above it, the numbers of gateways that have
+/// Maximum number of requesters whose last operation number a slot tracks. Above it, the numbers of requesters that have
 /// left the cluster are discarded immediately.
-const GATEWAYS_MAX: usize = 1_024;
-/// Maximum number of gaps in operation numbers (see `Gaps`) that are tracked per slot. Above it, a gateway's oldest gap
+const REQUESTERS_MAX: usize = 1_024;
+/// Maximum number of gaps in operation numbers (see `Gaps`) that are tracked per slot. Above it, a requester's oldest gap
 /// is evicted, along with the numbers before it.
 pub const GAPS_MAX: usize = 256;
 /// Size of one gap entry. B-tree nodes are one third empty.
 const GAP_BYTES: usize = size_of::<(OperationId, u64)>() / 2 * 3;
 
-/// The range of a gateway's operation numbers that are known to be applied, except for those in gaps.
+/// The range of a requester's operation numbers that are known to be applied, except for those in gaps.
 #[derive(Clone, Copy, Debug, Default)]
 struct NumberRange {
     first: u64,
@@ -43,25 +43,26 @@ impl Gaps {
     fn contains(&self, operation: OperationId) -> bool {
         let before = self.0.range(..=operation).next_back();
         before.is_some_and(|(first, last)| {
-            first.gateway == operation.gateway && operation.number <= *last
+            first.requester == operation.requester && operation.number <= *last
         })
     }
 
-    /// The gaps of one gateway in order, each as its first and last number.
-    fn of_gateway(&self, gateway: Incarnation) -> impl Iterator<Item = (u64, u64)> {
-        let all = OperationId { gateway, number: 0 }..=OperationId { gateway, number: u64::MAX };
+    /// The gaps of one requester in order, each as its first and last number.
+    fn of_requester(&self, requester: Incarnation) -> impl Iterator<Item = (u64, u64)> {
+        let all =
+            OperationId { requester, number: 0 }..=OperationId { requester, number: u64::MAX };
         self.0.range(all).map(|(first, last)| (first.number, *last))
     }
 
-    /// Removes the numbers from `first` to `last` from a gateway's gaps.
-    fn fill(&mut self, gateway: Incarnation, first: u64, last: u64) {
+    /// Removes the numbers from `first` to `last` from a requester's gaps.
+    fn fill(&mut self, requester: Incarnation, first: u64, last: u64) {
         let overlapping =
-            self.of_gateway(gateway).filter(|(from, to)| *from <= last && first <= *to);
+            self.of_requester(requester).filter(|(from, to)| *from <= last && first <= *to);
         for (from, to) in overlapping.collect::<Vec<_>>() {
-            self.0.remove(&OperationId { gateway, number: from });
+            self.0.remove(&OperationId { requester, number: from });
             for (from, to) in [(from, first.saturating_sub(1)), (last + 1, to)] {
                 if from <= to {
-                    self.0.insert(OperationId { gateway, number: from }, to);
+                    self.0.insert(OperationId { requester, number: from }, to);
                 }
             }
         }
@@ -73,7 +74,7 @@ impl Gaps {
     }
 }
 
-/// The operation numbers applied to a slot, per gateway. Equality compares only the last operations, because an owner
+/// The operation numbers applied to a slot, per requester. Equality compares only the last operations, because an owner
 /// may know gaps that other nodes don't.
 #[derive(Clone, Debug, Default)]
 pub struct AppliedOperations {
@@ -99,27 +100,27 @@ impl AppliedOperations {
         self.ranges.is_empty()
     }
 
-    /// The last operation of each gateway.
+    /// The last operation of each requester.
     pub(crate) fn last_operations(&self) -> impl Iterator<Item = OperationId> {
-        let last = |(gateway, range): (&Incarnation, &NumberRange)| (*gateway, range.last);
-        self.ranges.iter().map(last).map(|(gateway, number)| OperationId { gateway, number })
+        let last = |(requester, range): (&Incarnation, &NumberRange)| (*requester, range.last);
+        self.ranges.iter().map(last).map(|(requester, number)| OperationId { requester, number })
     }
 
-    /// The highest applied operation number of a gateway, or 0 if there is none.
-    pub fn last(&self, gateway: Incarnation) -> u64 {
-        self.ranges.get(&gateway).map_or(0, |range| range.last)
+    /// The highest applied operation number of a requester, or 0 if there is none.
+    pub fn last(&self, requester: Incarnation) -> u64 {
+        self.ranges.get(&requester).map_or(0, |range| range.last)
     }
 
     /// Whether an operation is known to be applied. Its publication may have been dropped since.
     pub fn contains(&self, operation: OperationId) -> bool {
-        let range = self.ranges.get(&operation.gateway);
+        let range = self.ranges.get(&operation.requester);
         range.is_some_and(|range| (range.first..=range.last).contains(&operation.number))
             && !self.gaps.contains(operation)
     }
 
     /// Records that an operation was applied.
     pub(super) fn record(&mut self, operation: OperationId) {
-        let range = self.ranges.get_or_default(operation.gateway);
+        let range = self.ranges.get_or_default(operation.requester);
         let before = range.last;
         range.last = operation.number.max(before);
         if operation.number > before + 1 {
@@ -129,31 +130,31 @@ impl AppliedOperations {
 
     /// Records that the operations between `before` and this one are unknown.
     #[cold]
-    fn record_gap(&mut self, OperationId { gateway, number }: OperationId, before: u64) {
+    fn record_gap(&mut self, OperationId { requester, number }: OperationId, before: u64) {
         if before == 0 {
-            // This is the first known operation of this gateway.
-            return self.set_range_start(gateway, number);
+            // This is the first known operation of this requester.
+            return self.set_range_start(requester, number);
         }
-        self.gaps.0.insert(OperationId { gateway, number: before + 1 }, number - 1);
+        self.gaps.0.insert(OperationId { requester, number: before + 1 }, number - 1);
         self.evict_old_gaps();
     }
 
     fn evict_old_gaps(&mut self) {
         while self.gaps.0.len() > GAPS_MAX
-            && let Some((OperationId { gateway, .. }, last)) = self.gaps.0.pop_first()
+            && let Some((OperationId { requester, .. }, last)) = self.gaps.0.pop_first()
         {
-            self.set_range_start(gateway, last + 1);
+            self.set_range_start(requester, last + 1);
         }
     }
 
-    /// Encodes the applied operations for a snapshot: for each gateway, the first and last number of each contiguous
+    /// Encodes the applied operations for a snapshot: for each requester, the first and last number of each contiguous
     /// range.
     pub(super) fn to_snapshot(&self) -> Vec<OperationId> {
         let mut bounds = Vec::with_capacity(2 * self.ranges.len());
-        for (&gateway, range) in &self.ranges {
-            let mut push = |number| bounds.push(OperationId { gateway, number });
+        for (&requester, range) in &self.ranges {
+            let mut push = |number| bounds.push(OperationId { requester, number });
             push(range.first.max(1));
-            for (first, last) in self.gaps.of_gateway(gateway) {
+            for (first, last) in self.gaps.of_requester(requester) {
                 push(first - 1);
                 push(last + 1);
             }
@@ -163,18 +164,18 @@ impl AppliedOperations {
     }
 
     /// Records the operations that a snapshot lists as applied. A node of an earlier version sends only the last one of
-    /// each gateway.
+    /// each requester.
     pub(super) fn merge_snapshot(&mut self, bounds: &[OperationId]) {
-        for of_gateway in bounds.chunk_by(|one, next| one.gateway == next.gateway) {
-            for range in of_gateway.chunks(2) {
+        for of_requester in bounds.chunk_by(|one, next| one.requester == next.requester) {
+            for range in of_requester.chunks(2) {
                 let (first, last) = (range[0], range[range.len() - 1]);
-                self.record_range(first.gateway, first.number, last.number);
+                self.record_range(first.requester, first.number, last.number);
             }
         }
     }
 
-    fn record_range(&mut self, gateway: Incarnation, first: u64, last: u64) {
-        let range = self.ranges.get_or_default(gateway);
+    fn record_range(&mut self, requester: Incarnation, first: u64, last: u64) {
+        let range = self.ranges.get_or_default(requester);
         let before = *range;
         if before.last == 0 {
             *range = NumberRange { first, last };
@@ -187,33 +188,33 @@ impl AppliedOperations {
             () => None,
         };
         if let Some((from, to)) = between {
-            self.gaps.0.insert(OperationId { gateway, number: from }, to);
+            self.gaps.0.insert(OperationId { requester, number: from }, to);
             self.evict_old_gaps();
         } else if !self.gaps.is_unallocated() {
-            self.gaps.fill(gateway, first, last);
+            self.gaps.fill(requester, first, last);
         }
     }
 
-    fn set_range_start(&mut self, gateway: Incarnation, first: u64) {
-        if let Some(range) = self.ranges.get_mut(&gateway) {
+    fn set_range_start(&mut self, requester: Incarnation, first: u64) {
+        if let Some(range) = self.ranges.get_mut(&requester) {
             range.first = first;
         }
     }
 
-    /// Discards the numbers of dead gateways, if too many gateways are tracked. Returns whether the limit was exceeded.
-    pub(super) fn prune_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) -> bool {
-        let too_many = self.ranges.len() > GATEWAYS_MAX;
+    /// Discards the numbers of dead requesters, if too many requesters are tracked. Returns whether the limit was exceeded.
+    pub(super) fn prune_requesters(&mut self, is_live: impl Fn(Incarnation) -> bool) -> bool {
+        let too_many = self.ranges.len() > REQUESTERS_MAX;
         if too_many {
             self.retain(is_live);
         }
         too_many
     }
 
-    /// Keeps only the numbers of the gateways that satisfy the predicate.
+    /// Keeps only the numbers of the requesters that satisfy the predicate.
     pub(super) fn retain(&mut self, keep: impl Fn(Incarnation) -> bool) {
-        self.ranges.retain(|gateway, _| keep(*gateway));
+        self.ranges.retain(|requester, _| keep(*requester));
         if !self.gaps.is_unallocated() {
-            self.gaps.0.retain(|gap, _| keep(gap.gateway));
+            self.gaps.0.retain(|gap, _| keep(gap.requester));
         }
     }
 }
@@ -222,16 +223,17 @@ impl AppliedOperations {
 mod tests {
     use super::*;
 
-    const GATEWAY: Incarnation = Incarnation(7);
+    const REQUESTER: Incarnation = Incarnation(7);
 
     fn known(applied: &AppliedOperations, numbers: std::ops::RangeInclusive<u64>) -> Vec<u64> {
         let is_known =
-            |number: &u64| applied.contains(OperationId { gateway: GATEWAY, number: *number });
+            |number: &u64| applied.contains(OperationId { requester: REQUESTER, number: *number });
         numbers.filter(is_known).collect()
     }
 
     fn record(applied: &mut AppliedOperations, numbers: impl IntoIterator<Item = u64>) {
-        let operations = numbers.into_iter().map(|number| OperationId { gateway: GATEWAY, number });
+        let operations =
+            numbers.into_iter().map(|number| OperationId { requester: REQUESTER, number });
         operations.for_each(|operation| applied.record(operation));
     }
 
@@ -240,7 +242,7 @@ mod tests {
         let mut applied = AppliedOperations::default();
         record(&mut applied, [4, 5, 8, 9, 11]);
         assert_eq!(known(&applied, 0..=12), [4, 5, 8, 9, 11]);
-        assert_eq!(applied.last(GATEWAY), 11);
+        assert_eq!(applied.last(REQUESTER), 11);
     }
 
     #[test]
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn an_earlier_version_sends_only_the_last_number() {
         let mut applied = AppliedOperations::default();
-        let last = |number| [OperationId { gateway: GATEWAY, number }];
+        let last = |number| [OperationId { requester: REQUESTER, number }];
         applied.merge_snapshot(&last(6));
         assert_eq!(known(&applied, 0..=7), [6]);
         applied.merge_snapshot(&last(9));

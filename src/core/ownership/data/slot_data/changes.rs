@@ -67,8 +67,8 @@ impl SlotData {
                 self.record_range(*range, now);
                 self.record_key_only(channel, key.clone(), *operation, now);
             }
-            Change::ForgetGateways { gateways } => {
-                self.applied.retain(|gateway| !gateways.contains(&gateway));
+            Change::ForgetRequesters { requesters } => {
+                self.applied.retain(|requester| !requesters.contains(&requester));
             }
             Change::TakeOverValues { epoch, base } => self.values.take_over(*epoch, *base, now),
             Change::Values { change, lowest_pending, link } => {

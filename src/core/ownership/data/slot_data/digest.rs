@@ -22,14 +22,14 @@ impl SlotData {
             stream.gaps().for_each(|gap_end| hash.update(&gap_end.to_le_bytes()));
             stream.fork_positions().for_each(|position| hash_position(&mut hash, position));
         }
-        for OperationId { gateway, number } in self.applied.last_operations() {
-            hash.update(&gateway.0.to_le_bytes());
+        for OperationId { requester, number } in self.applied.last_operations() {
+            hash.update(&requester.0.to_le_bytes());
             hash.update(&number.to_le_bytes());
         }
         for (channel, detached) in &self.detached {
             hash.update(channel.as_str().as_bytes());
             for DetachedEntry { entry, .. } in detached {
-                hash.update(&entry.operation.gateway.0.to_le_bytes());
+                hash.update(&entry.operation.requester.0.to_le_bytes());
                 hash.update(&entry.operation.number.to_le_bytes());
             }
         }

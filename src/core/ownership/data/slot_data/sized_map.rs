@@ -215,7 +215,7 @@ mod tests {
             self.number += 1;
             let (number, now) = (self.number, self.now);
             let epoch = Epoch { term: 1 + number / 10, owner: Incarnation(node as u128) };
-            let operation = OperationId { gateway: Incarnation(9), number };
+            let operation = OperationId { requester: Incarnation(9), number };
             let parts = self.replicas[1 - node].snapshot_parts(Slot(0), &[], now);
             let slot_data = &mut self.replicas[node];
             match step {

@@ -36,7 +36,7 @@ fn with_publications(publications: u64, bytes: usize) -> SlotData {
     let channel = Channel::parse("big").expect("a name");
     for number in 1..=publications {
         let epoch = Epoch { term: 1 + number / 700, owner: Incarnation(1) };
-        let operation = OperationId { gateway: Incarnation(2), number };
+        let operation = OperationId { requester: Incarnation(2), number };
         let message = Message { data: Bytes::from(vec![b'x'; bytes]), ..Message::default() };
         let (stamp, message) = ((epoch, number), Arc::new(message));
         slot_data.append(&channel, OPTIONS, stamp, operation, message, None, NOW);
@@ -72,7 +72,7 @@ fn an_empty_stream_is_superseded_by_that_of_a_later_owner() {
             Position { epoch: stream_epoch(expected), offset: 0 }
         );
     }
-    let operation = OperationId { gateway: Incarnation(2), number: 1 };
+    let operation = OperationId { requester: Incarnation(2), number: 1 };
     let stamp = (stream_epoch(4).epoch, 2);
     slot_data.append(&channel, OPTIONS, stamp, operation, Arc::default(), None, NOW);
     let (options, epoch) = (OPTIONS, stream_epoch(5));
@@ -98,7 +98,7 @@ fn long_diverged_branches_converge_on_both_replicas() {
     let channel = Channel::parse("big").expect("a name");
     for number in 1..=500 {
         let epoch = Epoch { term: 2, owner: Incarnation(9) };
-        let operation = OperationId { gateway: Incarnation(3), number };
+        let operation = OperationId { requester: Incarnation(3), number };
         let message = Message { data: Bytes::from(vec![b'y'; 1_000]), ..Message::default() };
         let (stamp, message) = ((epoch, number), Arc::new(message));
         theirs.append(&channel, OPTIONS, stamp, operation, message, None, NOW);
@@ -143,7 +143,7 @@ fn a_replica_that_lags_sends_no_publications() {
 
 fn append_idempotent(slot_data: &mut SlotData, number: u64, now: Millis) -> OperationId {
     let channel = Channel::parse("keyed").expect("a name");
-    let operation = OperationId { gateway: Incarnation(2), number };
+    let operation = OperationId { requester: Incarnation(2), number };
     let stamp = (Epoch { term: 1, owner: Incarnation(1) }, number);
     let message = Arc::new(Message::default());
     slot_data.append(&channel, OPTIONS, stamp, operation, message, Some("order-7".into()), now);
@@ -196,7 +196,7 @@ fn a_key_with_two_operations_maps_to_the_stored_one() {
     let (channel, key) = (Channel::parse("keyed").expect("a name"), Arc::from("order-7"));
     let mut slot_data = SlotData::default();
     let stored = append_idempotent(&mut slot_data, 2, NOW);
-    let dropped = OperationId { gateway: Incarnation(1), number: 1 };
+    let dropped = OperationId { requester: Incarnation(1), number: 1 };
     let snapshot = KeySnapshot {
         channel: channel.clone(),
         key: Arc::clone(&key),
@@ -220,7 +220,7 @@ fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
     let channel = Channel::parse("keyed").expect("a name");
     let (mut ours, mut theirs) = (SlotData::default(), SlotData::default());
     append_idempotent(&mut ours, 1, NOW);
-    let operation = OperationId { gateway: Incarnation(3), number: 1 };
+    let operation = OperationId { requester: Incarnation(3), number: 1 };
     let stamp = (Epoch { term: 2, owner: Incarnation(7) }, 1);
     let (message, key) = (Arc::new(Message::default()), Some("order-7".into()));
     theirs.append(&channel, OPTIONS, stamp, operation, message, key, NOW);
@@ -236,17 +236,17 @@ fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
     assert_eq!(theirs.operation_of_key(&channel, &"order-7".into(), NOW), Some(operation));
 }
 
-/// Slot data in which an owner of this term has published these versions, each with an operation of `gateway`.
+/// Slot data in which an owner of this term has published these versions, each with an operation of `requester`.
 fn with_versions(
-    (term, gateway): (u64, u128),
+    (term, requester): (u64, u128),
     history_size: u32,
     versions: impl Iterator<Item = u64>,
 ) -> SlotData {
     let (channel, options) = (state_channel(), ChannelOptions { history_size, ..OPTIONS });
     let mut slot_data = SlotData::default();
     for (number, version) in (1..).zip(versions) {
-        let operation = OperationId { gateway: Incarnation(gateway), number };
-        let stamp = (Epoch { term, owner: Incarnation(gateway) }, number);
+        let operation = OperationId { requester: Incarnation(requester), number };
+        let stamp = (Epoch { term, owner: Incarnation(requester) }, number);
         let (message, key) = (Arc::new(Message::default()), Some(version_key("", version)));
         let (_, publication) =
             slot_data.append(&channel, options, stamp, operation, message, key, NOW);
@@ -301,7 +301,7 @@ fn an_evicted_publication_is_not_appended_again() {
     let mut slot_data = SlotData::default();
     let mut second = None;
     for number in 1..=6 {
-        let operation = OperationId { gateway: Incarnation(2), number };
+        let operation = OperationId { requester: Incarnation(2), number };
         let stamp = (Epoch { term: 1, owner: Incarnation(1) }, number);
         let message = Arc::new(Message::default());
         let (previous, publication) =
@@ -331,7 +331,7 @@ fn merged_keys_are_bounded_and_those_that_expire_last_stay() {
     let key = |number: usize| KeySnapshot {
         channel: channel.clone(),
         key: key_name(number),
-        operation: OperationId { gateway: Incarnation(2), number: number as u64 },
+        operation: OperationId { requester: Incarnation(2), number: number as u64 },
         ttl_ms: number as u64,
         position: None,
     };
@@ -363,7 +363,7 @@ fn many_keys_are_swept_less_often() {
     let mut slot_data = SlotData::default();
     let channel = Channel::parse("keyed").expect("a name");
     for number in 1..=16_000 {
-        let operation = OperationId { gateway: Incarnation(2), number };
+        let operation = OperationId { requester: Incarnation(2), number };
         slot_data.record_key_only(&channel, format!("order-{number}").into(), operation, NOW);
     }
     let mut has_keys_at = |ms| {
@@ -387,7 +387,7 @@ fn the_latest_detached_publications_stay() {
     let max = DETACHED_LIMIT_MIN as u64;
     let snapshots = (2..=max + 11).map(|offset| {
         let publication = Publication { offset, epoch, message: Arc::default() };
-        let operation = OperationId { gateway: Incarnation(2), number: offset };
+        let operation = OperationId { requester: Incarnation(2), number: offset };
         let previous = Position { epoch, offset: offset - 1 };
         let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
         let publication = DetachedPublication { options, previous, entry };
@@ -414,7 +414,7 @@ fn a_reappended_publication_starts_a_new_epoch() {
     // Its sender sent it earlier, and another owner accepted it.
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(9) }, index: 1 };
     let publication = Publication { offset: 1, epoch, message: Arc::default() };
-    let operation = OperationId { gateway: Incarnation(2), number: 1 };
+    let operation = OperationId { requester: Incarnation(2), number: 1 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let previous = Position { epoch, offset: 0 };
     let publication = DetachedPublication { options: OPTIONS, previous, entry };

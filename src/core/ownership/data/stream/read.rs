@@ -24,15 +24,15 @@ const _: () = assert!(
 );
 const _: () =
     assert!(READ_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a response must fit in a frame");
-/// Maximum number of publications in the response to a gateway that is catching up. Its clients would have received
+/// Maximum number of publications in the response to a requester that is catching up. Its clients would have received
 /// them one by one, and a busy channel must survive an owner change.
 pub const CATCH_UP_LEN_MAX: usize = 10_000;
-/// Maximum size of a response with more than [`READ_LEN_MAX`] publications. Above it, the gateway makes its clients
+/// Maximum size of a response with more than [`READ_LEN_MAX`] publications. Above it, the requester makes its clients
 /// resubscribe.
 pub const CATCH_UP_BYTES_MAX: usize = 8 << 20;
 const _: () = assert!(CATCH_UP_BYTES_MAX <= READ_BYTES_MAX);
 
-/// The result for a client or gateway that resumes from a position.
+/// The result for a client or requester that resumes from a position.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Resume {
     /// All publications after the position that the client hasn't seen.

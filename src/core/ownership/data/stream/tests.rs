@@ -27,7 +27,7 @@ fn epoch(term: u64) -> Epoch {
 }
 
 fn operation(number: u64) -> OperationId {
-    OperationId { gateway: Incarnation(9), number }
+    OperationId { requester: Incarnation(9), number }
 }
 
 fn publish(stream: &mut Stream, term: u64, number: u64) -> Position {

@@ -65,7 +65,7 @@ impl ValueTable {
         Some(ChangeLink { previous: history.last(self.epoch), index, merge_id: history.merge_id })
     }
 
-    /// Applies a change. The gateways of its operations have no pending operation below `lowest_pending`. A change has no
+    /// Applies a change. The requesters of its operations have no pending operation below `lowest_pending`. A change has no
     /// `link` while the cluster has nodes of protocol version 4, and such a change drops the history.
     pub fn apply(
         &mut self,

@@ -1,4 +1,4 @@
-//! The reply cache for operations on values. A gateway (the sending node, for any frontend) retries an operation until
+//! The reply cache for operations on values. A requester (the sending node, for any frontend) retries an operation until
 //! it gets a reply, possibly with the next owner, and must get the original reply. Otherwise a counter would be
 //! incremented twice, or a caller would find its own lock taken.
 //!
@@ -93,7 +93,7 @@ impl ReplyCache {
         }
     }
 
-    /// Removes a gateway's earlier operations.
+    /// Removes a requester's earlier operations.
     fn remove_before(&mut self, lowest_pending: OperationId) {
         let lower_bound = OperationId { number: 0, ..lowest_pending };
         self.by_operation

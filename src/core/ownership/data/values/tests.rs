@@ -39,7 +39,7 @@ fn change(key: ValueKey, term: u64, index: u64, value: Option<StoredValue>) -> V
 }
 
 fn operation(number: u64) -> OperationId {
-    OperationId { gateway: Incarnation(1), number }
+    OperationId { requester: Incarnation(1), number }
 }
 
 fn replied(term: u64, number: u64) -> ValuesSnapshot {

@@ -55,13 +55,13 @@ impl Ownership {
         let mut rejected = Vec::new();
         let mut digests = Vec::new();
         let mut interests = Vec::new();
-        // The claimant must also ask the gateways that this owner serves. It may not know them yet.
+        // The claimant must also ask the requesters that this owner serves. It may not know them yet.
         let mut live = BTreeSet::new();
         for RangeTerm { slots, term } in ranges.iter().copied() {
             for slot in slots.iter() {
                 let Some(state) = self.slots.get(slot) else { continue };
                 let epoch = Epoch { term, owner: from };
-                live.extend(state.subscribers().into_iter().flat_map(Subscribers::all_gateways));
+                live.extend(state.subscribers().into_iter().flat_map(Subscribers::all_requesters));
                 if let Some(higher) = self.promise_to_claimant(slot, epoch, same_live_nodes, now) {
                     rejected.push(SlotEpoch { slot, epoch: higher });
                     continue;

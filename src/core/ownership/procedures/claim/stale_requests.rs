@@ -1,4 +1,4 @@
-//! Parked requests that are older than the interest that their gateway reported with its promise. Another owner may
+//! Parked requests that are older than the interest that their requester reported with its promise. Another owner may
 //! have served them long ago. A stale subscribe would restore a client that has left, and a stale unsubscribe would
 //! remove the clients that have joined since.
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use orbweb_protocol::peer::{PeerFrame, Query};
 
 /// Decides which requests are older than the responses to a claim.
 pub(super) struct StaleRequests {
-    /// The gateways that have promised.
+    /// The requesters that have promised.
     promised: BTreeSet<Incarnation>,
     /// How many requests had arrived when the claim started. Later ones may be newer than a response.
     requests_received: u64,
@@ -27,7 +27,7 @@ impl StaleRequests {
         }
     }
 
-    /// Whether a request is stale. `subscribers` has the interest that the gateways reported with their promises.
+    /// Whether a request is stale. `subscribers` has the interest that the requesters reported with their promises.
     pub(super) fn contains(
         &self,
         request: &OwnerRequest,
@@ -47,7 +47,7 @@ impl StaleRequests {
             PeerFrame::Query { channel, query: Query::Resume(_), .. } => (channel, None),
             _ => return false,
         };
-        // A gateway that still waits for the response has reported the client as present.
+        // A requester that still waits for the response has reported the client as present.
         !subscribers.is_some_and(|subscribers| subscribers.contains(request.from, channel, client))
     }
 }

@@ -54,11 +54,11 @@ impl Ownership {
             (until.max(*incomplete_until), until.max(*data_missing_until));
         for slot in &slots {
             let mut interest = self.slots.win(*slot, now, missing);
-            // A gateway's interest counts even if this node doesn't know the gateway yet, but not if this node saw it
+            // A requester's interest counts even if this node doesn't know the requester yet, but not if this node saw it
             // become unreachable.
-            interest.retain(|(gateway, _)| !self.node.departures.has(*gateway));
+            interest.retain(|(requester, _)| !self.node.departures.has(*requester));
             if let Some(mut owned) = self.slots.owned(*slot) {
-                owned.state.unreported_gateways.clone_from(&unreported);
+                owned.state.unreported_requesters.clone_from(&unreported);
                 owned.start_ownership(interest, &mut self.node.context(now, out));
             }
         }

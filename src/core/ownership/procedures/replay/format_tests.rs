@@ -21,7 +21,7 @@ fn header() -> Record {
 
 /// One of the two parts of a slot snapshot. It contains only an operation number.
 fn part(slot: u16, part: u32, number: u64) -> Record {
-    let applied = vec![OperationId { gateway: Incarnation(1), number }];
+    let applied = vec![OperationId { requester: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
     let snapshot = SlotSnapshot {
         slot: Slot(slot),

@@ -4,13 +4,13 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 
-/// The maximum number of refused operations that are remembered per slot: as many as one gateway may have pending.
+/// The maximum number of refused operations that are remembered per slot: as many as one requester may have pending.
 const REFUSED_MAX: usize = 8_192;
 
 impl Log {
-    /// Records that the outcome of an operation is known. The gateway's next operation can follow.
+    /// Records that the outcome of an operation is known. The requester's next operation can follow.
     pub(crate) fn mark_decided(&mut self, operation: OperationId) {
-        let (first, last) = self.decided.get_or_default(operation.gateway);
+        let (first, last) = self.decided.get_or_default(operation.requester);
         if operation.number > *last + 1 {
             *first = operation.number;
         }
@@ -20,13 +20,13 @@ impl Log {
     /// Whether the outcome of an operation is known. If it isn't, an earlier owner may have refused the operation,
     /// which no other node knows.
     pub(crate) fn is_decided(&self, operation: OperationId) -> bool {
-        let decided = self.decided.get(&operation.gateway);
+        let decided = self.decided.get(&operation.requester);
         decided.is_some_and(|(first, last)| (*first..=*last).contains(&operation.number))
     }
 
-    /// The number of a gateway's last operation whose outcome is known here; 0 = none.
-    pub(crate) fn last_decided(&self, gateway: Incarnation) -> u64 {
-        self.decided.get(&gateway).map_or(0, |(_, last)| *last)
+    /// The number of a requester's last operation whose outcome is known here; 0 = none.
+    pub(crate) fn last_decided(&self, requester: Incarnation) -> u64 {
+        self.decided.get(&requester).map_or(0, |(_, last)| *last)
     }
 
     /// Records that an operation is refused permanently, and why.
@@ -34,26 +34,26 @@ impl Log {
         self.refused.insert(operation, code);
         if self.refused.len() > REFUSED_MAX
             && let Some((evicted, _)) = self.refused.pop_first()
-            && let Some((first, _)) = self.decided.get_mut(&evicted.gateway)
+            && let Some((first, _)) = self.decided.get_mut(&evicted.requester)
         {
             *first = (evicted.number + 1).max(*first);
         }
     }
 
-    /// Returns why an operation was refused, if it was. Also drops the gateway's refusals below `lowest`, its oldest
-    /// pending operation, because the gateway has stopped waiting for those.
+    /// Returns why an operation was refused, if it was. Also drops the requester's refusals below `lowest`, its oldest
+    /// pending operation, because the requester has stopped waiting for those.
     pub(crate) fn refusal(&mut self, operation: OperationId, lowest: u64) -> Option<ErrorCode> {
-        let OperationId { gateway, .. } = operation;
-        let id_of = |number| OperationId { gateway, number };
+        let OperationId { requester, .. } = operation;
+        let id_of = |number| OperationId { requester, number };
         while let Some((&obsolete, _)) = self.refused.range(id_of(0)..id_of(lowest)).next() {
             self.refused.remove(&obsolete);
         }
         self.refused.get(&operation).copied()
     }
 
-    /// Drops the state of gateways that aren't live.
-    pub(crate) fn retain_gateways(&mut self, is_live: impl Fn(Incarnation) -> bool) {
-        self.decided.retain(|gateway, _| is_live(*gateway));
-        self.refused.retain(|operation, _| is_live(operation.gateway));
+    /// Drops the state of requesters that aren't live.
+    pub(crate) fn retain_requesters(&mut self, is_live: impl Fn(Incarnation) -> bool) {
+        self.decided.retain(|requester, _| is_live(*requester));
+        self.refused.retain(|operation, _| is_live(operation.requester));
     }
 }

@@ -69,7 +69,7 @@ fn publish(bytes: usize) -> Change {
     let message = Message { data: vec![b' '; bytes].into(), ..Message::default() };
     let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(1) }, index: 1 };
     let publication = Publication { offset: 1, epoch, message: Arc::new(message) };
-    let operation = OperationId { gateway: SLOW, number: 1 };
+    let operation = OperationId { requester: SLOW, number: 1 };
     let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
     let (options, channel) = (ChannelOptions::default(), Channel::parse("news"));
     let channel = channel.expect("a name");

@@ -17,10 +17,10 @@ use orbweb_protocol::user::{RecordField, StampedChange};
 /// The maximum number of queries that wait for one change to be committed. Above it, they are refused temporarily.
 pub(crate) const DEFERRED_MAX: usize = 1_024;
 /// The maximum number of operations that wait for one change. There are several if a publisher repeats an idempotency
-/// key. Above it, gateways retry later.
+/// key. Above it, requesters retry later.
 pub(crate) const WAITERS_MAX: usize = 1_024;
 
-/// The operations that get their result when a change is committed: each is a gateway and its sequence number.
+/// The operations that get their result when a change is committed: each is a requester and its sequence number.
 pub(crate) type Waiters = SmallVec<[(Incarnation, u64); 1]>;
 
 /// The target of a change, such as a position in a stream or a field of a record. It becomes visible when the change is
@@ -57,13 +57,13 @@ impl UncommittedChange {
 
     /// Registers an operation that gets its result when the change is committed. Duplicates get only one result.
     /// Returns false if there are too many waiters.
-    pub(crate) fn add_waiter(&mut self, gateway: Incarnation, number: u64) -> bool {
-        let is_waiting = self.waiters.contains(&(gateway, number));
+    pub(crate) fn add_waiter(&mut self, requester: Incarnation, number: u64) -> bool {
+        let is_waiting = self.waiters.contains(&(requester, number));
         if !is_waiting && self.waiters.len() >= WAITERS_MAX {
             return false;
         }
         if !is_waiting {
-            self.waiters.push((gateway, number));
+            self.waiters.push((requester, number));
         }
         true
     }
@@ -76,7 +76,7 @@ impl Log {
     /// - In a channel with history, a publication that skips the history also waits, so that subscribers get it after
     ///   the earlier ones.
     /// - An operation doesn't wait here, because it is committed after the earlier ones anyway.
-    /// - A gateway's interest waits only behind queries. Otherwise an earlier unsubscribe would cancel a newer
+    /// - A requester's interest waits only behind queries. Otherwise an earlier unsubscribe would cancel a newer
     ///   subscription.
     pub(crate) fn defer_until_committed(
         &mut self,
@@ -124,7 +124,7 @@ impl Log {
     /// waiters.
     pub(crate) fn add_waiter_to_last(&mut self, operation: OperationId) {
         if let Some(last) = self.uncommitted.back_mut() {
-            last.add_waiter(operation.gateway, operation.number);
+            last.add_waiter(operation.requester, operation.number);
         }
     }
 
@@ -195,7 +195,7 @@ impl Log {
         &mut self,
         operation: OperationId,
     ) -> Option<&mut UncommittedChange> {
-        let waiter = (operation.gateway, operation.number);
+        let waiter = (operation.requester, operation.number);
         self.uncommitted.iter_mut().rev().find(|waiting| waiting.waiters.contains(&waiter))
     }
 

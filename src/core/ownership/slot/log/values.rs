@@ -9,11 +9,11 @@ use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Response, ValuesSnapshot};
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::ValueKey;
 
-/// A response for a gateway.
+/// A response for a requester.
 #[derive(Clone, Debug)]
 pub(crate) struct DeferredResponse {
     pub(crate) to: Incarnation,
-    /// The gateway's number for its query.
+    /// The requester's number for its query.
     pub(crate) number: u64,
     pub(crate) response: Response,
 }

@@ -1,6 +1,6 @@
-//! The owner's record of each gateway's interest. A gateway compares its interest with the owner's by fingerprint, and
+//! The owner's record of each requester's interest. A requester compares its interest with the owner's by fingerprint, and
 //! replaces it span by span (`InterestSpan`: a range of its sorted channels and clients) if they differ. The owner
-//! sends a gateway the publications that it has missed in the streams that it subscribes to.
+//! sends a requester the publications that it has missed in the streams that it subscribes to.
 use super::delivery_frame;
 use crate::data::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
 use crate::data::user::{combine_user_digests, user_digest};
@@ -17,22 +17,22 @@ use orbweb_protocol::peer::{
 use orbweb_protocol::time::Millis;
 
 impl OwnedSlot<'_> {
-    /// Compares the fingerprint of a gateway's interest with the owner's record of it.
+    /// Compares the fingerprint of a requester's interest with the owner's record of it.
     pub(crate) fn compare_interest(
         &self,
-        gateway: Incarnation,
+        requester: Incarnation,
         digest: u64,
         now: Millis,
     ) -> SlotComparison {
         let subscribers = self.state.subscribers.as_deref();
         let local = subscribers.map_or_else(
-            || Subscribers::default().digest(gateway),
-            |subscribers| subscribers.digest(gateway),
+            || Subscribers::default().digest(requester),
+            |subscribers| subscribers.digest(requester),
         );
         let data = self.data();
-        let subscribed = || subscribers.into_iter().flat_map(|a| a.channels_of(gateway));
+        let subscribed = || subscribers.into_iter().flat_map(|a| a.channels_of(requester));
         let positions = subscribed().filter_map(|channel| {
-            // Gateways have no positions in streams that only store idempotency keys.
+            // Requesters have no positions in streams that only store idempotency keys.
             let stream = data?.stream(channel).filter(|it| it.options().is_stream())?;
             Some((channel, stream.committed()))
         });
@@ -46,7 +46,7 @@ impl OwnedSlot<'_> {
 
     pub(super) fn replace_interest(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channels: Vec<ChannelInterest>,
         span: &InterestSpan,
         cx: &mut SlotContext<'_>,
@@ -54,32 +54,32 @@ impl OwnedSlot<'_> {
         let positions: Vec<ChannelInterest> =
             channels.iter().map(|c| ChannelInterest { present: vec![], ..c.clone() }).collect();
         let subscribers = self.state.subscribers_mut(self.id, cx.node);
-        let mut tracked = tracked_channels(subscribers, gateway, cx.node);
-        let (joined, left) = subscribers.replace(gateway, channels, span);
-        tracked.extend(tracked_channels(subscribers, gateway, cx.node));
+        let mut tracked = tracked_channels(subscribers, requester, cx.node);
+        let (joined, left) = subscribers.replace(requester, channels, span);
+        tracked.extend(tracked_channels(subscribers, requester, cx.node));
         for user in tracked {
             self.presence().sync_status(&user, cx);
         }
         self.presence().broadcast(left, false, cx);
         self.presence().broadcast(joined, true, cx);
-        self.catch_up(gateway, &positions, cx);
+        self.catch_up(requester, &positions, cx);
     }
 
-    /// Removes a dead gateway, and broadcasts a leave event for each of its clients.
-    pub(crate) fn remove_gateway(&mut self, gateway: Incarnation, cx: &mut SlotContext<'_>) {
+    /// Removes a dead requester, and broadcasts a leave event for each of its clients.
+    pub(crate) fn remove_requester(&mut self, requester: Incarnation, cx: &mut SlotContext<'_>) {
         let Some(subscribers) = self.state.subscribers.as_deref_mut() else { return };
-        let tracked = tracked_channels(subscribers, gateway, cx.node);
-        let left = subscribers.remove_gateway(gateway);
+        let tracked = tracked_channels(subscribers, requester, cx.node);
+        let left = subscribers.remove_requester(requester);
         self.presence().broadcast(left, false, cx);
         for user in tracked {
             self.presence().sync_status(&user, cx);
         }
     }
 
-    /// Sends a gateway the publications that it has missed in the streams that it subscribes to.
+    /// Sends a requester the publications that it has missed in the streams that it subscribes to.
     pub(crate) fn catch_up(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channels: &[ChannelInterest],
         cx: &mut SlotContext<'_>,
     ) {
@@ -91,12 +91,12 @@ impl OwnedSlot<'_> {
                 .is_none_or(|stream| stream.lags_behind(position) || !stream.knows_epoch(position));
             let resume = stream.map(|stream| stream.resume(position, CATCH_UP_LEN_MAX));
             let last_committed = stream.map_or(position, Stream::committed);
-            if is_behind && self.state.peers_or_sender_may_be_ahead(gateway, cx) {
-                // Another node may have the publications that this gateway has seen.
+            if is_behind && self.state.peers_or_sender_may_be_ahead(requester, cx) {
+                // Another node may have the publications that this requester has seen.
                 continue;
             }
             match resume.unwrap_or(Resume::UnknownEpoch) {
-                // The gateway has already seen the rest, under other positions. Only a response can carry its new
+                // The requester has already seen the rest, under other positions. Only a response can carry its new
                 // position, so it must send a query.
                 Resume::Recovered(publications)
                     if publications.last().map_or(position, Publication::position)
@@ -109,33 +109,34 @@ impl OwnedSlot<'_> {
                     for publication in publications {
                         let next = publication.position();
                         let frame = delivery_frame(slot, channel, previous, publication);
-                        cx.out.send(gateway, Lane::Data, frame);
+                        cx.out.send(requester, Lane::Data, frame);
                         previous = next;
                     }
                 }
                 Resume::AwaitingCommit(_) => must_query = true,
-                // The gateway has seen everything that is committed. If its position is on a fork, it must query the
+                // The requester has seen everything that is committed. If its position is on a fork, it must query the
                 // current one.
                 Resume::Ahead(seen) => must_query |= seen != position,
                 Resume::Unrecoverable | Resume::UnknownEpoch => {
                     let channel = channel.clone();
-                    cx.out.send(gateway, Lane::Data, PeerFrame::StreamLost { slot, channel });
+                    cx.out.send(requester, Lane::Data, PeerFrame::StreamLost { slot, channel });
                 }
             }
         }
         if must_query {
             let slots = vec![SlotComparison { slot, equal: true, positions_digest: UNSOLICITED }];
-            cx.out.send(gateway, Lane::Data, PeerFrame::DigestResponse { slots });
+            cx.out.send(requester, Lane::Data, PeerFrame::DigestResponse { slots });
         }
     }
 }
 
-/// The channels of a gateway for which the owner tracks presence.
+/// The channels of a requester for which the owner tracks presence.
 fn tracked_channels(
     subscribers: &Subscribers,
-    gateway: Incarnation,
+    requester: Incarnation,
     node: &NodeState,
 ) -> Vec<Channel> {
-    let channels = subscribers.channels_of(gateway).filter(|channel| node.tracks_presence(channel));
+    let channels =
+        subscribers.channels_of(requester).filter(|channel| node.tracks_presence(channel));
     channels.cloned().collect()
 }

@@ -1,4 +1,4 @@
-//! The owner applies each operation once, in the order of its gateway's sequence numbers. It logs the operation, and
+//! The owner applies each operation once, in the order of its requester's sequence numbers. It logs the operation, and
 //! responds when it is committed. A duplicate gets its result from the stored data.
 use std::sync::Arc;
 
@@ -60,14 +60,14 @@ pub(crate) struct PublicationOrigin {
 impl OwnedSlot<'_> {
     pub(super) fn handle_operation(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) {
         let number = operation.number;
-        if let Some(outcome) = self.apply_in_order(gateway, operation, cx) {
+        if let Some(outcome) = self.apply_in_order(requester, operation, cx) {
             let frame = PeerFrame::Result { slot: self.id, number, outcome };
-            cx.out.send(gateway, Lane::Data, frame);
+            cx.out.send(requester, Lane::Data, frame);
         }
     }
 
@@ -75,14 +75,14 @@ impl OwnedSlot<'_> {
     /// committed.
     fn apply_in_order(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
         let Operation { lowest_pending: lowest, number, channel, options, body, .. } = operation;
-        let id = OperationId { gateway, number };
-        let applied = self.data_or_insert(&mut cx.node.slots_with_data).applied().last(gateway);
-        let decided = self.log_mut().map_or(0, |log| log.last_decided(gateway));
+        let id = OperationId { requester, number };
+        let applied = self.data_or_insert(&mut cx.node.slots_with_data).applied().last(requester);
+        let decided = self.log_mut().map_or(0, |log| log.last_decided(requester));
         let expected = lowest.max(applied.max(decided) + 1);
         if number > expected {
             return Some(Outcome::Expected(expected));
@@ -143,7 +143,7 @@ impl OwnedSlot<'_> {
     }
 
     /// Publishes to a channel that stores publications, or at least their idempotency keys. `is_retry`: this operation
-    /// or a later one of its gateway was already applied or refused.
+    /// or a later one of its requester was already applied or refused.
     fn publish(
         &mut self,
         (id, is_retry): (OperationId, bool),
@@ -194,7 +194,7 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(code));
         }
         if is_retry {
-            // Later operations of the gateway were applied before this one: it was refused, and its gateway was
+            // Later operations of the requester were applied before this one: it was refused, and its requester was
             // declared dead before it got the refusal.
             let stream = self.data_or_insert(&mut cx.node.slots_with_data).stream_mut(&channel);
             stream.into_iter().for_each(|mut stream| stream.preserve_sender_order(id));
@@ -204,7 +204,8 @@ impl OwnedSlot<'_> {
         if let Some(log) = self.log_mut() {
             log.mark_decided(id);
             // This can't fail, because a new change has no other waiters.
-            log.find_uncommitted(position).map(|waiting| waiting.add_waiter(id.gateway, id.number));
+            log.find_uncommitted(position)
+                .map(|waiting| waiting.add_waiter(id.requester, id.number));
         }
         None
     }
@@ -217,7 +218,7 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) {
         match outcome {
-            // The gateway's next operation isn't applied until the gateway knows of the refusal. Otherwise another
+            // The requester's next operation isn't applied until the requester knows of the refusal. Otherwise another
             // owner would assume that the refused one was applied.
             Some(Outcome::Failed(code)) => {
                 self.log_or_open(cx).into_iter().for_each(|log| log.refuse(id, *code));
@@ -269,7 +270,7 @@ impl OwnedSlot<'_> {
                 // acknowledged once enough nodes store it.
                 self.relog_publication(channel, position, cx);
                 let waiting = self.state.find_uncommitted(position);
-                match waiting.is_some_and(|it| it.add_waiter(retry.gateway, retry.number)) {
+                match waiting.is_some_and(|it| it.add_waiter(retry.requester, retry.number)) {
                     true => DedupResult::Pending,
                     false => DedupResult::Done(Outcome::NotOwner(None)),
                 }

@@ -1,4 +1,4 @@
-//! Serves queries from gateways: subscriptions, reads and presence. Only committed data is visible. A query for
+//! Serves queries from requesters: subscriptions, reads and presence. Only committed data is visible. A query for
 //! uncommitted data waits for the commit.
 use crate::cluster::state::ClusterState;
 use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
@@ -31,19 +31,19 @@ impl From<ErrorCode> for QueryResult {
 }
 
 impl OwnerState {
-    /// The gateways that have subscribers of a channel, and those that may have some: live nodes that have not reported
+    /// The requesters that have subscribers of a channel, and those that may have some: live nodes that have not reported
     /// their interest to this new owner yet.
-    pub(crate) fn possible_gateways(
+    pub(crate) fn possible_requesters(
         &self,
         channel: &Channel,
         cluster: &ClusterState,
     ) -> Vec<Incarnation> {
-        let mut gateways = self.gateways(channel).into_vec();
-        let unreported = self.unreported_gateways.iter().copied();
-        gateways.extend(unreported.filter(|node| cluster.is_live(*node)));
-        gateways.sort_unstable();
-        gateways.dedup();
-        gateways
+        let mut requesters = self.requesters(channel).into_vec();
+        let unreported = self.unreported_requesters.iter().copied();
+        requesters.extend(unreported.filter(|node| cluster.is_live(*node)));
+        requesters.sort_unstable();
+        requesters.dedup();
+        requesters
     }
 }
 
@@ -86,8 +86,8 @@ impl OwnedSlot<'_> {
             }
             Query::Values(query) => return OwnedValues(self).handle_query(from, number, query, cx),
             Query::Export(query) => QueryResult::Ready(self.export(query, cx.now)),
-            Query::Gateways => QueryResult::Ready(Response::Gateways(
-                self.state.possible_gateways(channel, &cx.node.cluster),
+            Query::Requesters => QueryResult::Ready(Response::Requesters(
+                self.state.possible_requesters(channel, &cx.node.cluster),
             )),
             Query::User => match self.user_state(channel, cx.now) {
                 Ok(user) => QueryResult::Ready(Response::User(user)),
@@ -132,14 +132,14 @@ impl OwnedSlot<'_> {
 
     fn subscribe(
         &mut self,
-        gateway: Incarnation,
+        requester: Incarnation,
         channel: &Channel,
         options: ChannelOptions,
         (recover, limit): (Recover, usize),
         cx: &mut SlotContext<'_>,
     ) -> QueryResult {
         let user = match self.user_state(channel, cx.now) {
-            // A subscription to an inbox succeeds anyway: its gateway requests the user's state later.
+            // A subscription to an inbox succeeds anyway: its requester requests the user's state later.
             Err(code) if channel.inbox_user().is_none() => return code.into(),
             user => user.unwrap_or_default(),
         };
@@ -170,7 +170,7 @@ impl OwnedSlot<'_> {
             Recover::Offset(_) => true,
             Recover::No | Recover::Unknown => false,
         };
-        if unknown && self.state.peers_or_sender_may_be_ahead(gateway, cx) {
+        if unknown && self.state.peers_or_sender_may_be_ahead(requester, cx) {
             return ErrorCode::Internal.into();
         }
         let (recovered, publications) = match (resume, recover) {

@@ -26,7 +26,7 @@ impl OwnerState {
     ) -> DedupResult {
         let waiting = self.log.as_deref_mut().and_then(|log| log.find_by_waiter(first));
         if let Some(waiting) = waiting {
-            return match waiting.add_waiter(retry.gateway, retry.number) {
+            return match waiting.add_waiter(retry.requester, retry.number) {
                 true => DedupResult::Pending,
                 false => DedupResult::Done(Outcome::NotOwner(None)),
             };
@@ -44,7 +44,7 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Delivers a publication, unless its key was used before. `is_retry`: this operation or a later one of its gateway
+    /// Delivers a publication, unless its key was used before. `is_retry`: this operation or a later one of its requester
     /// was already applied or refused. `None`: the sender gets the result once the key is committed.
     pub(super) fn publish_transient(
         &mut self,

@@ -1,9 +1,9 @@
-//! The subscribers of one channel: the gateways, and the clients that are present. Clients and users are counted as
+//! The subscribers of one channel: the requesters, and the clients that are present. Clients and users are counted as
 //! they join and leave, so reading the counts takes constant time.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{GatewayNodes, PRESENCE_BYTES_MAX, PRESENCE_CLIENTS_MAX, PresenceChange};
+use super::{PRESENCE_BYTES_MAX, PRESENCE_CLIENTS_MAX, PresenceChange, RequesterNodes};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::ClientInfo;
@@ -15,11 +15,11 @@ const UNLISTED_MAX: usize = 1_000_000;
 /// The memory that a client uses in addition to its client info, in bytes.
 const CLIENT_OVERHEAD_BYTES: usize = 192;
 
-/// The gateways and the presence of one channel.
+/// The requesters and the presence of one channel.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ChannelSubscribers {
-    /// Gateways with subscribers, sorted by incarnation.
-    pub gateways: GatewayNodes,
+    /// Requesters with subscribers, sorted by incarnation.
+    pub requesters: RequesterNodes,
     /// Whether subscribers get join and leave events.
     pub join_leave: bool,
     /// `None` if no client is present, as in all inboxes and in channels without presence.
@@ -27,14 +27,14 @@ pub struct ChannelSubscribers {
 }
 
 // Keep this type small: each idle client has one for its inbox.
-const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<GatewayNodes>() + 16);
+const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<RequesterNodes>() + 16);
 
 /// The clients in a channel: those that presence lists, and those that are only counted.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct ChannelClients {
     present: SmallMap<ClientId, Box<(Incarnation, ClientInfo)>>,
     present_bytes: usize,
-    /// Clients that didn't fit into presence, with their gateways and users.
+    /// Clients that didn't fit into presence, with their requesters and users.
     unlisted: BTreeMap<ClientId, (Incarnation, Arc<str>)>,
     /// The number of clients of each user, listed or not.
     users: SmallMap<Arc<str>, u32>,
@@ -73,7 +73,7 @@ impl ChannelClients {
 
 impl ChannelSubscribers {
     /// Adds a client that isn't in the channel yet. Returns whether presence has the capacity to list it.
-    pub(super) fn add(&mut self, gateway: Incarnation, info: ClientInfo) -> bool {
+    pub(super) fn add(&mut self, requester: Incarnation, info: ClientInfo) -> bool {
         let all = self.clients.get_or_insert_default();
         let fits = all.present.len() < PRESENCE_CLIENTS_MAX
             && all.present_bytes + info.size_bytes() <= PRESENCE_BYTES_MAX;
@@ -83,9 +83,9 @@ impl ChannelSubscribers {
         *all.users.get_or_default(info.user.clone()) += 1;
         if fits {
             all.present_bytes += info.size_bytes();
-            all.present.insert(info.client, Box::new((gateway, info)));
+            all.present.insert(info.client, Box::new((requester, info)));
         } else {
-            all.unlisted.insert(info.client, (gateway, info.user));
+            all.unlisted.insert(info.client, (requester, info.user));
         }
         fits
     }
@@ -132,31 +132,31 @@ impl ChannelSubscribers {
             || all.present_bytes >= PRESENCE_BYTES_MAX / 10 * 9
     }
 
-    /// Whether a client is in the channel through this gateway.
-    pub(super) fn has_client(&self, client: ClientId, gateway: Incarnation) -> bool {
+    /// Whether a client is in the channel through this requester.
+    pub(super) fn has_client(&self, client: ClientId, requester: Incarnation) -> bool {
         let Some(all) = &self.clients else { return false };
-        all.present.get(&client).is_some_and(|present| present.0 == gateway)
+        all.present.get(&client).is_some_and(|present| present.0 == requester)
             || all
                 .unlisted
                 .get(&client)
-                .is_some_and(|(client_gateway, _)| *client_gateway == gateway)
+                .is_some_and(|(client_requester, _)| *client_requester == requester)
     }
 
-    /// The clients of a gateway that presence lists, in order.
-    pub(super) fn listed_of(&self, gateway: Incarnation) -> impl Iterator<Item = ClientId> {
+    /// The clients of a requester that presence lists, in order.
+    pub(super) fn listed_of(&self, requester: Incarnation) -> impl Iterator<Item = ClientId> {
         let all = self.clients.iter().flat_map(|all| &all.present);
-        all.filter(move |(_, present)| present.0 == gateway).map(|(client, _)| *client)
+        all.filter(move |(_, present)| present.0 == requester).map(|(client, _)| *client)
     }
 
-    /// The clients of a gateway that didn't fit into presence, in order.
-    pub(super) fn unlisted_of(&self, gateway: Incarnation) -> impl Iterator<Item = ClientId> {
+    /// The clients of a requester that didn't fit into presence, in order.
+    pub(super) fn unlisted_of(&self, requester: Incarnation) -> impl Iterator<Item = ClientId> {
         let all = self.clients.iter().flat_map(|all| &all.unlisted);
-        all.filter(move |(_, (client_gateway, _))| *client_gateway == gateway)
+        all.filter(move |(_, (client_requester, _))| *client_requester == requester)
             .map(|(client, _)| *client)
     }
 
-    /// A join or leave of a client, with the gateways to notify.
+    /// A join or leave of a client, with the requesters to notify.
     pub(super) fn presence_change(&self, channel: &Channel, info: ClientInfo) -> PresenceChange {
-        PresenceChange { channel: channel.clone(), gateways: self.gateways.clone(), info }
+        PresenceChange { channel: channel.clone(), requesters: self.requesters.clone(), info }
     }
 }

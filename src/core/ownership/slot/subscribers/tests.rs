@@ -1,4 +1,4 @@
-//! Tests of how the owner tracks the clients that gateways report.
+//! Tests of how the owner tracks the clients that requesters report.
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -47,14 +47,14 @@ fn a_client_is_announced_once() {
 }
 
 #[test]
-fn detaching_a_gateway_removes_all_its_clients() {
+fn detaching_a_requester_removes_all_its_clients() {
     let mut subscribers = Subscribers::default();
     subscribers.replace(RIGHT, vec![interest("a", &[9])], &ALL);
     subscribers.replace(LEFT, vec![interest("a", &[1, 2])], &ALL);
     // The owner has not been notified that client 2 has left.
     let left = subscribers.unsubscribe(LEFT, &channel("a"), ClientId(1), true);
     assert_eq!(left.iter().map(|c| c.info.client.0).collect::<Vec<_>>(), [1, 2]);
-    assert!(left.iter().all(|change| change.gateways[..] == [RIGHT]));
+    assert!(left.iter().all(|change| change.requesters[..] == [RIGHT]));
     assert_eq!(subscribers.present(&channel("a")).count(), 1);
 }
 
@@ -66,10 +66,10 @@ fn new_interest_replaces_the_previous_interest() {
     let (joined, left) = subscribers.replace(LEFT, vec![interest("a", &[2, 3])], &ALL);
     assert_eq!(joined.iter().map(|c| c.info.client.0).collect::<Vec<_>>(), [3]);
     assert_eq!(left.iter().map(|c| c.info.client.0).collect::<Vec<_>>(), [1]);
-    assert_eq!(subscribers.gateways(&channel("a")), [LEFT, RIGHT]);
+    assert_eq!(subscribers.requesters(&channel("a")), [LEFT, RIGHT]);
     assert!(!subscribers.has_subscribers(&channel("b")));
-    assert_eq!(subscribers.remove_gateway(RIGHT).len(), 1);
-    assert_eq!(subscribers.gateways(&channel("a")), [LEFT]);
+    assert_eq!(subscribers.remove_requester(RIGHT).len(), 1);
+    assert_eq!(subscribers.requesters(&channel("a")), [LEFT]);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_full_presence_is_resent_only_once_there_is_capacity() {
 }
 
 #[test]
-fn owner_and_gateway_compute_the_same_digest() {
+fn owner_and_requester_compute_the_same_digest() {
     let mut subscribers = Subscribers::default();
     subscribers.replace(RIGHT, vec![interest("a", &[9])], &ALL);
     subscribers.replace(LEFT, vec![interest("a", &[2, 1]), interest("b", &[])], &ALL);
@@ -146,26 +146,26 @@ fn owner_and_gateway_compute_the_same_digest() {
     assert_ne!(subscribers.digest(LEFT), subscribers.digest(RIGHT));
 }
 
-/// An update from a gateway about its clients in one channel.
+/// An update from a requester about its clients in one channel.
 #[derive(Clone, Debug)]
 enum Step {
     Subscribe(Incarnation, u128),
     Unsubscribe(Incarnation, u128),
     Detach(Incarnation),
     Replace(Incarnation, BTreeSet<u128>),
-    RemoveGateway(Incarnation),
+    RemoveRequester(Incarnation),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let gateway = || prop_oneof![Just(LEFT), Just(RIGHT)];
+    let requester = || prop_oneof![Just(LEFT), Just(RIGHT)];
     let client = 0..12_u128;
     let clients = prop::collection::btree_set(client.clone(), 0..8);
     let step = prop_oneof![
-        8 => (gateway(), client.clone()).prop_map(|(at, client)| Step::Subscribe(at, client)),
-        4 => (gateway(), client).prop_map(|(at, client)| Step::Unsubscribe(at, client)),
-        1 => gateway().prop_map(Step::Detach),
-        2 => (gateway(), clients).prop_map(|(at, clients)| Step::Replace(at, clients)),
-        1 => gateway().prop_map(Step::RemoveGateway),
+        8 => (requester(), client.clone()).prop_map(|(at, client)| Step::Subscribe(at, client)),
+        4 => (requester(), client).prop_map(|(at, client)| Step::Unsubscribe(at, client)),
+        1 => requester().prop_map(Step::Detach),
+        2 => (requester(), clients).prop_map(|(at, clients)| Step::Replace(at, clients)),
+        1 => requester().prop_map(Step::RemoveRequester),
     ];
     prop::collection::vec(step, 1..40)
 }
@@ -183,22 +183,22 @@ proptest! {
                 }
                 Step::Unsubscribe(at, client) => {
                     subscribers.unsubscribe(at, &room, ClientId(client), false);
-                    expected.retain(|other, gateway| (*other, *gateway) != (client, at));
+                    expected.retain(|other, requester| (*other, *requester) != (client, at));
                 }
                 Step::Detach(at) => {
                     subscribers.unsubscribe(at, &room, ClientId(0), true);
-                    expected.retain(|_, gateway| *gateway != at);
+                    expected.retain(|_, requester| *requester != at);
                 }
                 Step::Replace(at, clients) => {
                     let present = clients.iter().map(|client| large_info(*client)).collect();
                     let reported = ChannelInterest { present, ..interest("room", &[]) };
                     subscribers.replace(at, vec![reported], &ALL);
-                    expected.retain(|_, gateway| *gateway != at);
+                    expected.retain(|_, requester| *requester != at);
                     expected.extend(clients.into_iter().map(|client| (client, at)));
                 }
-                Step::RemoveGateway(at) => {
-                    subscribers.remove_gateway(at);
-                    expected.retain(|_, gateway| *gateway != at);
+                Step::RemoveRequester(at) => {
+                    subscribers.remove_requester(at);
+                    expected.retain(|_, requester| *requester != at);
                 }
             }
             let users: BTreeSet<u128> = expected.keys().map(|client| client % 5).collect();
@@ -208,8 +208,8 @@ proptest! {
             let listed_bytes = subscribers.present(&room).map(ClientInfo::size_bytes).sum::<usize>();
             prop_assert!(subscribers.bytes() >= listed_bytes && subscribers.bytes() < listed_bytes + 12 * 1_000);
         }
-        subscribers.remove_gateway(LEFT);
-        subscribers.remove_gateway(RIGHT);
+        subscribers.remove_requester(LEFT);
+        subscribers.remove_requester(RIGHT);
         prop_assert_eq!(subscribers, Subscribers::default());
     }
 }

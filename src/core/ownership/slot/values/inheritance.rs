@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn a_follower_never_has_a_result_without_knowing_of_its_operation() {
         let (epoch, now) = (|term| Epoch { term, owner: Incarnation(1) }, Millis(0));
-        let operation = OperationId { gateway: Incarnation(2), number: 1 };
+        let operation = OperationId { requester: Incarnation(2), number: 1 };
         let key = ValueKey::new(KeySpace::Database(0), b"counter").unwrap();
         let mut original = ValuesSnapshot::new(epoch(1));
         original.values.push(ValueSnapshot {

@@ -58,7 +58,7 @@ impl OwnedValues<'_, '_> {
         removed > 0
     }
 
-    /// Responds to a gateway's query with this `number`, at once or after a commit.
+    /// Responds to a requester's query with this `number`, at once or after a commit.
     pub(in crate::slot) fn handle_query(
         &mut self,
         to: Incarnation,
@@ -70,7 +70,7 @@ impl OwnedValues<'_, '_> {
             query
             && !self.log_expiry(key, cx)
         {
-            // The gateway retries.
+            // The requester retries.
             return cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None });
         }
         let table = self.table();

@@ -1,5 +1,5 @@
-//! The idle workers of a slot's job queues and collections, in order of arrival. Each is a pending query of its gateway
-//! (its node), and the owner responds when a job is available. Gateways repeat the query every few seconds, also to the
+//! The idle workers of a slot's job queues and collections, in order of arrival. Each is a pending query of its requester
+//! (its node), and the owner responds when a job is available. Requesters repeat the query every few seconds, also to the
 //! next owner, so none of this is replicated.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,7 +14,7 @@ use orbweb_protocol::peer::{Response, ValueDelta, ValuesSnapshot};
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
 use orbweb_protocol::value::{QueueName, ValueKey, ValueResponse};
 
-/// The maximum number of idle workers per slot. Above it, gateways must retry later.
+/// The maximum number of idle workers per slot. Above it, requesters must retry later.
 const WORKERS_MAX: usize = 65_536;
 
 /// What a worker waits for.
@@ -24,10 +24,10 @@ pub(super) enum Awaited {
     Members(ValueKey, CollectionKind),
 }
 
-/// A gateway's pending query on behalf of a worker.
+/// A requester's pending query on behalf of a worker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct IdleWorker {
-    gateway: Incarnation,
+    requester: Incarnation,
     number: u64,
 }
 
@@ -48,18 +48,18 @@ impl IdleWorkers {
         self.all.contains(&worker)
     }
 
-    /// Dequeues the first worker whose gateway still waits.
+    /// Dequeues the first worker whose requester still waits.
     fn pop(&mut self, queue: &Awaited, cluster: &ClusterState, now: Millis) -> Option<IdleWorker> {
         loop {
             let (worker, since) = self.queues.get_mut(queue)?.pop_front()?;
             self.all.remove(&worker);
-            if now.since(since) < OWNER_TIMEOUT_MS && cluster.is_live(worker.gateway) {
+            if now.since(since) < OWNER_TIMEOUT_MS && cluster.is_live(worker.requester) {
                 return Some(worker);
             }
         }
     }
 
-    /// Drops the queries that have timed out at their gateways. Returns whether none is left.
+    /// Drops the queries that have timed out at their requesters. Returns whether none is left.
     pub(crate) fn expire(&mut self, now: Millis) -> bool {
         self.queues.retain(|_, waiting| {
             while let Some((worker, _)) =
@@ -85,22 +85,22 @@ pub(super) fn ready(change: &ValuesSnapshot) -> impl Iterator<Item = Awaited> {
 }
 
 impl OwnedValues<'_, '_> {
-    /// Enqueues a gateway's idle worker.
+    /// Enqueues a requester's idle worker.
     pub(super) fn reserve(
         &mut self,
         queue: &Awaited,
-        gateway: Incarnation,
+        requester: Incarnation,
         number: u64,
         cx: &mut SlotContext<'_>,
     ) {
         let workers = self.0.state.workers.get_or_insert_default();
-        if workers.add(queue, IdleWorker { gateway, number }, cx.now) {
+        if workers.add(queue, IdleWorker { requester, number }, cx.now) {
             // Expiry runs only for slots with data.
             self.0.data_or_insert(&mut cx.node.slots_with_data);
             return self.wake_workers(queue, cx);
         }
         let response = Response::Failed(ErrorCode::TooManyRequests);
-        DeferredResponse { to: gateway, number, response }.send(cx.out);
+        DeferredResponse { to: requester, number, response }.send(cx.out);
     }
 
     /// Notifies the first idle worker of a job, and all that wait for members: each node has one query for all of its
@@ -116,9 +116,9 @@ impl OwnedValues<'_, '_> {
         };
         let Some(workers) = &mut self.0.state.workers else { return };
         let idle = std::iter::from_fn(|| workers.pop(awaited, &cx.node.cluster, cx.now));
-        for IdleWorker { gateway, number } in idle.take(count) {
+        for IdleWorker { requester, number } in idle.take(count) {
             let response = Response::Value(ValueResponse::JobAvailable);
-            DeferredResponse { to: gateway, number, response }.send(cx.out);
+            DeferredResponse { to: requester, number, response }.send(cx.out);
         }
     }
 }
