@@ -7,10 +7,10 @@ use prometheus_client::metrics::info::Info;
 
 use crate::node::maintenance::event_log::EventLog;
 use orbweb_delivery::event::StateMachineStatus;
-use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::link::PROTOCOL_MAX;
+use orbweb_protocol::status::Serving;
 use orbweb_protocol::value::{CollectionCount, ValueCounts};
 use orbweb_runtime::latency::LatencyHistogram;
 use orbweb_runtime::metrics::{Encoder, Metrics, counter, gauge, labelled};

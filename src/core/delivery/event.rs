@@ -6,14 +6,13 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::shared::Shared;
-use orbweb_ownership::MissingValues;
 use orbweb_ownership::headroom::MemoryBreakdown;
 pub use orbweb_ownership::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_ownership::owner::SlotCounters;
 use orbweb_ownership::replication_report::ReplicationReport;
 use orbweb_ownership::state::ClusterState;
-pub use orbweb_ownership::webhooks::REDELIVERY_MS;
 use orbweb_protocol::backend::EventBatch;
+pub use orbweb_protocol::backend::REDELIVERY_MS;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
@@ -24,6 +23,7 @@ use orbweb_protocol::peer::{
     ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, OperationBody, PeerFrame,
     Query, Response, SlotRange, Subscribed,
 };
+use orbweb_protocol::status::MissingValues;
 use orbweb_protocol::user::TokenRevocation;
 use orbweb_protocol::value::{
     ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,

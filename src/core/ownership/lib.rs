@@ -125,7 +125,6 @@ pub mod validate;
 
 pub use cluster::{placement, quorum, serving, state, view, zones};
 pub use data::{slot_data, stream, user, values};
-pub use procedures::claim::MissingValues;
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, pull, replay, replication_report, restore, webhooks};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};

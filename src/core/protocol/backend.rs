@@ -10,6 +10,9 @@ use super::message::Message;
 use super::peer::{EventDetail, PendingEvent};
 use super::user::{Stamp, UserChange};
 
+/// An unacknowledged batch is redelivered after this time. The node must have stopped trying to send it by then.
+pub const REDELIVERY_MS: u64 = 10_000;
+
 /// Selects the events that the backend receives. It must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EventFilter {

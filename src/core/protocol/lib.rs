@@ -25,6 +25,7 @@ pub mod queue_pool;
 pub mod reachability;
 pub mod slot_set;
 pub mod small_map;
+pub mod status;
 pub mod time;
 pub mod user;
 pub mod value;

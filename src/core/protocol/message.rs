@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ids::{ClientId, Incarnation, Position, StreamEpoch};
+use super::peer::FRAME_BYTES_MAX;
 
 /// Maximum size of a publication's payload in bytes. It equals the limit of a client message.
 pub const DATA_BYTES_MAX: usize = 64 * 1024;
@@ -14,6 +15,23 @@ pub const DATA_BYTES_MAX: usize = 64 * 1024;
 pub const TAG_BYTES_MAX: usize = 4096;
 /// Maximum overhead of a publication in a frame, in bytes: names, times and lengths.
 pub const PUBLICATION_OVERHEAD_BYTES: usize = 160;
+
+/// Maximum number of publications in one response. Centrifuge servers have the same limit.
+pub const READ_LEN_MAX: usize = 300;
+/// Assumed size of a publisher's info. If no info is larger, `READ_LEN_MAX` publications always fit.
+const INFO_BYTES: usize = 4096;
+/// Maximum total size of the publications in one response.
+pub const READ_BYTES_MAX: usize = 22 << 20;
+const _: () = assert!(
+    READ_LEN_MAX * (DATA_BYTES_MAX + TAG_BYTES_MAX + INFO_BYTES + PUBLICATION_OVERHEAD_BYTES)
+        <= READ_BYTES_MAX,
+    "a response must fit publications of the maximum size"
+);
+const _: () =
+    assert!(READ_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a response must fit in a frame");
+
+/// The maximum number of clients in the presence of a channel. Further clients are subscribed, but not listed.
+pub const PRESENCE_CLIENTS_MAX: usize = 20_000;
 /// Extra bytes for each client in a JSON presence reply, which contains the client id twice.
 const PRESENCE_OVERHEAD_BYTES: usize = 100;
 

@@ -6,9 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::diagnostics::Diagnostics;
 use super::schema::*;
-use orbweb_ownership::MissingValues;
-use orbweb_ownership::serving::Serving;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
+use orbweb_protocol::status::{MissingValues, Serving};
 
 object! {
     /// The status of one node. Older versions omit some fields.

@@ -7,8 +7,7 @@ use bytes::{Buf, Bytes};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use orbweb_ownership::stream::READ_BYTES_MAX;
-use orbweb_protocol::message::DATA_BYTES_MAX;
+use orbweb_protocol::message::{DATA_BYTES_MAX, READ_BYTES_MAX};
 
 /// Maximum bytes queued for one client, unless the configuration sets a lower limit. A client that exceeds it is a slow
 /// consumer.

@@ -1,6 +1,6 @@
 //! Logs slots whose latest values are stored only on unreachable nodes. It reads no clock and makes no decisions.
 use orbweb_api::MissingSlots;
-use orbweb_ownership::MissingValues;
+use orbweb_protocol::status::MissingValues;
 use orbweb_protocol::time::Millis;
 
 /// The log target of this file's events. `log.level` filters by it.

@@ -1,7 +1,7 @@
 //! Logs when this node serves degraded, owns under-replicated slots, or has data that it has yet to hand off to the
 //! owners. It reads no clock and makes no decisions.
 use orbweb_ownership::replication_report::ReplicationReport;
-use orbweb_ownership::serving::Serving;
+use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
 
 /// The log target of this file's events. `log.level` filters by it.

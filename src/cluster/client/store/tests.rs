@@ -6,10 +6,10 @@ use crate::mailbox::ShardSender;
 use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_ownership::placement::Placement;
 use orbweb_ownership::presence::SessionTimeouts;
-use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{KeySpace, ValueEdit};
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::view::{Member, View};
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::mutant::{Rule, is_disabled};
+pub use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
 
 #[cfg(test)]
@@ -17,40 +18,6 @@ mod tests;
 pub const DEGRADED_AFTER_MS: u64 = 3_000;
 /// How long a view must stay unchanged to become the stable membership.
 pub const STABLE_AFTER_MS: u64 = 10_000;
-
-/// Whether a node may claim slots and acknowledge writes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Serving {
-    /// The view has at least as many nodes as the replication factor.
-    Full,
-    /// No seed is configured, and the node has never had a peer. It acknowledges with fewer replicas, and reports that.
-    Standalone,
-    /// The view has fewer nodes than the replication factor, but enough of the stable membership. The node waits
-    /// briefly before it serves, unless all missing nodes announced their departure. It acknowledges with fewer
-    /// replicas, and reports that.
-    Degraded,
-    /// Operations wait, and are then refused with a temporary error.
-    #[default]
-    No,
-}
-
-impl Serving {
-    /// Whether the node may claim slots and acknowledge writes.
-    pub fn is_allowed(self) -> bool {
-        self != Self::No
-    }
-
-    /// The number of nodes that must store a write before it is acknowledged, given the replication factor and the size
-    /// of the view. Only a standalone or degraded node settles for the nodes in its view.
-    pub fn required_replicas(self, copies: u8, view_size: usize) -> usize {
-        let copies = usize::from(copies.max(1));
-        match self {
-            Self::No => 0,
-            Self::Full => copies,
-            Self::Standalone | Self::Degraded => view_size.clamp(1, copies),
-        }
-    }
-}
 
 /// How a node behaves if its view has fewer nodes than the replication factor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -20,10 +20,11 @@ pub use merge::MergeOutcome;
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
 use orbweb_protocol::message::{Message, OperationId, Publication};
+pub use orbweb_protocol::message::{READ_BYTES_MAX, READ_LEN_MAX};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::EpochStart;
 use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
-pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, READ_BYTES_MAX, READ_LEN_MAX, Resume};
+pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, Resume};
 
 /// Maximum number of epochs in an epoch history. Each owner change adds one, so a position can resume across this many
 /// changes.

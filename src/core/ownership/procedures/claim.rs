@@ -38,7 +38,6 @@ use orbweb_protocol::time::Millis;
 use preemptors::Preemptors;
 use prepare::PrepareRequest;
 use progress::AcceptorProgress;
-pub use values::MissingValues;
 use values::ValueRecovery;
 
 /// After a lost claim, a node backs off before it claims the slot again. If it then keeps the slot for this long, the

@@ -6,15 +6,13 @@ use std::collections::BTreeMap;
 use crate::owner::Ownership;
 use crate::slot::events::NextBatch;
 use crate::slot::output::Output;
-use orbweb_protocol::backend::EventBatch;
+use orbweb_protocol::backend::{EventBatch, REDELIVERY_MS};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, EventWatermark};
 use orbweb_protocol::time::Millis;
 
-/// An unacknowledged batch is redelivered after this time. The node must have stopped trying to send it by then.
-pub const REDELIVERY_MS: u64 = 10_000;
 /// The maximum number of batches in flight. Other slots wait until some are acknowledged.
 pub const BATCHES_MAX: usize = 64;
 

@@ -12,11 +12,10 @@ pub use channel::{ChannelSubscribers, PresenceStats};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position};
 use orbweb_protocol::message::ClientInfo;
+pub use orbweb_protocol::message::PRESENCE_CLIENTS_MAX;
 use orbweb_protocol::peer::{ChannelInterest, FRAME_BYTES_MAX, InterestBound, InterestSpan};
 use orbweb_protocol::small_map::SmallMap;
 
-/// The maximum number of clients in the presence of a channel. Further clients are subscribed, but not listed.
-pub const PRESENCE_CLIENTS_MAX: usize = 20_000;
 /// The maximum size of a channel's presence in bytes, because the response to a presence query is one frame.
 pub const PRESENCE_BYTES_MAX: usize = 20 << 20;
 const _: () = assert!(PRESENCE_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "it must fit in a frame");

@@ -18,11 +18,10 @@ use orbweb_config::ApiRight::{Manage, Publish, Read};
 use orbweb_config::Namespace;
 use orbweb_delivery::event::{HistoryQuery, Reply, RequestKind};
 use orbweb_delivery::shared::{ResponseEncoding, Shared};
-use orbweb_ownership::stream::READ_LEN_MAX;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::{ClientInfo, Publication};
+use orbweb_protocol::message::{ClientInfo, Publication, READ_LEN_MAX};
 use orbweb_protocol::peer::{OperationBody, Query, Response};
 
 /// Maximum number of channels in a broadcast.

@@ -12,9 +12,8 @@ use crate::rules::Rules;
 use crate::session::NewSubscription;
 use crate::timer_wheel::TICKS_PER_SECOND;
 use orbweb_delivery::event::Reply;
-use orbweb_ownership::subscribers::PRESENCE_CLIENTS_MAX;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::message::{ClientInfo, Message};
+use orbweb_protocol::message::{ClientInfo, Message, PRESENCE_CLIENTS_MAX};
 use orbweb_protocol::peer::{Query, Response};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 

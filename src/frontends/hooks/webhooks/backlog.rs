@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use orbweb_ownership::webhooks::REDELIVERY_MS;
+use orbweb_protocol::backend::REDELIVERY_MS;
 use orbweb_protocol::ids::Slot;
 
 /// The pseudo slot of local events, which don't belong to any slot.

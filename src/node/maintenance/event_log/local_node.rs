@@ -1,8 +1,8 @@
 //! Events about the local node: its slots, its serving state and its memory.
 use super::NewEvent;
 use orbweb_delivery::event::StateMachineStatus;
-use orbweb_ownership::serving::Serving;
 use orbweb_protocol::ids::NodeName;
+use orbweb_protocol::status::Serving;
 
 /// Tracks the state of the local node as it was last reported.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 //! gives them another view.
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
-use orbweb_ownership::MissingValues;
 use orbweb_protocol::peer::Operation;
+use orbweb_protocol::status::MissingValues;
 
 /// Five nodes that store a lock held by "a", in the preference order of its slot.
 fn five_nodes_with_lock() -> (Mesh, [Incarnation; 5]) {

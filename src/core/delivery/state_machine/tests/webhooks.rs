@@ -2,8 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use orbweb_ownership::webhooks::REDELIVERY_MS;
-use orbweb_protocol::backend::{EventFilter, EventKind};
+use orbweb_protocol::backend::{EventFilter, EventKind, REDELIVERY_MS};
 
 fn mesh() -> Mesh {
     let namespaces = Some(Arc::new(BTreeSet::from([String::new()])));

@@ -5,25 +5,9 @@ use std::ops::Range;
 use super::forks::Seen;
 use super::{Entry, Stream};
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::{
-    DATA_BYTES_MAX, HistoryQuery, PUBLICATION_OVERHEAD_BYTES, Publication, TAG_BYTES_MAX,
-};
+use orbweb_protocol::message::{HistoryQuery, Publication, READ_BYTES_MAX, READ_LEN_MAX};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::FRAME_BYTES_MAX;
 
-/// Maximum number of publications in one response. Centrifuge servers have the same limit.
-pub const READ_LEN_MAX: usize = 300;
-/// Assumed size of a publisher's info. If no info is larger, `READ_LEN_MAX` publications always fit.
-const INFO_BYTES: usize = 4096;
-/// Maximum total size of the publications in one response.
-pub const READ_BYTES_MAX: usize = 22 << 20;
-const _: () = assert!(
-    READ_LEN_MAX * (DATA_BYTES_MAX + TAG_BYTES_MAX + INFO_BYTES + PUBLICATION_OVERHEAD_BYTES)
-        <= READ_BYTES_MAX,
-    "a response must fit publications of the maximum size"
-);
-const _: () =
-    assert!(READ_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX, "a response must fit in a frame");
 /// Maximum number of publications in the response to a requester that is catching up. Its clients would have received
 /// them one by one, and a busy channel must survive an owner change.
 pub const CATCH_UP_LEN_MAX: usize = 10_000;

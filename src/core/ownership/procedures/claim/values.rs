@@ -20,23 +20,11 @@ use crate::slot::values::{OwnedValues, ValueSource};
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{KnownReplicaSet, ReplicaSet};
+use orbweb_protocol::status::MissingValues;
 use orbweb_protocol::time::Millis;
 
 /// The maximum number of missing replicas that a slot remembers: those of its last few failures.
 const MISSING_MAX: usize = 16;
-
-/// The slots whose latest values are on missing nodes, for status and metrics.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct MissingValues {
-    /// Owned slots for which requests for values are refused.
-    pub waiting: u32,
-    /// Slots after an unclean failover: they serve without their latest values. They count until a missing replica
-    /// returns, or an operator accepts the loss.
-    pub abandoned: u32,
-    /// The missing replicas of both kinds of slots, sorted. If a slot's replicas are unknown, the known nodes that this
-    /// node has not seen (`ClusterState::absent`).
-    pub nodes: Vec<String>,
-}
 
 /// The evidence in the responses to a claim about the values of its slots.
 #[derive(Clone, Debug, Default)]

@@ -2,9 +2,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orbweb_ownership::subscribers::PRESENCE_CLIENTS_MAX;
 use orbweb_protocol::ids::ClientId;
-use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::message::{ClientInfo, PRESENCE_CLIENTS_MAX};
 use orbweb_protocol::small_map::SmallMap;
 
 /// Maximum number of changes to buffer while a query is pending. Beyond that, the shard queries again.
