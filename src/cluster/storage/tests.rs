@@ -43,7 +43,7 @@ fn no_members() -> Members {
 
 /// A snapshot of a slot that contains only the id of one operation.
 fn snapshot_record(slot: u16, number: u64) -> Record {
-    let applied = vec![OperationId { gateway: Incarnation(1), number }];
+    let applied = vec![OperationId { requester: Incarnation(1), number }];
     let (streams, detached, keys, users) = (vec![], vec![], vec![], vec![]);
     let snapshot = SlotSnapshot {
         slot: Slot(slot),

@@ -106,7 +106,7 @@ impl Node {
     /// A snapshot of a slot, or a change to it.
     fn record(&self, slot: Slot, is_snapshot: bool) -> Record {
         let id = |number: usize| OperationId {
-            gateway: Incarnation(u128::MAX - number as u128),
+            requester: Incarnation(u128::MAX - number as u128),
             number: 1 << 40,
         };
         let bytes = if is_snapshot { self.slot_bytes } else { self.slot_bytes / 4 };
