@@ -387,7 +387,7 @@ fn is_expensive(frame: &PeerFrame) -> bool {
         | Query::User
         | Query::Attributes(_)
         | Query::Fanout(_)
-        | Query::Gateways => false,
+        | Query::Requesters => false,
     }
 }
 
