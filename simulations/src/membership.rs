@@ -100,7 +100,6 @@ pub(crate) fn cluster_state(
     let zones: Zones =
         alive.clone().filter_map(|it| Some((it.id.incarnation, it.zone.clone()?))).collect();
     Arc::new(ClusterState {
-        has_older_nodes: false,
         names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
         dead: in_state(State::Dead).map(|members| members.id.incarnation).collect(),
         memberships: None,

@@ -113,7 +113,6 @@ fn check_cluster(
 ) -> anyhow::Result<bool> {
     // This checks the key's permissions.
     cluster.restore(&RestoreRequest { backup: 0, writes: Vec::new() })?;
-    // This also fails if the cluster has a 0.3 node.
     let (has_data, is_repeated) = (has_data(cluster)?, marker.exists()?);
     ensure!(
         !has_data || is_repeated || merge,

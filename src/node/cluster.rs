@@ -228,7 +228,6 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         live,
         copies,
         serving,
-        has_older_nodes: false,
         names: [(id.incarnation, id.name.clone())].into(),
         dead: vec![],
         zones: Zones::default(),

@@ -87,7 +87,6 @@ impl Cluster {
         let view = View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }));
         let placement = Arc::new(Placement::compute(&view, SLOTS));
         let state = ClusterState {
-            has_older_nodes: false,
             names: self.machines.keys().map(|node| (*node, id(*node).name)).collect(),
             dead: vec![],
             zones: Default::default(),

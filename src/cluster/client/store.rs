@@ -60,8 +60,8 @@ pub enum StoreError {
     /// The members that were read exceed the caller's limit.
     #[error("the members need more than {0} bytes; read them in ranges, or with a scan")]
     TooManyMembers(usize),
-    /// The cluster has nodes of release 0.3.
-    #[error("hashes, sets, lists and sorted sets are available once all nodes are upgraded")]
+    /// The owner has refused the request, because the cluster has nodes that don't support it.
+    #[error("this command is available once all nodes are upgraded")]
     NeedsUpgrade,
     /// A write that needs several requests has failed after the first.
     #[error("only a part of the members was written, because {0}")]
@@ -185,11 +185,6 @@ impl Store {
     /// Whether this node accepts requests. It doesn't during a long outage.
     pub fn is_serving(&self) -> bool {
         !self.inner.conditions.has_long_outage()
-    }
-
-    /// Whether the cluster has nodes of release 0.3. They have no collections, and run no scripts for other nodes.
-    pub fn has_older_nodes(&self) -> bool {
-        self.inner.conditions.has_older_nodes()
     }
 
     /// The slot of a key. All keys of a transaction must be in one slot.

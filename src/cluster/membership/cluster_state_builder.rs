@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::metadata::MemberState;
-use super::older_nodes::OlderNodes;
 use super::snapshot::Snapshot;
 use super::standby::Impairment;
 use orbweb_ownership::placement::{Placement, Ring};
@@ -55,7 +54,7 @@ impl PlacementCache {
     }
 }
 
-/// Builds the cluster state for a snapshot, without `names` and `has_older_nodes`. `fully_replicated` is true if all
+/// Builds the cluster state for a snapshot, without `names`. `fully_replicated` is true if all
 /// slots that this node owns have all their replicas.
 fn build_cluster_state(
     snapshot: &Snapshot,
@@ -95,7 +94,6 @@ fn build_cluster_state(
     let planned = planned.with_standby(impaired.into_iter().map(|member| member.id.incarnation));
     let zones = snapshot.zones();
     ClusterState {
-        has_older_nodes: false,
         names: BTreeMap::new(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         memberships: snapshot.stable_memberships.clone(),
@@ -121,7 +119,6 @@ pub struct ClusterStateBuilder {
     last: Option<Arc<ClusterState>>,
     /// Since when this joining node has known that there are members that it has not discovered.
     incomplete_since: Option<Millis>,
-    older_nodes: OlderNodes,
     /// Members from before a full cluster outage that this node hasn't seen since.
     unseen: BTreeSet<NodeName>,
 }
@@ -129,8 +126,8 @@ pub struct ClusterStateBuilder {
 impl ClusterStateBuilder {
     /// Creates a builder that hasn't observed a snapshot yet.
     pub fn new(slots: u16, gate: ServingGate) -> Self {
-        let (cache, older_nodes, unseen) = Default::default();
-        Self { slots, gate, cache, last: None, incomplete_since: None, older_nodes, unseen }
+        let (cache, unseen) = Default::default();
+        Self { slots, gate, cache, last: None, incomplete_since: None, unseen }
     }
 
     /// Restores the stable membership that the node had before a full cluster outage.
@@ -152,11 +149,10 @@ impl ClusterStateBuilder {
         fully_replicated: bool,
         now: Millis,
     ) -> Option<Arc<ClusterState>> {
-        let has_older_nodes = self.older_nodes.observe(snapshot, now);
         if self.must_wait_for_members(snapshot, now) {
             return None;
         }
-        let state = build_cluster_state(
+        let mut state = build_cluster_state(
             snapshot,
             self.slots,
             fully_replicated,
@@ -164,7 +160,6 @@ impl ClusterStateBuilder {
             &mut self.gate,
             &mut self.cache,
         );
-        let mut state = ClusterState { has_older_nodes, ..state };
         self.unseen.retain(|name| snapshot.members.iter().all(|member| member.id.name != *name));
         state.absent.extend(self.unseen.iter().map(NodeName::to_string));
         if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
@@ -203,7 +198,6 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.live == right.live
         && left.copies == right.copies
         && left.serving == right.serving
-        && left.has_older_nodes == right.has_older_nodes
         && left.dead == right.dead
         && left.memberships == right.memberships
         && left.absent == right.absent

@@ -43,7 +43,6 @@ mod live_nodes;
 pub mod liveness;
 pub mod member_tracker;
 pub mod metadata;
-mod older_nodes;
 pub mod rejoin_barrier;
 pub mod relay;
 pub mod seeds;

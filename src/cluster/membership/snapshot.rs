@@ -8,7 +8,6 @@ use orbweb_ownership::quorum::Names;
 use orbweb_ownership::view::{Member, NameHash, View};
 use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
-use orbweb_protocol::link::PROTOCOL_OF_REPLICA_SETS;
 use orbweb_protocol::reachability::DialTarget;
 use orbweb_runtime::memory::Headroom;
 
@@ -31,11 +30,6 @@ impl LiveMember {
     /// Converts the member to an entry of a view.
     pub fn to_view_member(&self) -> Member {
         Member { id: self.id.clone(), weight: self.metadata.weight }
-    }
-
-    /// Whether it runs an older version, which stores values without a history and a replica set.
-    pub fn is_older_version(&self) -> bool {
-        self.metadata.protocol < u32::from(PROTOCOL_OF_REPLICA_SETS)
     }
 
     /// Whether it has finished joining.

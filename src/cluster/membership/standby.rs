@@ -101,8 +101,7 @@ impl ImpairmentTracker {
 /// The members of a view that go on standby: the impaired ones, but never more than there are healthy ones to take
 /// their slots. So if all are overloaded, no slot moves.
 pub(super) fn choose_standby(view: &View, members: &[Arc<LiveMember>]) -> Vec<Incarnation> {
-    // An older version would compute other owners.
-    if members.iter().any(|member| member.is_older_version()) || is_disabled(Rule::Standby) {
+    if is_disabled(Rule::Standby) {
         return Vec::new();
     }
     let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));

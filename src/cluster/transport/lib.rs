@@ -175,8 +175,6 @@ struct Mesh {
     started_at: Instant,
     /// Whether this node has ever had a link.
     was_linked: AtomicBool,
-    /// Whether this node has data that only its newest protocol version can carry.
-    needs_newest_version: AtomicBool,
     stop: CancellationToken,
     /// Dials, handshakes and other tasks that can simply be cancelled.
     tasks: TaskTracker,
@@ -220,7 +218,6 @@ impl Peers {
             gossip_in: channels.incoming,
             started_at: Instant::now(),
             was_linked: AtomicBool::new(false),
-            needs_newest_version: AtomicBool::new(false),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             link_tasks: TaskTracker::new(),
@@ -264,15 +261,6 @@ impl Peers {
         if let Some(link) = self.mesh.registry.routes().link(node.incarnation) {
             link.close_as_dead();
         }
-    }
-
-    /// Sets whether peers must support this node's newest protocol version. If so, links to others are closed, and their
-    /// next handshake tells them why.
-    pub fn require_newest_version(&self, is_required: bool) {
-        self.mesh.needs_newest_version.store(is_required, Ordering::Relaxed);
-        let links = if is_required { self.mesh.registry.links() } else { Vec::new() };
-        let older = links.iter().filter(|link| link.version < self.mesh.oldest_version());
-        older.for_each(|link| link.close_as_dead());
     }
 
     /// Sets the relays through which nodes without a link are reached.
@@ -363,16 +351,6 @@ impl Mesh {
         self.was_linked.load(Ordering::Relaxed)
     }
 
-    /// The oldest protocol version that this node accepts now.
-    fn oldest_version(&self) -> u16 {
-        let versions = &self.config.versions;
-        *if self.needs_newest_version.load(Ordering::Relaxed) {
-            versions.end()
-        } else {
-            versions.start()
-        }
-    }
-
     fn mark_linked(&self) {
         self.was_linked.store(true, Ordering::Relaxed);
     }
@@ -382,7 +360,7 @@ impl Mesh {
     fn hello(&self, keying_material: [u8; 32]) -> Hello {
         let config = &self.config;
         Hello {
-            version_min: self.oldest_version(),
+            version_min: *config.versions.start(),
             version_max: *config.versions.end(),
             node: config.node.clone(),
             cluster: config.cluster.clone(),

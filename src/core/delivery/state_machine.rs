@@ -222,13 +222,6 @@ impl StateMachine {
                 actions.push(Action::KeysExpired(std::mem::take(&mut out.expired_keys)));
             }
             for mut outgoing in out.frames.drain(..) {
-                if self.ownership.cluster_state().has_older_nodes {
-                    // An older node has appeared while this request was pending. The request times out.
-                    if outgoing.frame.needs_version_5() {
-                        continue;
-                    }
-                    outgoing.frame.downgrade();
-                }
                 let len = outgoing.to.len();
                 outgoing.to.retain(|node| *node != self.me);
                 let to_me = outgoing.to.len() < len;

@@ -106,9 +106,6 @@ impl Ownership {
         self.node.cluster = cluster;
         let NodeState { cluster, abandoned, .. } = &mut self.node;
         abandoned.retain(|_, missing| are_still_missing(missing, cluster));
-        if self.node.cluster.has_older_nodes != before.has_older_nodes {
-            self.abort_served_pulls(out);
-        }
         self.update_registrations(&before);
         self.slots.invalidate_roles();
         self.update_claims(now, out);

@@ -14,7 +14,7 @@ use super::msgpack;
 /// The ALPN protocol id. A change that version negotiation can't handle needs a new id.
 pub const ALPN: &[u8] = b"orbweb/1";
 /// The oldest version of peer frames that this build supports.
-pub const PROTOCOL_MIN: u16 = 4;
+pub const PROTOCOL_MIN: u16 = 5;
 /// The newest version of peer frames that this build supports. Release 0.3 uses version 4, which has the frames in
 /// `tests/fixtures/golden/frames-1.txt` to `frames-4.txt`. Version 5 adds those in `frames-5.txt`.
 ///
@@ -25,14 +25,11 @@ pub const PROTOCOL_MIN: u16 = 4;
 ///    frame under the heading of the new version in `src/core/protocol/peer.rs`, and handle it in `Ownership::handle`
 ///    or `Router::handle`.
 /// 3. Send it only to nodes that support the new version: others close the link when they read an unknown variant or
-///    field. `ClusterState::has_older_nodes` returns whether there are any, and `PeerFrame::downgrade` then removes the new
-///    fields.
+///    field.
 /// 4. Validate its content in `src/core/ownership/validate.rs`.
 /// 5. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
 ///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
 pub const PROTOCOL_MAX: u16 = 5;
-/// The first version in which values have a version vector (`ValueHistory`) and a replica set.
-pub const PROTOCOL_OF_REPLICA_SETS: u16 = 5;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

@@ -3,7 +3,6 @@
 mod change;
 mod claim;
 mod control;
-mod downgrade;
 mod event;
 mod inquiry;
 mod interest;

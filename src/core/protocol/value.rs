@@ -196,16 +196,6 @@ impl ValueRequest {
         transaction.into_iter().flat_map(Transaction::keys).chain(key)
     }
 
-    /// Whether version 4 has no equivalent of it.
-    pub fn needs_version_5(&self) -> bool {
-        let is_new = |step: &ValueStep| {
-            matches!(step.edit, ValueEdit::Collection(_) | ValueEdit::CopyCollection(_))
-        };
-        matches!(self, Self::Script(_))
-            || matches!(self, Self::Run(transaction) if transaction.steps.iter().any(is_new))
-            || self.keys().any(|key| key.group().is_some())
-    }
-
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
@@ -357,12 +347,6 @@ impl ValueQuery {
     /// Whether it only waits for a job or a member, and reads nothing.
     pub fn is_wait(&self) -> bool {
         matches!(self, Self::Reserve(_) | Self::AwaitMembers(..))
-    }
-
-    /// Whether version 4 has no equivalent of it.
-    pub fn needs_version_5(&self) -> bool {
-        matches!(self, Self::Members(..) | Self::AwaitMembers(..))
-            || self.key().is_some_and(|key| key.group().is_some())
     }
 
     /// The approximate size in bytes.

@@ -182,7 +182,7 @@ impl Scripts {
                 return self.finish(Some(attempt.take_effects(reply?)), watched).await;
             }
         }
-        if let Some(key) = key.filter(|_| !self.store.has_older_nodes()) {
+        if let Some(key) = key {
             match self.run_remotely(&call, &key, watched).await? {
                 RemoteReply::Script(effects) => return self.finish(Some(effects), watched).await,
                 RemoteReply::WatchedKeyChanged => return self.finish(None, watched).await,

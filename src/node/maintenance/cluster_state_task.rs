@@ -103,7 +103,6 @@ impl ClusterStateTask {
             }
             let snapshot = snapshots.borrow().clone();
             let status = self.status.load();
-            self.peers.require_newest_version(status.value_counts.needing_version_5 > 0);
             // `repaired`: this node has no claim in progress, and each of its slots has as many replicas as the view
             // allows.
             let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;

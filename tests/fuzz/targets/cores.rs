@@ -93,7 +93,6 @@ fn cluster_state(nodes: &[Incarnation]) -> ClusterState {
     let view = View::new(nodes.iter().map(member));
     let placement = Arc::new(Placement::compute(&view, SLOTS));
     ClusterState {
-        has_older_nodes: false,
         names: nodes.iter().map(|node| (*node, member(node).id.name)).collect(),
         dead: vec![],
         zones: Default::default(),

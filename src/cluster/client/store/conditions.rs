@@ -1,8 +1,6 @@
-//! What the store knows about the cluster.
-//!
-//! - Whether this node has been unable to serve for long. The store then fails fast, so that callers know that their
-//!   requests didn't run. A request that was sent would time out with an unknown outcome.
-//! - Whether the cluster has nodes of release 0.3, which know neither collections nor key groups.
+//! What the store knows about the cluster: whether this node has been unable to serve for long. The store then fails
+//! fast, so that callers know that their requests didn't run. A request that was sent would time out with an unknown
+//! outcome.
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,16 +16,8 @@ const _: () =
 /// The conditions of the cluster that decide which requests the store sends.
 #[derive(Debug, Default)]
 pub struct ClusterConditions {
-    times: Mutex<Times>,
+    unavailable_since: Mutex<Option<Millis>>,
     has_long_outage: AtomicBool,
-    has_older_nodes: AtomicBool,
-    has_just_upgraded: AtomicBool,
-}
-
-#[derive(Debug, Default)]
-struct Times {
-    unavailable_since: Option<Millis>,
-    older_node_seen_at: Option<Millis>,
 }
 
 impl ClusterConditions {
@@ -35,28 +25,14 @@ impl ClusterConditions {
     pub fn observe(&self, me: Incarnation, cluster_state: &ClusterState, now: Millis) {
         // A node outside the view is joining or draining, and forwards its requests to the owners.
         let is_unavailable = !cluster_state.serving.is_allowed() && cluster_state.view.contains(me);
-        let has_older_nodes = cluster_state.has_older_nodes;
-        let Times { unavailable_since, older_node_seen_at } = &mut *lock(&self.times);
+        let unavailable_since = &mut *lock(&self.unavailable_since);
         *unavailable_since = is_unavailable.then(|| unavailable_since.unwrap_or(now));
-        *older_node_seen_at = has_older_nodes.then_some(now).or(*older_node_seen_at);
         let is_long_ago = |time| now.since(time) >= OWNER_TIMEOUT_MS;
-        let has_just_upgraded = !has_older_nodes && !older_node_seen_at.is_none_or(is_long_ago);
         self.has_long_outage.store(unavailable_since.is_some_and(is_long_ago), Ordering::Relaxed);
-        self.has_just_upgraded.store(has_just_upgraded, Ordering::Relaxed);
-        self.has_older_nodes.store(has_older_nodes, Ordering::Relaxed);
     }
 
     /// Whether this node has been unable to serve for longer than the request timeout.
     pub(super) fn has_long_outage(&self) -> bool {
         self.has_long_outage.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn has_older_nodes(&self) -> bool {
-        self.has_older_nodes.load(Ordering::Relaxed)
-    }
-
-    /// Whether the last older node has left so recently that other nodes may not know it yet.
-    pub(super) fn has_just_upgraded(&self) -> bool {
-        self.has_just_upgraded.load(Ordering::Relaxed)
     }
 }

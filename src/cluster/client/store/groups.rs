@@ -1,14 +1,12 @@
-//! Moves keys into their groups. A key may be stored outside its group: release 0.3 has no groups, and an operator may
+//! Moves keys into their groups. A key may be stored outside its group: release 0.3 had no groups, and an operator may
 //! add a pattern. So the first request for a key of a group waits until all such keys are moved. A *marker* in the
 //! group's slot records that, for all nodes.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::sleep;
 
 use super::{Store, StoreError};
 use orbweb_delivery::event::{Reply, RequestKind};
@@ -25,8 +23,6 @@ const PAGE_KEYS: usize = 10_000;
 const MOVES_MAX: usize = 64;
 /// The maximum number of requests that wait for one group.
 const WAITING_MAX: usize = 16_384;
-/// The interval between two checks of whether an upgrade is complete.
-const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type WaitingRequest = (RequestKind, oneshot::Sender<Reply>);
 
@@ -84,9 +80,9 @@ impl Groups {
 }
 
 impl Store {
-    /// The groups that determine the slots of keys. There are none while the cluster has nodes of release 0.3.
+    /// The groups that determine the slots of keys.
     pub fn groups(&self) -> &KeyGroups {
-        if self.has_older_nodes() { KeyGroups::NONE } else { &self.inner.groups.patterns }
+        &self.inner.groups.patterns
     }
 
     /// Prepares each group that requests wait for, and then sends them. It never returns.
@@ -119,10 +115,6 @@ impl Store {
     }
 
     async fn prepare_group(&self, group: GroupId) -> Result<(), StoreError> {
-        // Other nodes may still write keys outside their groups.
-        while self.inner.conditions.has_just_upgraded() {
-            sleep(UPGRADE_POLL_INTERVAL).await;
-        }
         let key = ValueKey::new(KeySpace::GROUP_MARKERS, &group.to_bytes())?.in_group(Some(group));
         loop {
             let state = self.read(key.clone()).await?;

@@ -34,15 +34,7 @@ impl Context<'_> {
         channel: &Channel,
         kind: &RequestKind,
     ) -> Result<Slot, ErrorCode> {
-        let needs_version_5 = || match kind {
-            RequestKind::Operation(body) => body.needs_version_5(),
-            RequestKind::Read(query) => query.needs_version_5(),
-            _ => false,
-        };
         let slot = match kind {
-            _ if self.ownership.cluster_state().has_older_nodes && needs_version_5() => {
-                return Err(ErrorCode::NotAvailable);
-            }
             RequestKind::Read(Query::Export(query)) => Some(query.slot),
             RequestKind::Operation(OperationBody::Values(operation)) => {
                 operation.request.slot(self.slots).ok()
@@ -73,10 +65,7 @@ impl Context<'_> {
 
     /// Whether to ask a node about unanswered requests before they are sent to it again.
     pub(super) fn supports_inquiries(&self, node: Incarnation) -> bool {
-        let cluster = self.ownership.cluster_state();
-        cluster.is_live(node)
-            && !cluster.has_older_nodes
-            && !is_disabled(Rule::InquireBeforeResending)
+        self.ownership.cluster_state().is_live(node) && !is_disabled(Rule::InquireBeforeResending)
     }
 
     pub(super) fn reply(&mut self, to: RequestId, reply: Reply) {

@@ -84,9 +84,6 @@ impl ControlCommands {
                 let purpose = Purpose::Control { request, command };
                 queries.submit_or_fail(request, to, Query::Requesters, purpose, context);
             }
-            ControlCommand::Keys(_) if context.ownership.cluster_state().has_older_nodes => {
-                context.fail(request, ErrorCode::Internal);
-            }
             // No owner tracks where anonymous clients are connected.
             _ => {
                 let nodes = context.ownership.cluster_state().live.iter().copied().collect();

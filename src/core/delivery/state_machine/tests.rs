@@ -110,7 +110,6 @@ struct Mesh {
     announced_to: Vec<Incarnation>,
     /// The replication factor.
     copies: u8,
-    has_older_nodes: bool,
     /// One side of a network partition: these nodes reach only each other.
     partitioned: Vec<Incarnation>,
     /// The stable membership, with `partition = "majority"`.
@@ -149,7 +148,6 @@ impl Mesh {
             delivery_targets: vec![],
             announced_to: vec![],
             copies,
-            has_older_nodes: false,
             partitioned: vec![],
             stable_membership: None,
             seeds: vec![],
@@ -185,7 +183,6 @@ impl Mesh {
             live,
             copies,
             serving,
-            has_older_nodes: self.has_older_nodes,
             zones: self.zones.clone(),
             memberships: self.stable_membership.as_ref().map(|stable| {
                 [stable.iter().map(|node| NameHash::of(&name(*node))).collect()].into()

@@ -35,9 +35,6 @@ pub struct ClusterState {
     pub copies: u8,
     /// Whether this node may claim slots and acknowledge writes, and with how many replicas.
     pub serving: Serving,
-    /// Whether any member supports only protocol version 4. Values then have neither a change history nor a replica
-    /// set.
-    pub has_older_nodes: bool,
     /// The names of the live nodes.
     pub names: BTreeMap<Incarnation, NodeName>,
     /// The zones of the live nodes.

@@ -3,8 +3,7 @@
 //! owner logs its removal, so all replicas have the same values (`values/expiry.rs`). A job is a value that never
 //! expires: its expiry time is the end of its reservation by a worker.
 //!
-//! While the cluster has nodes of protocol version 4, tables have no history. They are merged by stamps alone, and only
-//! tombstones prevent deleted values from reappearing.
+//! A table from an old disk may have no history (`values/legacy.rs`).
 mod changes;
 mod collections;
 mod deltas;
@@ -12,6 +11,7 @@ mod entry;
 mod eviction;
 mod expiry;
 mod export;
+mod legacy;
 mod merge;
 mod replies;
 #[cfg(test)]
@@ -75,8 +75,6 @@ pub struct ValueTable {
     /// The number of entries in `live`.
     counts: SmallMap<KeySpace, KeyCount>,
     collection_counts: SmallMap<CollectionKind, CollectionCount>,
-    /// The number of entries in `live` that nodes of protocol version 4 can't store.
-    needing_version_5: u64,
     /// The last change that removed a value without a tombstone: an expired, evicted or empty one.
     last_removal: Stamp,
     /// No key without an entry was changed after this stamp.
@@ -101,7 +99,6 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     tombstone_index: SmallMap::new(),
     counts: SmallMap::new(),
     collection_counts: SmallMap::new(),
-    needing_version_5: 0,
     last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
     last_forgotten: None,
     keep_tombstones_until: Millis(0),
@@ -432,7 +429,7 @@ impl ValueTable {
         self.bytes += last.memory_size(&key);
         self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
         if is_live {
-            self.count_collection(&key, &last, true);
+            self.count_collection(&last, true);
             self.counts.get_or_default(key.space()).keys += 1;
             self.move_deadline(&key, None, last.deadline(&key));
             self.live.insert(key, last);
@@ -444,7 +441,7 @@ impl ValueTable {
 
     fn remove(&mut self, key: &ValueKey) -> Option<LastChange> {
         let last = if let Some(last) = self.live.remove(key) {
-            self.count_collection(key, &last, false);
+            self.count_collection(&last, false);
             self.counts.get_or_default(key.space()).keys -= 1;
             self.move_deadline(key, last.deadline(key), None);
             last

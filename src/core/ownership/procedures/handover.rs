@@ -60,7 +60,7 @@ impl Ownership {
     /// Whether this node must not claim a slot yet, because its owner holds it, or may do so.
     pub(super) fn awaits_handover(&self, slot: Slot, now: Millis) -> bool {
         let (owner, cluster) = (self.slots.promised(slot).owner, &self.node.cluster);
-        if !cluster.is_live(owner) || cluster.view.contains(owner) || cluster.has_older_nodes {
+        if !cluster.is_live(owner) || cluster.view.contains(owner) {
             return false;
         }
         let [list_deadline, progress_deadline] = self.handovers.deadlines();
@@ -79,7 +79,7 @@ impl Ownership {
             self.claims.schedule(now);
         }
         let NodeState { me, cluster, .. } = &self.node;
-        if cluster.view.contains(*me) || cluster.has_older_nodes || self.roles().owned == 0 {
+        if cluster.view.contains(*me) || self.roles().owned == 0 {
             return;
         }
         let (view_hash, held) = (cluster.view.hash(), ranges(self.slots_to_hold()));

@@ -223,12 +223,6 @@ impl Ownership {
         self.pulls.served.abort_pulls(node, out);
     }
 
-    /// Aborts the pulls of all other nodes. A snapshot whose parts had different protocol versions could be mistaken
-    /// for a complete one.
-    pub(crate) fn abort_served_pulls(&mut self, out: &mut Output) {
-        self.node.cluster.live.iter().for_each(|node| self.pulls.served.abort_pulls(*node, out));
-    }
-
     /// Handles a part of a pull.
     pub(crate) fn handle_pulled(
         &mut self,

@@ -120,16 +120,11 @@ impl Ownership {
 
     /// Adapts to a new cluster state.
     pub(crate) fn update_registrations(&mut self, before: &ClusterState) {
-        let had_older_nodes = before.has_older_nodes;
         let NodeState { cluster, registry, pending, .. } = &mut self.node;
         // Acknowledgements from a node that was still joining don't count, so it gets the sets again.
         let has_joined = |node| cluster.view.contains(node) && !before.view.contains(node);
         self.registrations.nodes.retain(|node, _| cluster.is_live(*node) && !has_joined(*node));
-        if cluster.has_older_nodes && !had_older_nodes {
-            registry.clear();
-            self.registrations.has_started = false;
-        }
-        if registry.is_active() || cluster.has_older_nodes != had_older_nodes {
+        if registry.is_active() {
             pending.to_reconcile.extend(self.slots.all_owned().map(|slot| slot.id));
         }
         self.count_registrations();

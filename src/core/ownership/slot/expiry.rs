@@ -46,15 +46,14 @@ impl SlotState {
             cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
         data.expire(cx.now, is_owner);
         data.prune_requesters(|requester| cluster.is_live(requester));
-        // Protocol version 4 compares fingerprints without change ranges (`ChangeRange`).
-        let mut dropped = cluster.has_older_nodes && data.drop_ranges();
+        let mut dropped = false;
         if is_replica {
             data.touch(cx.now);
         } else if handoff.is_safe_to_drop(data.digest()) {
             let before = data.digest();
             data.discard_stale(cx.now);
             data.clear_events();
-            dropped |= data.digest() != before;
+            dropped = data.digest() != before;
         }
         // Buffered changes wait for a snapshot, and the owner won't send them again.
         let empty = data.is_empty() && data.values.buffered_epoch() != Some(promised);
@@ -105,7 +104,7 @@ impl OwnedSlot<'_> {
     /// Deletes the deduplication state of requesters that are gone, once their publications and idempotency keys have
     /// expired. Each restart of a node leaves such a requester behind in every slot.
     fn expire_requesters(&mut self, cx: &mut SlotContext<'_>) {
-        let can_append = self.state.can_append(cx.node) && !cx.node.cluster.has_older_nodes;
+        let can_append = self.state.can_append(cx.node);
         let Some(data) = self.data().filter(|_| can_append) else { return };
         let known = data.applied().last_operations().map(|last| last.requester);
         let mut requesters: Vec<_> = known.filter(|it| !cx.node.cluster.is_live(*it)).collect();

@@ -180,19 +180,15 @@ impl OwnedSlot<'_> {
     }
 
     /// The change range that ends with the next change. That must be a *tracked* change: one of an attribute, a
-    /// subscription or an idempotency key. Protocol version 4 has no change ranges.
-    pub(crate) fn next_range(&mut self, node: &NodeState) -> Option<ChangeRange> {
+    /// subscription or an idempotency key.
+    pub(crate) fn next_range(&mut self) -> ChangeRange {
         let (epoch, last) = self.state.peek_index(self.epoch);
-        let supports_ranges = !node.cluster.has_older_nodes;
-        let after = match std::mem::replace(
-            &mut self.state.last_tracked,
-            if supports_ranges { last } else { 0 },
-        ) {
+        let after = match std::mem::replace(&mut self.state.last_tracked, last) {
             0 => last - 1,
             tracked => tracked,
         };
         let (term, owner) = epoch.compact();
-        supports_ranges.then_some(ChangeRange { term, owner, after, last })
+        ChangeRange { term, owner, after, last }
     }
 
     /// Allocates the index of the next change, and returns it with the epoch.

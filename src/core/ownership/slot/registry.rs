@@ -111,15 +111,6 @@ impl ReplicaSetRegistry {
         }
         has_changes
     }
-
-    /// Drops all sets, because owners with protocol version 4 commit on any nodes.
-    pub(crate) fn clear(&mut self) {
-        *self = Self {
-            last_closed: self.last_closed,
-            last_registered: self.last_registered,
-            ..Self::default()
-        };
-    }
 }
 
 /// Removes the missing replicas that have restarted, and returns whether the values are still missing. A replica that

@@ -99,10 +99,7 @@ impl Transit {
     /// Adapts to a new cluster state.
     pub(crate) fn set_peers(&mut self, me: Incarnation, cluster: &ClusterState) {
         let is_probed = |node: &Incarnation| {
-            *node != me
-                && cluster.is_live(*node)
-                && !cluster.has_older_nodes
-                && !is_disabled(Rule::ProbeBeforeResending)
+            *node != me && cluster.is_live(*node) && !is_disabled(Rule::ProbeBeforeResending)
         };
         self.peers.retain(|node, _| is_probed(node));
         for node in cluster.live.iter().filter(|node| is_probed(node)) {
@@ -194,9 +191,8 @@ mod tests {
     const DATA: (Incarnation, Lane) = (PEER, Lane::Data);
     const CONTROL: (Incarnation, Lane) = (PEER, Lane::Control);
 
-    fn transit(has_older_nodes: bool) -> Transit {
-        let cluster =
-            ClusterState { live: [PEER].into(), has_older_nodes, ..ClusterState::default() };
+    fn transit() -> Transit {
+        let cluster = ClusterState { live: [PEER].into(), ..ClusterState::default() };
         let mut transit = Transit::default();
         transit.set_peers(Incarnation(1), &cluster);
         transit
@@ -204,7 +200,7 @@ mod tests {
 
     #[test]
     fn frames_are_in_transit_until_a_later_probe_on_their_lane_has_a_reply() {
-        let mut transit = transit(false);
+        let mut transit = transit();
         transit.handle_reply(DATA, Millis(10), Millis(20));
         transit.handle_reply(CONTROL, Millis(11), Millis(20));
         assert!(transit.is_in_transit(DATA, Millis(10), Millis(30)));
@@ -213,15 +209,8 @@ mod tests {
     }
 
     #[test]
-    fn an_older_node_is_never_probed() {
-        let mut transit = transit(true);
-        assert!(!transit.is_in_transit(DATA, Millis(10), Millis(30)));
-        assert!(transit.outgoing.is_empty());
-    }
-
-    #[test]
     fn probes_to_a_silent_peer_back_off() {
-        let mut transit = transit(false);
+        let mut transit = transit();
         (0..=3_600).for_each(|ms| transit.probe(PEER, Lane::Data, Millis(ms)));
         let times = transit.outgoing.iter().map(|(.., frame)| match frame {
             PeerFrame::Probe { sent_at, .. } => sent_at.0,
@@ -232,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_timer_runs_only_once_the_peer_is_silent() {
-        let (mut transit, mut timer) = (transit(false), ResponseTimer::start(Millis(0)));
+        let (mut transit, mut timer) = (transit(), ResponseTimer::start(Millis(0)));
         transit.handle_reply(CONTROL, Millis(700), Millis(700));
         transit.pause_timer(&mut timer, DATA, Millis(1_000));
         assert_eq!(timer.elapsed_ms(Millis(1_000)), 300);
@@ -240,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_timer_allows_for_the_shortest_round_trip() {
-        let mut transit = transit(false);
+        let mut transit = transit();
         let mut elapsed_after_reply = |sent_at, now| {
             transit.handle_reply(CONTROL, Millis(sent_at), Millis(now));
             let mut timer = ResponseTimer::start(Millis(now));

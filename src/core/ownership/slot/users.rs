@@ -64,7 +64,7 @@ impl OwnedSlot<'_> {
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) {
-        let range = if change.is_tracked() { self.next_range(cx.node) } else { None };
+        let range = change.is_tracked().then(|| self.next_range());
         let (epoch, index) = self.next_index();
         let stamped = StampedChange { stamp: Stamp { epoch, index }, change };
         let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);

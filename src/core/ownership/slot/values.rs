@@ -3,7 +3,6 @@
 //! depend on uncommitted changes.
 mod draft;
 mod execution;
-mod inheritance;
 mod member_draft;
 mod reads;
 mod removal;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 use smallvec::{SmallVec, smallvec};
 
 use super::log::{ChangeTarget, UncommittedValues};
-use super::node_state::{NodeState, SlotContext};
+use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::values::{REPLY_TTL_MS, ValueTable};
@@ -54,7 +53,7 @@ impl OwnedValues<'_, '_> {
     /// Whether a request can be served at once. If not, it waits until the slot has its registered replicas.
     fn accepts_requests(&mut self, cx: &mut SlotContext<'_>) -> bool {
         let accepts = self.0.state.may_miss_values(cx.now) || self.0.state.has_replicas(cx.node);
-        if !accepts && !cx.node.cluster.has_older_nodes {
+        if !accepts {
             cx.node.registry.activate();
             cx.node.pending.to_reconcile.insert(self.0.id);
         }
@@ -64,15 +63,10 @@ impl OwnedValues<'_, '_> {
     /// Whether an operation can be served at once. A slot's first operation starts the version vector (`ValueHistory`)
     /// of its values.
     pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        if !self.0.state.may_miss_values(cx.now) && !cx.node.cluster.has_older_nodes {
+        if !self.0.state.may_miss_values(cx.now) {
             self.take_over(cx);
         }
         self.accepts_requests(cx)
-    }
-
-    /// The error for a request while missing nodes may have later values.
-    fn missing_replica_error(node: &NodeState) -> ErrorCode {
-        if node.cluster.has_older_nodes { ErrorCode::Internal } else { ErrorCode::NoReplica }
     }
 
     /// Whether an operation may have been executed, and it is unknown whether it took effect.
@@ -129,11 +123,9 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
         if self.0.state.may_miss_values(cx.now) {
-            return Err(Self::missing_replica_error(cx.node));
+            return Err(ErrorCode::NoReplica);
         } else if !self.0.state.accepts_changes() {
             return Err(ErrorCode::TooManyRequests);
-        } else if cx.node.cluster.has_older_nodes && request.needs_version_5() {
-            return Err(ErrorCode::NotAvailable);
         }
         let script = self.take_script_result(id);
         let mut execution = self.start_execution(cx);
@@ -167,7 +159,7 @@ impl OwnedValues<'_, '_> {
     fn start_execution(&self, cx: &SlotContext<'_>) -> Execution<'_> {
         let (epoch, index) = self.0.state.peek_index(self.0.epoch);
         let mode = WriteMode {
-            allows_deltas: self.table().has_history() && !cx.node.cluster.has_older_nodes,
+            allows_deltas: self.table().has_history(),
             is_partial: cx.node.registry.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
@@ -176,11 +168,7 @@ impl OwnedValues<'_, '_> {
     }
 
     /// Applies and logs a change of values. `lowest`: the number of the requester's oldest pending operation.
-    pub(super) fn log(&mut self, change: ValuesSnapshot, lowest: u64, cx: &mut SlotContext<'_>) {
-        self.log_with_expired(change, Vec::new(), lowest, cx);
-    }
-
-    /// Like [`Self::log`], and notifies the node of the `expired` keys once the change is committed.
+    /// The node is notified of the `expired` keys once the change is committed.
     fn log_with_expired(
         &mut self,
         change: ValuesSnapshot,
@@ -189,21 +177,12 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) {
         let (change, (_, index)) = (Arc::new(change), self.0.state.peek_index(self.0.epoch));
-        let link = self.table().next_link(index).filter(|_| !cx.node.cluster.has_older_nodes);
+        let link = self.table().next_link(index);
         let target = ChangeTarget::Values(UncommittedValues::new(change.clone(), index, expired));
         self.0.apply_change(
             Change::Values { change, lowest_pending: lowest, link },
             Some(target),
             cx,
         );
-    }
-
-    /// Appends the values that this owner has inherited from earlier owners to the replication log. Followers with
-    /// protocol version 4 need this.
-    pub(super) fn log_inherited(&mut self, cx: &mut SlotContext<'_>) {
-        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
-        let trusts_replies = !self.0.state.may_miss_data(cx.now);
-        let changes = inheritance::inherited_changes(self.table(), epoch, trusts_replies, cx.now);
-        changes.into_iter().for_each(|change| self.log(change, 0, cx));
     }
 }

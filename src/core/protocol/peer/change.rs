@@ -162,8 +162,7 @@ pub enum Change {
         key: Arc<str>,
         /// The operation that used it.
         operation: OperationId,
-        /// The change range from the owner's previous one to this change, if the cluster has no node of version 4
-        /// (version 5).
+        /// The change range from the owner's previous one to this change (version 5).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         range: Option<ChangeRange>,
     },

@@ -32,11 +32,6 @@ pub struct ValueSnapshot {
 }
 
 impl ValueSnapshot {
-    /// Whether version 4 can't store it.
-    pub fn needs_version_5(&self) -> bool {
-        self.key.group().is_some() || self.value.as_ref().is_some_and(|it| it.kind().is_some())
-    }
-
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.key.name().len()

@@ -41,8 +41,6 @@ pub struct ValueCounts {
     pub all: u64,
     /// The collections among them, in the order of [`CollectionKind::ALL`].
     pub collections: [CollectionCount; CollectionKind::ALL.len()],
-    /// The number of keys that version 4 can't store: collections, and keys in groups.
-    pub needing_version_5: u64,
 }
 
 /// A set of slots, with one bit for each.

@@ -139,7 +139,7 @@ impl PartGroup {
             .flat_map(PlanPart::keys)
             .chain(watched.iter().map(|guard| &guard.key));
         let keys: Vec<_> = keys.cloned().collect();
-        if is_one_slot(store, &keys) && !store.has_older_nodes() {
+        if is_one_slot(store, &keys) {
             let work = Work::Parts(self.parts.clone());
             let request = RemoteRequest { work, watched: watched.to_vec(), group: keys[0].group() };
             match run_at_owner(store, &keys[0], &request).await? {

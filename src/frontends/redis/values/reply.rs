@@ -79,7 +79,7 @@ impl ReplyKind {
             }
             (_, Some(value)) if value.kind().is_some() => WRONG_TYPE,
             (Self::Number, _) => integer_reply(status),
-            // A local read, and an owner of release 0.3, return the bytes instead of their length.
+            // A local read returns the bytes instead of their length.
             (Self::Length, Some(value)) if !value.bytes.is_empty() => {
                 Resp::count(value.bytes.len())
             }

@@ -205,20 +205,3 @@ fn a_restored_publication_triggers_no_webhook_event() {
     mesh.request_on(node, news(), publication("2"));
     assert_eq!(mesh.webhook_batches.len(), 1);
 }
-
-#[test]
-fn no_request_of_a_backup_reaches_an_older_node() {
-    let mut mesh = Mesh::new();
-    let nodes @ [.., node] = mesh.roles();
-    let requests = [export(alice().slot(SLOTS), Cursor::Start, true), restore_attribute("a", "1")];
-    mesh.drop_if = PeerFrame::needs_version_5;
-    let pending = requests.clone().map(|request| mesh.start_request(node, alice(), request));
-    mesh.drop_if = |frame| frame.needs_version_5().then(|| panic!("{frame:?}")).is_some();
-    mesh.has_older_nodes = true;
-    mesh.set_view(&nodes);
-    mesh.run(OPERATION_TIMEOUT_MS + 100);
-    for (number, request) in pending.into_iter().zip(requests) {
-        assert_eq!(mesh.replies.remove(&number), Some(Reply::Failed(ErrorCode::Internal)));
-        assert_eq!(mesh.request(node, request), Reply::Failed(ErrorCode::NotAvailable));
-    }
-}

@@ -5,7 +5,9 @@ use orbweb_ownership::journal::BUFFER_BYTES_MAX;
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::disk::{FORMAT, Record, SegmentHeader, SegmentReader, append};
-use orbweb_protocol::ids::Slot;
+use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::peer::Change;
+use orbweb_protocol::user::{Stamp, StampedChange};
 
 /// The journal file of each node.
 struct Disks(BTreeMap<Incarnation, Vec<u8>>);
@@ -261,25 +263,30 @@ fn user_records_on_disk_are_not_dropped_because_of_their_age() {
     assert_eq!(record.map(|it| it.changes().count()), Some(1));
 }
 
-/// The ranges are change ranges, which a cluster with older nodes does not record.
+/// A disk as release 0.3 wrote it: an attribute and a revocation of Alice, without change ranges.
+fn disk_without_ranges(revoked: &TokenRevocation) -> RecoveredState {
+    let epoch = Epoch { term: 1, owner: Incarnation(1) };
+    let theme = UserChange::Set { key: "theme".into(), value: "dark".into() };
+    let change = |(index, change)| {
+        let stamped = StampedChange { stamp: Stamp { epoch, index }, change };
+        let (user, ttl_ms) = (alice(), 3_600_000);
+        Arc::new(Change::User { user, ttl_ms, operation: None, stamped, range: None })
+    };
+    let changes = [(1, theme), (2, revoked.clone().into_change(3_600_000))].map(change).into();
+    let mut file = Disks::attach(&mut Mesh::new()).0[&epoch.owner].clone();
+    let slot = alice().slot(SLOTS);
+    let record = Record::Changes { slot, epoch, after: 0, changes, committed: 2 };
+    append(&mut file, &record).expect("records are serializable");
+    read(&file)
+}
+
 #[test]
 fn records_without_ranges_are_not_restored_after_a_long_downtime() {
-    let mut mesh = Mesh::new();
-    mesh.has_older_nodes = true;
-    mesh.set_view(&[1, 2, 3].map(Incarnation));
-    let mut disks = Disks::attach(&mut mesh);
-    mesh.set_attribute(Incarnation(1), "theme", "dark");
     let revoked = TokenRevocation::Token("id-1".into());
-    mesh.request(
-        Incarnation(1),
-        RequestKind::Operation(OperationBody::User(revoked.clone().into_change(3_600_000))),
-    );
-    disks.sync(&mut mesh);
-    let [owner, ..] = mesh.roles();
     let theme = [("theme".to_owned(), "dark".to_owned())];
     // With a replication factor of 1, no other node can have deleted it.
     for (minutes, copies, expected) in [(1, 2, &theme[..]), (10, 2, &[]), (10, 1, &theme[..])] {
-        let mut recovered = disks.read(owner);
+        let mut recovered = disk_without_ranges(&revoked);
         recovered.add_downtime(minutes * 60_000, copies);
         let mesh = &mut Mesh::restored(recovered);
         assert_eq!(mesh.attributes(Incarnation(5)), expected, "{minutes} min, {copies} copies");

@@ -130,33 +130,6 @@ fn a_refused_lock_is_not_acquired_when_a_previous_owner_returns() {
 }
 
 #[test]
-fn a_cluster_with_older_nodes_keeps_a_lock_and_sends_nothing_that_they_cannot_read() {
-    let mut mesh = Mesh::new();
-    let all @ [owner, successor, third] = mesh.roles();
-    assert_eq!(is_granted(mesh.request(third, lock("a"))), Ok(true));
-    mesh.has_older_nodes = true;
-    mesh.set_view(&all);
-    mesh.drop_if = |frame| {
-        let mut older = frame.clone();
-        older.downgrade();
-        assert!(older == *frame && !matches!(frame, PeerFrame::Register { .. }), "{frame:?}");
-        false
-    };
-    assert_eq!(is_granted(mesh.request(third, unlock())), Ok(true));
-    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(true));
-    mesh.kill(owner);
-    assert_eq!(is_granted(mesh.request(third, lock("c"))), Ok(false));
-    mesh.has_older_nodes = false;
-    mesh.drop_if = |_| false;
-    mesh.set_view(&[successor, third]);
-    assert_eq!(lock_holder(mesh.request(third, read())), Some("b".into()));
-    let table = |node| {
-        &mesh.machines[&node].ownership().slot_data(key().slot(SLOTS)).expect("a lock").values
-    };
-    assert!(table(successor).has_history() && table(successor) == table(third));
-}
-
-#[test]
 fn a_key_observed_as_expired_does_not_reappear_on_the_next_owner() {
     for reads in [true, false] {
         let mut mesh = Mesh::new();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::{SlotData, ranges};
 use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
-use crate::data::values::STALE_VALUES_MS;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -46,15 +45,6 @@ impl SlotData {
             self.invalidate_digest();
             self.ranges.add(range, now);
         }
-    }
-
-    /// Clears the change ranges. Returns whether there were any.
-    pub fn drop_ranges(&mut self) -> bool {
-        let had_ranges = !self.ranges.take().all().is_empty();
-        if had_ranges {
-            self.invalidate_digest();
-        }
-        had_ranges
     }
 
     /// Merges the records of a snapshot. If one replica has applied a field's change but no longer has the field, the
@@ -141,7 +131,7 @@ impl SlotData {
     /// Discards the data that other nodes may have deleted without a trace while this node was offline. Deletions
     /// covered by the value history or by the change ranges are detectable.
     pub fn discard_after_absence(&mut self, absent_ms: u64) {
-        if absent_ms >= STALE_VALUES_MS && !self.values.has_history() {
+        if self.values.may_miss_deletions(absent_ms) {
             self.values.take();
         }
         self.users.for_each_mut(|record| {
@@ -163,7 +153,8 @@ impl SlotData {
         }
         // Change ranges without their records would imply that those records were deleted.
         if has_dropped || now.since(self.ranges.touched_at) >= RECORD_TTL_MIN_MS {
-            self.drop_ranges();
+            self.ranges.take();
+            self.invalidate_digest();
         }
     }
 }

@@ -65,8 +65,7 @@ impl ValueTable {
         Some(ChangeLink { previous: history.last(self.epoch), index, merge_id: history.merge_id })
     }
 
-    /// Applies a change. The requesters of its operations have no pending operation below `lowest_pending`. A change has no
-    /// `link` while the cluster has nodes of protocol version 4, and such a change drops the history.
+    /// Applies a change. The requesters of its operations have no pending operation below `lowest_pending`.
     pub fn apply(
         &mut self,
         change: &Arc<ValuesSnapshot>,
@@ -74,10 +73,7 @@ impl ValueTable {
         link: Option<ChangeLink>,
         now: Millis,
     ) {
-        let Some(link) = link else {
-            self.drop_history();
-            return self.merge_by_stamps(change, lowest_pending, now);
-        };
+        let Some(link) = link else { return self.apply_unlinked(change, lowest_pending, now) };
         let last = self.history.as_ref().map(|history| history.last(change.epoch));
         let continues = last.is_some_and(|last| (link.previous..link.index).contains(&last))
             && change.deltas.iter().all(|delta| self.can_apply(delta));
@@ -120,11 +116,6 @@ impl ValueTable {
     /// The epoch of the buffered changes.
     pub fn buffered_epoch(&self) -> Option<Epoch> {
         self.buffered.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
-    }
-
-    /// Drops the history. The table is then merged by stamps alone, as on nodes of protocol version 4.
-    pub fn drop_history(&mut self) {
-        (self.history, self.buffered) = (None, None);
     }
 
     /// Marks the changes up to a stamp as committed, if the table has them.

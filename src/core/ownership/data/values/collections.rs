@@ -24,7 +24,6 @@ impl ValueTable {
     /// Adds this table's values to a node's totals.
     pub(crate) fn add_counts_to(&self, total: &mut ValueCounts) {
         total.all += self.live.len() as u64;
-        total.needing_version_5 += self.needing_version_5;
         for (kind, count) in &self.collection_counts {
             total.collections[*kind as usize].keys += count.keys;
             total.collections[*kind as usize].members += count.members;
@@ -32,9 +31,8 @@ impl ValueTable {
     }
 
     /// Counts an entry of `live` that was added, or with `is_added = false` removed.
-    pub(super) fn count_collection(&mut self, key: &ValueKey, last: &LastChange, is_added: bool) {
+    pub(super) fn count_collection(&mut self, last: &LastChange, is_added: bool) {
         let update = |sum: &mut u64, n: u64| *sum = if is_added { *sum + n } else { *sum - n };
-        update(&mut self.needing_version_5, last.needs_version_5(key).into());
         if let Some(collection) = last.collection() {
             let count = self.collection_counts.get_or_default(collection.kind());
             update(&mut count.keys, 1);

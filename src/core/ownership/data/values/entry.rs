@@ -160,14 +160,9 @@ impl LastChange {
         self.value(key, now)
     }
 
-    /// Whether nodes of protocol version 4 can't store it.
-    pub(super) fn needs_version_5(&self, key: &ValueKey) -> bool {
-        key.group().is_some() || self.collection().is_some()
-    }
-
-    /// The entry's share of the fingerprint that nodes of protocol version 4 compare.
+    /// The entry's share of the fingerprint of a table without a history. Such a table has no collections or key groups.
     pub(super) fn fingerprint(&self, key: &ValueKey) -> u64 {
-        if self.needs_version_5(key) {
+        if key.group().is_some() || self.collection().is_some() {
             return 0;
         }
         let Stamp { epoch, index } = self.stamp;

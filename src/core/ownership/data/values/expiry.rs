@@ -56,18 +56,6 @@ impl ValueTable {
         }
     }
 
-    /// Purges keys from a table without a history, unless they have changed since.
-    pub fn purge(&mut self, keys: &[PurgedKey]) {
-        if self.history.is_some() {
-            return;
-        }
-        for PurgedKey { key, stamp } in keys {
-            if self.last(key).is_some_and(|last| last.stamp <= *stamp) {
-                self.remove(key);
-            }
-        }
-    }
-
     /// Records that this node is the slot's owner or a designated replica.
     pub fn touch(&mut self, now: Millis) {
         self.touched_at = now;

@@ -57,24 +57,6 @@ impl ValueTable {
         true
     }
 
-    /// Merges a part of a table without a history, from a node of protocol version 4 or from its disk.
-    pub fn merge_part(&mut self, snapshot: &ValuesSnapshot, now: Millis) {
-        let before = self.keys_fingerprint;
-        self.merge_by_stamps(snapshot, 0, now);
-        if self.keys_fingerprint != before {
-            self.record_unversioned_keys();
-        }
-    }
-
-    /// Records in the history, if there is one, that the table has keys from a table without a history.
-    fn record_unversioned_keys(&mut self) {
-        let fingerprint = self.fingerprint();
-        if let Some(history) = &mut self.history {
-            history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint));
-            history.record_merge(fingerprint, self.keys_fingerprint);
-        }
-    }
-
     fn decode(&self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) -> Self {
         let TableVersion { history, committed } = version;
         let mut table = Self { history: Some(history), ..Self::default() };

@@ -146,8 +146,7 @@ impl Ownership {
         let NodeState { cluster, registry, pending, abandoned, .. } = &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
         let is_overdue = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
-        let must_serve =
-            force || is_disabled(Rule::NoValuesWhileIncomplete) || cluster.has_older_nodes;
+        let must_serve = force || is_disabled(Rule::NoValuesWhileIncomplete);
         for slot in std::mem::take(&mut values.undecided) {
             // The slot may have been lost, or won again by a later claim.
             let Some(mut owned) = self.slots.owned(slot).filter(|it| it.state.won_at == *won_at)

@@ -2,7 +2,6 @@
 use crate::slot::log::{ChangeTarget, Log};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
-use crate::slot::values::OwnedValues;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::OperationId;
@@ -80,9 +79,6 @@ impl OwnedSlot<'_> {
         });
         for (user, stamped) in changes.collect::<Vec<_>>() {
             self.relog_user_change(&user, stamped, cx);
-        }
-        if cx.node.cluster.has_older_nodes {
-            OwnedValues(self).log_inherited(cx);
         }
     }
 

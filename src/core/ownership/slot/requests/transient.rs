@@ -69,7 +69,7 @@ impl OwnedSlot<'_> {
         if let Some(code) = self.check_key_capacity(cx.node) {
             return Some(Outcome::Failed(code));
         }
-        let range = self.next_range(cx.node).filter(|_| !is_disabled(Rule::KeysAreCompared));
+        let range = Some(self.next_range()).filter(|_| !is_disabled(Rule::KeysAreCompared));
         let change = Change::IdempotencyKey { channel: channel.clone(), key, operation: id, range };
         let index = self.apply_change(change, Some(ChangeTarget::KeyOnly(channel, message)), cx);
         self.add_waiter_to_last(id);

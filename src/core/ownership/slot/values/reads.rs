@@ -7,6 +7,7 @@ use crate::data::values::ValueTable;
 use crate::slot::log::{ChangeTarget, DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
@@ -82,7 +83,7 @@ impl OwnedValues<'_, '_> {
                 return self.reserve(&Awaited::Members(key.clone(), *kind), to, number, cx);
             }
             _ if self.0.state.may_miss_values(cx.now) => {
-                (Response::Failed(Self::missing_replica_error(cx.node)), true)
+                (Response::Failed(ErrorCode::NoReplica), true)
             }
             ValueQuery::Read(key) => {
                 let state = ValueResponse::State(table.state(key, cx.now).without_many_members());

@@ -83,7 +83,7 @@ impl OwnedValues<'_, '_> {
     pub(crate) fn can_remove(&self, cx: &SlotContext<'_>) -> bool {
         let (state, node) = (&self.0.state, &*cx.node);
         let (epoch, _) = state.peek_index(self.0.epoch);
-        (node.cluster.has_older_nodes || self.table().is_taken_over_in(epoch))
+        self.table().is_taken_over_in(epoch)
             && !state.may_miss_values(cx.now)
             && state.has_replicas(node)
             && state.can_append(node)

@@ -16,7 +16,7 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, ReplicaSet, ValuesSnapshot};
+use orbweb_protocol::peer::{Change, ReplicaSet};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -58,16 +58,14 @@ impl OwnerState {
 
     /// Whether requests for values can be executed.
     pub(crate) fn has_replicas(&self, node: &NodeState) -> bool {
-        match node.cluster.has_older_nodes {
-            true => self.has_committed_inherited(),
-            false => self.replicated_index(node).is_some(),
-        }
+        self.replicated_index(node).is_some()
     }
 
     /// Whether this owner has the values, but no registered replica set that could commit them.
     pub(crate) fn awaits_replicas(&self, node: &NodeState) -> bool {
-        let has_sets = node.registry.is_active() && !node.cluster.has_older_nodes;
-        has_sets && self.values.source != ValueSource::Missing && !self.has_replicas(node)
+        node.registry.is_active()
+            && self.values.source != ValueSource::Missing
+            && !self.has_replicas(node)
     }
 
     /// The index up to which all registered replicas have the replication log. `None` unless a majority has registered
@@ -106,24 +104,21 @@ impl OwnedValues<'_, '_> {
     pub(crate) fn reconcile(&mut self, cx: &mut SlotContext<'_>) {
         let slot = self.0.id;
         cx.node.pending.awaiting_replicas.remove(&slot);
-        if cx.node.cluster.has_older_nodes {
-            self.downgrade_for_older_nodes(cx);
-        } else if self.0.state.values.source == ValueSource::Missing
+        if self.0.state.values.source == ValueSource::Missing
             || cx.node.cluster.required_replicas() == 0
         {
             return;
-        } else {
-            if self.has_values() {
-                cx.node.registry.activate();
-                self.take_over(cx);
-            }
-            if !cx.node.registry.is_active() {
-                return self.register_as_empty(cx);
-            }
-            if !self.choose_replicas(cx) || !self.0.state.has_replicas(cx.node) {
-                cx.node.pending.awaiting_replicas.insert(slot);
-                self.prioritize_snapshots(cx);
-            }
+        }
+        if self.has_values() {
+            cx.node.registry.activate();
+            self.take_over(cx);
+        }
+        if !cx.node.registry.is_active() {
+            return self.register_as_empty(cx);
+        }
+        if !self.choose_replicas(cx) || !self.0.state.has_replicas(cx.node) {
+            cx.node.pending.awaiting_replicas.insert(slot);
+            self.prioritize_snapshots(cx);
         }
         if self.0.state.has_replicas(cx.node) {
             self.commit_inherited();
@@ -227,20 +222,6 @@ impl OwnedValues<'_, '_> {
         if log.prioritize_snapshots(required, cx.now) {
             cx.node.pending.needs_snapshot.insert(slot);
             cx.node.pending.urgent_snapshots.insert(slot);
-        }
-    }
-
-    /// Protocol version 4 has neither value histories nor replica sets.
-    fn downgrade_for_older_nodes(&mut self, cx: &mut SlotContext<'_>) {
-        let state = &mut self.0.state.values;
-        *state =
-            OwnerValueState { source: ValueSource::Unregistered, ..OwnerValueState::default() };
-        if self.table().has_history() {
-            self.0.data_or_insert(&mut cx.node.slots_with_data).values.drop_history();
-            // A change without a `ChangeLink` makes the followers drop their histories, too.
-            self.log(ValuesSnapshot::new(self.0.epoch), 0, cx);
-            // Deltas in the replication log can no longer be sent, so the followers need snapshots.
-            self.0.handle_merged_data(cx);
         }
     }
 }

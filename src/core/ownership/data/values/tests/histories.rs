@@ -249,7 +249,7 @@ fn a_new_history_does_not_continue_an_older_table() {
 #[test]
 fn a_follower_without_a_history_gets_the_merged_table() {
     let (mut follower, mut owner) = both_sides_served();
-    follower.drop_history();
+    follower.apply(&ValuesSnapshot::new(follower.epoch()).into(), 0, None, NOW);
     assert!(!install(&mut follower, &owner));
     merge(&mut owner, &follower);
     assert!(install(&mut follower, &owner) && follower == owner);
