@@ -128,7 +128,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: orbweb
-          image: orbweb:0.4.0
+          image: orbweb:0.5.0
           args: [serve]
           env:
             # The same after a restart, so that the node gets its old places in the cluster.
