@@ -2,5 +2,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    simulations::chaos::main()
+    simulations::processes::main()
 }

@@ -8,8 +8,8 @@ use clap::{Parser, value_parser};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::plans::plan::{ClusterSpec, Plan, STEPS_MAX};
 use crate::scenario::Scenario;
+use crate::state_machines::plans::plan::{ClusterSpec, Plan, STEPS_MAX};
 
 /// The allowed numbers of whole nodes. Three is the minimum that has a node between two others.
 const NODES: Range<u64> = 3..101;

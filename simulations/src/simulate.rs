@@ -7,17 +7,13 @@ use std::time::Instant;
 
 use clap::Parser;
 
-use crate::bus;
-use crate::client_backup;
 use crate::options::{Arguments, RunConfig};
-use crate::outcome::Outcome;
 use crate::parallel::{self, FailedRun};
-use crate::plans;
 use crate::scenario::Scenario;
-use crate::shrink;
-use crate::whole_nodes;
-use crate::world::timeline::Timeline;
-use crate::world::{World, scaling};
+use crate::state_machines::outcome::Outcome;
+use crate::state_machines::timeline::Timeline;
+use crate::state_machines::{World, bus, client_backup, membership_cost, plans, scaling};
+use crate::whole_nodes::{runner, shrink};
 
 /// The entry point of the `simulations` binary.
 pub fn main() -> ExitCode {
@@ -48,7 +44,7 @@ pub fn main() -> ExitCode {
         return exit_code(scale(&args));
     }
     if scenarios.iter().all(|scenario| scenario.is_whole_node()) {
-        return whole_nodes::run(&args, &scenarios);
+        return runner::run(&args, &scenarios);
     }
     if args.has_whole_node_options() {
         println!("--nodes, --clients, --leave-out and --report apply only to whole-node scenarios");
@@ -94,7 +90,7 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
 fn scale(args: &Arguments) -> anyhow::Result<()> {
     for nodes in &args.scale {
         let seed = args.seed.unwrap_or(args.from);
-        println!("{}", crate::membership_cost::measure(*nodes, seed)?);
+        println!("{}", membership_cost::measure(*nodes, seed)?);
         println!("{}", scaling::measure(*nodes, seed)?);
     }
     Ok(())

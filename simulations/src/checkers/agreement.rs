@@ -7,8 +7,8 @@ use orbweb_api::{NodeReport, NodeState, ServingState};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::SlotRange;
 
-use crate::cluster::Cluster;
-use crate::cluster::setup::node_name;
+use crate::harness::setup::node_name;
+use crate::whole_nodes::Cluster;
 
 pub(crate) async fn check(cluster: &Cluster, is_idle: bool) -> anyhow::Result<()> {
     check_single_owner(cluster)?;

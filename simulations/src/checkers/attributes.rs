@@ -2,7 +2,7 @@
 //! value of a write with an unknown result (I12).
 use anyhow::ensure;
 
-use crate::cluster::history::History;
+use crate::harness::history::History;
 
 pub(crate) fn check(history: &History) -> anyhow::Result<()> {
     for (client, attribute) in &history.attributes {

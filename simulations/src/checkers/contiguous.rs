@@ -7,7 +7,7 @@
 use anyhow::ensure;
 use orbweb_protocol::ids::Position;
 
-use crate::cluster::history::{History, Observation};
+use crate::harness::history::{History, Observation};
 
 pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> {
     for (subscription, seen) in &history.observations {

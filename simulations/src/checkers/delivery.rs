@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use orbweb_protocol::channel::Channel;
 
-use crate::cluster::history::{ClientId, History, Observation};
+use crate::harness::history::{ClientId, History, Observation};
 
 pub(crate) fn check(history: &History) -> anyhow::Result<()> {
     let acknowledged = Acknowledged::from_history(history);

@@ -14,7 +14,7 @@ use orbweb_protocol::user::{Stamp, StampedChange};
 use orbweb_protocol::value::ValueKey;
 
 use super::durability::parse_payload;
-use crate::clients::{Clients, EXPIRING};
+use crate::state_machines::clients::{Clients, EXPIRING};
 
 /// The longest lifetime of an expiring publication. It may be acknowledged and written to disk some time before its TTL
 /// starts there. The TTL restarts once if the publication is merged into a stream.

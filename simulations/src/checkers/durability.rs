@@ -14,7 +14,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::HistoryQuery;
 
-use crate::clients::{Clients, Subscriber};
+use crate::state_machines::clients::{Clients, Subscriber};
 
 /// The payloads of a channel's stream on its owner, in order.
 pub(crate) fn stream_payloads(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use orbweb_protocol::ids::{Epoch, Slot};
 
-use crate::clients::Clients;
+use crate::state_machines::clients::Clients;
 
 /// The highest epochs that were acknowledged before the last blackout.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 
-use crate::cluster::history::{History, Observation};
+use crate::harness::history::{History, Observation};
 
 pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> {
     for ((client, channel), seen) in &history.observations {

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 
-use crate::cluster::history::{History, Observation};
+use crate::harness::history::{History, Observation};
 
 /// All positions ever observed, and the payload at each.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use orbweb_protocol::ids::ClientId;
 
-use crate::clients::Clients;
+use crate::state_machines::clients::Clients;
 
 pub(crate) fn check(clients: &Clients) -> anyhow::Result<()> {
     for (channel, listed) in &clients.presence {

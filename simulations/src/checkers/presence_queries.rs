@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use orbweb_protocol::channel::Channel;
 
-use crate::cluster::history::History;
-use crate::cluster::setup::Setup;
+use crate::harness::history::History;
+use crate::harness::setup::Setup;
 
 pub(crate) fn check(history: &History, setup: &Setup) -> anyhow::Result<()> {
     let mut expected: BTreeMap<&Channel, Vec<String>> = BTreeMap::new();

@@ -13,7 +13,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 
 use super::promises::PromiseChecker;
-use crate::clients::Clients;
+use crate::state_machines::clients::Clients;
 
 /// How many of the latest acknowledged publications are checked. A response has at most 300.
 const CHECKED_PUBLICATIONS: usize = 40;

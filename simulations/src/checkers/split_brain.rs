@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use orbweb_api::ServingState;
 
-use crate::cluster::conditions::Conditions;
-use crate::cluster::event_log::RunEvent;
-use crate::cluster::setup::node_name;
+use crate::harness::conditions::Conditions;
+use crate::harness::event_log::RunEvent;
+use crate::harness::setup::node_name;
 
 /// How long nodes may take to notice that they are cut off.
 const DETECTION_MS: u64 = 3_000;
@@ -92,8 +92,8 @@ mod tests {
     use orbweb_api::NodeState;
 
     use super::*;
-    use crate::cluster::conditions::Direction;
-    use crate::cluster::event_log::Health;
+    use crate::harness::conditions::Direction;
+    use crate::harness::event_log::Health;
 
     fn health_report(node: usize, serving: ServingState) -> RunEvent {
         RunEvent::Status(

@@ -1,0 +1,15 @@
+//! What runs of whole nodes and of real processes share: their parameters, their clients, and the records that the
+//! checkers read.
+//!
+//! In reading order: [`setup`] generates the parameters, and [`conditions`] describes the faults of the network.
+//! [`clock`] provides the time, and [`trace`] logs the run. [`endpoints`], [`client`] and [`websocket`] are the client
+//! side. [`history`] records what clients observed, and [`event_log`] what nodes did.
+pub(crate) mod client;
+pub(crate) mod clock;
+pub(crate) mod conditions;
+pub(crate) mod endpoints;
+pub(crate) mod event_log;
+pub(crate) mod history;
+pub(crate) mod setup;
+pub(crate) mod trace;
+pub(crate) mod websocket;

@@ -1,0 +1,99 @@
+//! Checks I18 with real processes: clients of all nodes use values through the Redis port, and their histories must be
+//! linearizable. Each round uses new keys.
+//!
+//! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them. `recorder`
+//! stores and checks the histories. `observer` decides which part of them must be linearizable.
+mod client;
+mod commands;
+mod observer;
+mod recorder;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::harness::clock;
+use crate::harness::setup::Setup;
+use client::ValueClient;
+pub(super) use observer::FaultObserver;
+use recorder::Recorder;
+pub(super) use recorder::ValueCounts;
+use workload::Workload;
+
+/// How many histories of each workload are written concurrently. Each has its own hash tag, so a fault on any node is
+/// likely to hit the owner of one and a follower of another.
+const SERIES_PER_WORKLOAD: usize = 3;
+
+/// The clients that operate on values, and their histories in the current round.
+pub(super) struct ValueTester {
+    pub(super) observer: Rc<RefCell<FaultObserver>>,
+    recorder: Rc<RefCell<Recorder>>,
+    nodes: usize,
+    clients: JoinSet<anyhow::Result<()>>,
+    stop: CancellationToken,
+    rng: StdRng,
+}
+
+impl ValueTester {
+    pub(super) fn new(setup: &Setup, seed: u64) -> Self {
+        Self {
+            observer: Rc::new(RefCell::new(FaultObserver::new(setup))),
+            recorder: Rc::default(),
+            nodes: setup.nodes,
+            clients: JoinSet::new(),
+            stop: CancellationToken::new(),
+            rng: StdRng::seed_from_u64(seed ^ 0x7a1e5),
+        }
+    }
+
+    /// Starts one client for each node and series, so that an unresponsive slot doesn't block the others.
+    pub(super) fn start_clients(&mut self) {
+        self.stop = CancellationToken::new();
+        for workload in Workload::ALL.repeat(SERIES_PER_WORKLOAD) {
+            let series = self.recorder.borrow_mut().add_series(workload);
+            for node in 0..self.nodes {
+                let rng = StdRng::seed_from_u64(self.rng.random());
+                self.clients.spawn_local(self.client(node).run(series, rng, self.stop.clone()));
+            }
+        }
+    }
+
+    /// Stops the clients, and waits until each has finished its last operation.
+    pub(super) async fn stop_clients(&mut self) -> anyhow::Result<()> {
+        self.stop.cancel();
+        while let Some(result) = self.clients.join_next().await {
+            result??;
+        }
+        Ok(())
+    }
+
+    /// Reads all keys of the round on each node, to expose lost writes. Then checks and clears the histories. All nodes
+    /// must be ready.
+    pub(super) async fn check_round(&self) -> anyhow::Result<ValueCounts> {
+        let mut reads = Ok(());
+        for node in 0..self.nodes {
+            if reads.is_ok() {
+                reads = self.client(node).read_all().await;
+            }
+        }
+        let counts = self.recorder.borrow_mut().check_round(&self.observer.borrow())?;
+        self.observer.borrow_mut().reset();
+        reads.map(|()| counts)
+    }
+
+    fn client(&self, node: usize) -> ValueClient {
+        ValueClient::new(node, self.recorder.clone(), self.observer.clone())
+    }
+}
+
+/// The clock of the histories: microseconds since the start of the run.
+pub(super) fn now_us() -> u64 {
+    clock::elapsed().as_micros() as u64
+}

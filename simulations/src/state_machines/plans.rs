@@ -1,0 +1,100 @@
+//! Enumerates short fault plans, runs each against the state machines, and checks the guarantees for values. Plans have
+//! long and overlapping faults that random runs rarely produce.
+//!
+//! [`plan`] defines plans, `enumerate` generates them, [`workload`] defines what clients do, and `anomalies.rs` checks
+//! the result. [`scripted`] runs a plan.
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::panic::{self, AssertUnwindSafe};
+
+use anyhow::{anyhow, bail, ensure};
+
+use super::timeline::Timeline;
+use crate::options::Arguments;
+use crate::parallel;
+use crate::scenario::Scenario;
+use crate::simulate::replay_command;
+
+mod anomalies;
+mod enumerate;
+pub(crate) mod plan;
+#[cfg(test)]
+mod regressions;
+mod scripted;
+mod workload;
+
+use anomalies::{Anomalies, Anomaly};
+use enumerate::PlanSpace;
+use plan::Plan;
+
+/// Runs one plan, for `--plan`.
+pub(crate) fn replay(plan: &Plan, args: &Arguments) -> anyhow::Result<()> {
+    let seed = args.seed.unwrap_or(0);
+    let anomalies = run(plan, seed, Timeline::new(args.trace));
+    ensure!(anomalies.is_empty(), "{}", report(plan, seed, &anomalies, args));
+    println!("{plan} passed");
+    Ok(())
+}
+
+/// Runs the plans of up to `depth` steps, shortest first, for `--plans`.
+pub(crate) fn run_all(depth: usize, args: &Arguments) -> anyhow::Result<()> {
+    let plans: Vec<Plan> = (1..=depth).flat_map(|length| sample(length, args)).collect();
+    let first_seed = args.from * plans.len() as u64;
+    let runs = (first_seed..).take(plans.len()).map(|seed| (seed, Scenario::Values));
+    let plan_of = |seed: u64| &plans[(seed - first_seed) as usize];
+    let run_one = |_, seed| {
+        let anomalies = run(plan_of(seed), seed, Timeline::default());
+        let may_continue = anomalies.is_empty() || args.keep_going;
+        ensure!(may_continue, "{}", report(plan_of(seed), seed, &anomalies, args));
+        Ok((seed, anomalies))
+    };
+    // The seeds and evidence of each kind of anomaly, with and without `majority`.
+    let mut found: BTreeMap<(Anomaly, bool), BTreeMap<u64, String>> = BTreeMap::new();
+    let collect = |(seed, anomalies): (u64, Anomalies)| {
+        for (anomaly, evidence) in anomalies {
+            found
+                .entry((anomaly, plan_of(seed).cluster.majority))
+                .or_default()
+                .insert(seed, evidence);
+        }
+    };
+    parallel::run_all(parallel::available_threads(), runs, run_one, collect)
+        .map_err(|failed| failed.error)?;
+    for ((anomaly, majority), runs) in &found {
+        let Some((seed, evidence)) = runs.first_key_value() else { continue };
+        let partition = if *majority { "majority" } else { "serve" };
+        let first = report(plan_of(*seed), *seed, &[(*anomaly, evidence.clone())].into(), args);
+        println!("\n{} plans with `{partition}` show {anomaly:?}, first {first}", runs.len());
+    }
+    if !found.is_empty() {
+        bail!("\nsome of {} plans failed", plans.len());
+    }
+    println!("{} plans passed", plans.len());
+    Ok(())
+}
+
+/// The plans of one length to run.
+fn sample(length: usize, args: &Arguments) -> Vec<Plan> {
+    let spaces: Vec<_> = enumerate::clusters().map(|it| PlanSpace::new(it, length)).collect();
+    let samples = spaces.iter().flat_map(|space| space.sample(args.sample, args.from));
+    let plans: Vec<Plan> = samples.collect();
+    let count: u128 = spaces.iter().map(PlanSpace::count).sum();
+    println!("length {length}: {} of {count} plans", plans.len());
+    plans
+}
+
+fn run(plan: &Plan, seed: u64, timeline: Timeline) -> Anomalies {
+    let result =
+        AssertUnwindSafe(|| Ok(anomalies::find_anomalies(&scripted::run(plan, seed, timeline)?)));
+    let result = panic::catch_unwind(result).unwrap_or_else(|_| Err(anyhow!("the run panicked")));
+    result.unwrap_or_else(|error| [(Anomaly::Aborted, format!("{error:#}"))].into())
+}
+
+fn report(plan: &Plan, seed: u64, anomalies: &Anomalies, args: &Arguments) -> String {
+    let mut report = format!("{plan}\n");
+    for (anomaly, evidence) in anomalies {
+        writeln!(report, "  {anomaly:?}: {evidence}").expect("writing to a string cannot fail");
+    }
+    let replay = format!("--plan '{plan}' --seed {seed} --trace");
+    format!("{report}  replay: {}", replay_command(&replay, args.without.as_deref()))
+}

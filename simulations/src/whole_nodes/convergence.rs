@@ -1,0 +1,126 @@
+//! Waits until a cluster has converged: all nodes are ready and agree, and all publications are delivered. Each wait
+//! has a deadline, and fails with the condition that is still unmet.
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::ensure;
+use tokio::time::{Instant, sleep};
+
+use super::{Cluster, STATUS_LAG};
+use crate::checkers::{agreement, attributes, delivery, presence_queries};
+use crate::harness::client::Activity;
+use crate::harness::event_log::RunEvent;
+use crate::harness::setup::node_name;
+
+/// How long a cluster may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The bound of I8: ten gossip intervals plus 5 s.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long it may take until all publications have reached the clients. A client's last attempt to connect or
+/// subscribe may fail late and need a retry.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long presence may list a disconnected client: until the first ping after its last activity times out. Presence
+/// may also omit a connected client for this long.
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(45);
+/// The time that clients get to query presence and receive the reply.
+const QUERY_DELAY: Duration = Duration::from_millis(500);
+/// The notes that are logged when the cluster becomes ready and when it agrees.
+pub(crate) const READY_NOTE: &str = "all nodes are ready";
+pub(crate) const AGREEMENT_NOTE: &str = "all nodes agree";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Cluster {
+    /// Waits until all running nodes report that they are ready, and agree.
+    pub(crate) async fn wait_until_ready(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        loop {
+            let mut not_ready = Vec::new();
+            for node in self.running() {
+                let reasons = self.node_context(node)?.ready().await.err();
+                not_ready.extend(reasons.map(|reasons| (node_name(node), reasons)));
+            }
+            let disagreement =
+                self.check_agreement(false).await.err().map(|error| format!("{error:#}"));
+            if not_ready.is_empty() && disagreement.is_none() {
+                self.note(READY_NOTE);
+                return Ok(());
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "I8: not ready within {START_TIMEOUT:?}: {not_ready:?}, {disagreement:?}"
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds a note to the timeline and the report.
+    pub(crate) fn note(&self, note: impl fmt::Display) {
+        self.trace.log(&note);
+        self.event_log.record(RunEvent::Note(note.to_string()));
+    }
+
+    /// Waits until all nodes agree after the faults. Clients may keep publishing.
+    pub(crate) async fn wait_for_agreement(&self) -> anyhow::Result<()> {
+        self.poll_agreement(false).await
+    }
+
+    /// Checks twice, because the slot counts in a node's report may lag behind its view.
+    async fn check_agreement(&self, quiescent: bool) -> anyhow::Result<()> {
+        agreement::check(self, quiescent).await?;
+        sleep(STATUS_LAG).await;
+        agreement::check(self, quiescent).await
+    }
+
+    async fn poll_agreement(&self, quiescent: bool) -> anyhow::Result<()> {
+        let deadline = Instant::now() + AGREEMENT_TIMEOUT;
+        loop {
+            let Err(disagreement) = self.check_agreement(quiescent).await else {
+                self.note(AGREEMENT_NOTE);
+                return Ok(());
+            };
+            if Instant::now() >= deadline {
+                return Err(disagreement.context(format!("{AGREEMENT_TIMEOUT:?} after the faults")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops publishing, and waits until the clients have received everything that is guaranteed.
+    pub(crate) async fn quiesce(&self) -> anyhow::Result<()> {
+        self.wait_for_agreement().await?;
+        self.set_client_activity(Activity::Idle);
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+        loop {
+            let result = delivery::check(&self.history.borrow());
+            match result {
+                Ok(()) => break,
+                Err(result) if Instant::now() >= deadline => return Err(result),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+        // Anything that arrives during this wait is a duplicate.
+        sleep(Duration::from_secs(1)).await;
+        self.poll_agreement(true).await?;
+        self.wait_for_presence().await
+    }
+
+    /// Waits until presence lists exactly the subscribed clients, and all attributes have their final values.
+    async fn wait_for_presence(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + PRESENCE_TIMEOUT;
+        for round in 1.. {
+            self.history.borrow_mut().clear_query_results();
+            self.set_client_activity(Activity::Query(round));
+            // A client notices a new round only when it would publish.
+            let publish_interval = Duration::from_millis(self.setup.publish_interval_ms);
+            sleep(QUERY_DELAY.max(2 * publish_interval)).await;
+            let history = self.history.borrow();
+            let presence = presence_queries::check(&history, &self.setup);
+            match presence.and_then(|()| attributes::check(&history)) {
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_) => {}
+                Ok(()) => break,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! Identifies a run: its scenario, its seed and the overrides from the command line.
+use std::collections::BTreeSet;
+
+use super::plan::Plan;
+use crate::harness::setup::Setup;
+use crate::options::Arguments;
+use crate::scenario::Scenario;
+
+/// Everything that is needed to reproduce a run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RunSpec {
+    pub(crate) scenario: Scenario,
+    pub(crate) seed: u64,
+    /// Overrides the number of nodes that the seed generates.
+    pub(crate) nodes: Option<usize>,
+    /// Overrides the number of clients that the seed generates.
+    pub(crate) clients: Option<usize>,
+    /// The numbers of the plan steps to skip.
+    pub(crate) skipped_steps: BTreeSet<usize>,
+}
+
+impl RunSpec {
+    pub(crate) fn new(scenario: Scenario, seed: u64, arguments: &Arguments) -> Self {
+        let Arguments { nodes, clients, leave_out: skipped_steps, .. } = arguments;
+        let skipped_steps = skipped_steps.iter().copied().collect();
+        Self { scenario, seed, nodes: *nodes, clients: *clients, skipped_steps }
+    }
+
+    pub(crate) fn setup(&self) -> Setup {
+        let generated = Setup::generate(self.seed);
+        let generated = match self.scenario {
+            Scenario::Fifty => generated.resized(Some(50), Some(50)),
+            Scenario::HotChannel => generated.in_one_channel(),
+            Scenario::SlowClients => generated.with_large_publications(),
+            Scenario::NarrowLinks => generated.with_large_histories(),
+            Scenario::Overflow => generated.with_small_histories(),
+            Scenario::Aftermath => generated.with_short_history_ttl(),
+            Scenario::Records => generated.with_attributes(),
+            // A node that restarts with its disk has data that the others may have dropped in the meantime.
+            Scenario::RollingRestart if self.seed.is_multiple_of(2) => generated.with_disks(),
+            Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
+            Scenario::SlowNode => generated.with_disks(),
+            Scenario::ZoneLoss => Setup { nodes: 6, copies: 2, ..generated },
+            Scenario::Clocks => generated.with_clock_skew(),
+            Scenario::Strangers => generated.with_foreign_cluster(),
+            Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {
+                generated.with_disks()
+            }
+            _ => generated,
+        };
+        generated.resized(self.nodes, self.clients)
+    }
+
+    /// The fault plan; empty for a scenario that has none.
+    pub(crate) fn plan(&self) -> Plan {
+        if self.scenario != Scenario::Swarm {
+            return Plan::default();
+        }
+        let plan =
+            Plan::generate(self.seed, &Setup::generate(self.seed)).without(&self.skipped_steps);
+        plan.restricted_to(self.setup().nodes)
+    }
+
+    /// The same run with only the given steps.
+    pub(crate) fn with_only(&self, steps: impl IntoIterator<Item = usize>) -> Self {
+        let kept: BTreeSet<usize> = steps.into_iter().collect();
+        let generated = Plan::generate(self.seed, &Setup::generate(self.seed)).steps;
+        let skipped = generated.iter().map(|step| step.number).filter(|step| !kept.contains(step));
+        Self { skipped_steps: skipped.collect(), ..self.clone() }
+    }
+
+    /// The command-line arguments that reproduce this run.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let mut arguments = vec!["--scenario".to_owned(), self.scenario.to_string()];
+        let mut add = |option: &str, value: String| arguments.extend([option.to_owned(), value]);
+        add("--seed", self.seed.to_string());
+        self.nodes.iter().for_each(|nodes| add("--nodes", nodes.to_string()));
+        self.clients.iter().for_each(|clients| add("--clients", clients.to_string()));
+        if !self.skipped_steps.is_empty() {
+            let numbers: Vec<String> = self.skipped_steps.iter().map(usize::to_string).collect();
+            add("--leave-out", numbers.join(","));
+        }
+        arguments
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn a_run_spec_round_trips_through_its_arguments() {
+        let skipped_steps = BTreeSet::from([0, 2]);
+        let (nodes, clients) = (Some(3), Some(7));
+        let spec = RunSpec { scenario: Scenario::Swarm, seed: 9, nodes, clients, skipped_steps };
+        let command_line = ["simulations".to_owned()].into_iter().chain(spec.arguments());
+        let arguments = Arguments::parse_from(command_line);
+        assert_eq!(spec, RunSpec::new(Scenario::Swarm, 9, &arguments));
+        let (setup, generated) = (spec.setup(), Setup::generate(9));
+        assert_eq!((setup.nodes, setup.clients, setup.copies), (3, 7, generated.copies));
+        assert!(spec.plan().steps.iter().all(|step| step.number != 0 && step.number != 2));
+    }
+}

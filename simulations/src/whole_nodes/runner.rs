@@ -1,0 +1,53 @@
+//! Runs whole-node scenarios: one seed in this process, many seeds in a process each, or one seed twice to check
+//! determinism.
+use std::process::ExitCode;
+
+use super::run;
+use super::run_spec::RunSpec;
+use crate::options::Arguments;
+use crate::parallel::{self, FailedRun};
+use crate::scenario::Scenario;
+use crate::simulate;
+
+/// The seed that is run twice.
+const META_SEED: u64 = 1;
+
+/// The command that replays a run.
+pub(crate) fn replay_command(spec: &RunSpec, without: Option<&str>) -> String {
+    simulate::replay_command(&spec.arguments().join(" "), without)
+}
+
+pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
+    let without = args.without.as_deref();
+    let mut runs = 0_u64;
+    let seeds = match args.seed {
+        None if args.meta => Box::new(std::iter::once(META_SEED)),
+        _ => simulate::seeds(args),
+    };
+    let all = seeds.flat_map(|seed| scenarios.iter().map(move |scenario| (seed, *scenario)));
+    let spec = |scenario, seed| RunSpec::new(scenario, seed, args);
+    let run = |scenario, seed| {
+        let spec = spec(scenario, seed);
+        match args.seed {
+            _ if args.meta => run::check_determinism(&spec, without),
+            Some(_) => run::in_process(&spec, args),
+            None => run::in_subprocess(&spec, without).map(|line| println!("{line}")),
+        }
+    };
+    let threads = if args.seed.is_some() { 1 } else { parallel::available_threads() };
+    if let Err(failed) = parallel::run_all(threads, all, run, |()| runs += 1) {
+        let FailedRun { scenario, seed, error } = failed;
+        println!("{error:#}");
+        let replay_flag = if args.meta { "--meta" } else { "--trace" };
+        println!(
+            "{}{} {replay_flag}",
+            run::REPLAY_PREFIX,
+            replay_command(&spec(scenario, seed), without)
+        );
+        return ExitCode::FAILURE;
+    }
+    if args.seed.is_none() {
+        println!("{runs} whole-node runs passed");
+    }
+    ExitCode::SUCCESS
+}
