@@ -13,7 +13,7 @@ pub const COUNTED_CHANNELS_MAX: usize = 4_096;
 /// How many slots and channels are scanned before yielding to other work: less than a millisecond's worth.
 pub(super) const STATS_BATCH_SIZE: usize = 2_000;
 
-/// The largest channels.
+/// The largest channels of one node, in lists of at most [`TOP_CHANNELS_MAX`].
 #[derive(Clone, Debug, Default)]
 pub struct ChannelStats {
     /// By the number of local subscribers.

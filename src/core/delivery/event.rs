@@ -37,7 +37,7 @@ pub struct ShardId(pub u16);
 /// Identifies a request, so that its reply can be routed back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId {
-    /// The requesting shard.
+    /// The shard whose queue gets the reply.
     pub shard: ShardId,
     /// A number that the shard assigned to the request.
     pub number: u64,
@@ -64,16 +64,16 @@ pub enum Event {
     LinkUp(Incarnation),
     /// The link to the node has closed. Frames to and from it were lost, and more may be.
     LinkDown(Incarnation),
-    /// Membership changed.
+    /// The membership has changed. The new state replaces the previous one.
     ClusterState(Arc<ClusterState>),
     /// The nodes that have little or no headroom (free memory or a working disk) for more data. All other nodes have
     /// enough.
     Headroom(BTreeMap<Incarnation, Headroom>),
     /// The backend has acknowledged a batch of webhook events; see [`Action::DispatchWebhooks`].
     WebhooksAcked {
-        /// The slot of the batch.
+        /// The acknowledged [`EventBatch::slot`].
         slot: Slot,
-        /// The batch number.
+        /// The acknowledged [`EventBatch::number`].
         number: u64,
     },
     /// This journal batch and all earlier ones are on disk. Needed only for an awaited
@@ -102,7 +102,7 @@ pub struct Request {
     pub channel: Channel,
     /// The channel's options on this node.
     pub options: ChannelOptions,
-    /// The kind of request.
+    /// What to do with the channel. It also determines the kind of reply.
     pub kind: RequestKind,
 }
 
@@ -120,7 +120,7 @@ pub enum RequestKind {
     },
     /// Unsubscribes `client`. Also cancels a pending subscribe.
     Unsubscribe {
-        /// The connection.
+        /// The connection whose subscription to the request's channel ends.
         client: ClientId,
     },
     /// A write: publishes, changes the record of the inbox's user, removes the channel's history, or changes values.
@@ -203,18 +203,18 @@ impl From<Response> for Reply {
 /// A message for all subscribers of a channel on this node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Delivery {
-    /// The channel.
+    /// The shards look up their subscribers by this name.
     pub channel: Channel,
-    /// The content.
+    /// What the shards do for each of these subscribers.
     pub body: DeliveryBody,
 }
 
-/// The content of a delivery.
+/// What a shard passes on to the subscribers of a channel, or does to their connections.
 #[derive(Clone, PartialEq, Debug)]
 pub enum DeliveryBody {
-    /// A publication.
+    /// A message that was published. In a channel with history, it is committed.
     Publication {
-        /// The message.
+        /// Shared by all shards, so that its payload isn't copied.
         message: Arc<Message>,
         /// Its position; `None` for channels without history.
         position: Option<Position>,
@@ -228,7 +228,7 @@ pub enum DeliveryBody {
     /// in between at other positions. Clients that learn epochs from publications get this epoch with the next
     /// publication. Clients that learn epochs by resubscribing are asked to resubscribe.
     PositionAdvanced(Position),
-    /// A client subscribed.
+    /// A client has subscribed, on any node.
     Join(ClientInfo),
     /// A client unsubscribed or disconnected.
     Leave(ClientInfo),
@@ -241,7 +241,7 @@ pub enum DeliveryBody {
     Control {
         /// The id to return in the response.
         remote_id: RemoteRequestId,
-        /// Selects the connections.
+        /// Which of the user's connections get the action.
         selection: ConnectionSelector,
         /// The action to execute on each.
         action: ConnectionAction,
@@ -266,22 +266,22 @@ pub enum Action {
     Send(OutgoingFrame),
     /// Reply to a request.
     Reply {
-        /// The request.
+        /// The [`Request::id`] that the requesting shard chose.
         to: RequestId,
-        /// The reply.
+        /// The only reply that this request gets.
         reply: Reply,
     },
     /// Deliver to the subscribers on these shards.
     Deliver {
         /// The shards that have subscribers.
         shards: SmallVec<[ShardId; 4]>,
-        /// The delivery.
+        /// Each of these shards gets the same delivery.
         delivery: Delivery,
     },
     /// A shard must respond with [`RequestKind::Barrier`]. It does so after all requests that earlier
     /// deliveries caused.
     Barrier {
-        /// The shard.
+        /// A shard with connections of the inbox's user.
         shard: ShardId,
         /// The inbox of the earlier deliveries.
         inbox: Channel,

@@ -21,10 +21,10 @@ pub const SEARCH_RESULTS_MAX: usize = 10_000;
 /// Shards with subscribers.
 pub type Shards = SmallVec<[ShardId; 4]>;
 
-/// A local subscriber.
+/// A client of this node whose subscription the owner has confirmed.
 #[derive(Clone, Debug)]
 pub struct Subscriber {
-    /// The shard of its connection.
+    /// Deliveries for the client go to this shard.
     pub shard: ShardId,
     /// The client's presence information.
     pub info: Option<Box<ClientInfo>>,
@@ -44,7 +44,7 @@ pub struct PendingSubscriber {
 /// The local interest in one channel.
 #[derive(Debug, Default)]
 pub struct Interest {
-    /// The channel's options.
+    /// This node's configuration of the channel, which it reports to the owner.
     pub options: ChannelOptions,
     /// The clients that receive its deliveries.
     pub subscribers: SmallMap<ClientId, Subscriber>,
@@ -69,7 +69,7 @@ pub struct Interest {
 }
 
 impl Interest {
-    /// Adds a subscriber.
+    /// Adds a subscriber, or replaces the one with this id.
     pub fn add(&mut self, client: ClientId, subscriber: Subscriber) {
         let shard = subscriber.shard;
         if self.subscribers.insert(client, subscriber).is_some() {
@@ -81,7 +81,7 @@ impl Interest {
         }
     }
 
-    /// Removes a subscriber.
+    /// Removes a subscriber, and its shard if no other subscriber is on it. An unknown client is ignored.
     pub fn remove(&mut self, client: ClientId) {
         let Some(removed) = self.subscribers.remove(&client) else { return };
         if let Some((_, count)) = self.shards.iter_mut().find(|(id, _)| *id == removed.shard) {

@@ -30,9 +30,9 @@ const REWIND_INTERVAL_MS: u64 = 100;
 /// The channel that a request addresses at its owner.
 #[derive(Clone, Debug)]
 pub struct Destination {
-    /// The channel's slot.
+    /// The request goes to the owner of this slot.
     pub slot: Slot,
-    /// The channel.
+    /// Ignored for values and exports, whose slot doesn't follow from a channel.
     pub channel: Channel,
     /// The channel's options on this node.
     pub options: ChannelOptions,

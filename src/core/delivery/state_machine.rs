@@ -351,7 +351,7 @@ impl StateMachine {
         self.ownership.set_webhook_filter(filter);
     }
 
-    /// The ownership state machine.
+    /// Read access to the slots, for reads that bypass the router and for checkers.
     pub fn ownership(&self) -> &Ownership {
         &self.ownership
     }

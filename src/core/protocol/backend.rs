@@ -98,73 +98,73 @@ pub struct BackendEvent {
     /// A unique id, which is never reused. The backend may receive an event more than once, and deduplicates by the id.
     /// Of two events about the same user or channel, the later one has the lexicographically larger id.
     pub id: String,
-    /// The event itself.
+    /// What has happened, and to which user or channel.
     pub kind: EventKind,
     /// How long ago it happened, in milliseconds.
     pub ago_ms: u64,
 }
 
-/// The kinds of events.
+/// What a webhook event reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EventKind {
     /// A user has a connection.
     Online {
-        /// The user id.
+        /// The id from the user's token, not the name of the inbox.
         user: String,
     },
     /// A user has had no connection for the duration of `session.offline_after`. The time of the event is when the last
     /// connection closed.
     Offline {
-        /// The user id.
+        /// As in `Online`.
         user: String,
     },
     /// A connection of a user has opened.
     Connected {
-        /// The user id.
+        /// As in `Online`.
         user: String,
-        /// The connection.
+        /// The id that the client got in its connect reply.
         client: ClientId,
     },
     /// A connection of a user has closed.
     Disconnected {
-        /// The user id.
+        /// As in `Online`.
         user: String,
-        /// The connection.
+        /// The same id as in the connection's `Connected`.
         client: ClientId,
     },
     /// A channel has a subscriber.
     Occupied {
-        /// The channel.
+        /// It had no subscriber on any node before.
         channel: Channel,
     },
     /// A channel has had no subscriber for the duration of `session.offline_after`. The time of the event is when the
     /// last subscriber left.
     Vacated {
-        /// The channel.
+        /// An earlier `Occupied` named it.
         channel: Channel,
     },
     /// A user has joined a channel.
     Joined {
-        /// The channel.
+        /// The user had no subscription to it before.
         channel: Channel,
-        /// The user id.
+        /// As in `Online`.
         user: String,
     },
     /// A user has had no subscription to a channel for the duration of `session.offline_after`. The time of the event
     /// is when the user last unsubscribed.
     Left {
-        /// The channel.
+        /// An earlier `Joined` named it.
         channel: Channel,
-        /// The user id.
+        /// As in `Online`.
         user: String,
     },
     /// Something was published to a channel with history.
     Published {
-        /// The channel.
+        /// The channel whose stream has the publication.
         channel: Channel,
         /// The publication's original position. It may have a different one after a network partition.
         position: Position,
-        /// The publication.
+        /// The message as subscribers receive it.
         message: Arc<Message>,
     },
     /// Events were dropped, because too many were waiting for the backend's acknowledgement. All events sent after this
@@ -176,7 +176,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// The kind of a pending event.
+    /// Converts the stored form of an event. Its subject tells whether it is about a user, a channel or both.
     pub fn from_pending(event: PendingEvent) -> Self {
         let PendingEvent { subject: channel, is_present, detail, .. } = event;
         if let Some((user, channel)) = channel.as_presence_entry() {
@@ -208,11 +208,11 @@ impl EventKind {
 /// Events of one slot, in order. The slot's next batch follows once this one is acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventBatch {
-    /// The slot.
+    /// The slot of all users and channels in the events.
     pub slot: Slot,
     /// The number with which the batch is acknowledged.
     pub number: u64,
-    /// The events.
+    /// Oldest first.
     pub events: Vec<BackendEvent>,
 }
 

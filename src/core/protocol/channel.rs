@@ -43,7 +43,7 @@ impl Channel {
         }
     }
 
-    /// The inbox of a user.
+    /// The channel that all connections of a user subscribe to: `#` and the escaped user id.
     pub fn inbox(user: &str) -> Result<Self, ChannelError> {
         Self::parse(&format!("#{}", escape_user_id(user)))
     }

@@ -86,7 +86,7 @@ crate::named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
     #[repr(u16)]
     pub enum DisconnectCode,
-    /// The close reason.
+    /// The text that a close frame carries with the code.
     reason {
         /// The node is shutting down.
         Shutdown = 3001: "shutdown",
@@ -102,7 +102,7 @@ crate::named_enum! {
         ForceReconnect = 3011: "force reconnect",
         /// No pong arrived before the timeout.
         NoPong = 3012: "no pong",
-        /// Too many requests.
+        /// The client has exceeded a rate limit, or has too many queued commands.
         TooManyRequests = 3013: "too many requests",
         /// A message is longer than allowed. The WebSocket code for it, 1009, would keep the JavaScript SDK
         /// offline.
@@ -110,7 +110,7 @@ crate::named_enum! {
         /// The client didn't authenticate in time. Centrifugo's code for this, 3502, would stop a phone from
         /// reconnecting if it was asleep or got its token late.
         Stale = 3101: "stale",
-        /// The token is invalid.
+        /// The token is missing or revoked, or a new one wouldn't help for another reason.
         InvalidToken = 3500: "invalid token",
         /// The client violated the protocol.
         BadRequest = 3501: "bad request",
@@ -128,7 +128,7 @@ crate::named_enum! {
 }
 
 impl DisconnectCode {
-    /// The close code.
+    /// The number in the close frame. SDKs don't reconnect after one from 3500 to 3999.
     pub fn code(self) -> u16 {
         self as u16
     }

@@ -56,16 +56,16 @@ const PREFIX_BYTES: usize = 4;
 const ORDERED_FIELDS_MAX: usize = 128;
 
 named_enum! {
-    /// The type of a collection.
+    /// The Redis type of a collection. It determines what the name and the value of a member mean.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
     pub enum CollectionKind,
     /// The name in metrics and in the server API.
     name {
         /// A map from fields to values.
         Hash: "hash",
-        /// Distinct members.
+        /// Distinct names without values.
         Set: "set",
-        /// A sequence of elements.
+        /// A sequence of elements. The name of each member is its position.
         List: "list",
         /// Distinct members, ordered by their scores.
         SortedSet: "zset",
@@ -133,7 +133,7 @@ impl fmt::Debug for Collection {
 
 // Queries.
 impl Collection {
-    /// The type.
+    /// Determines what the names and the values of the members mean.
     pub fn kind(&self) -> CollectionKind {
         self.kind
     }

@@ -36,7 +36,7 @@ pub enum Record {
     /// Nodes of the cluster. These records come in pairs. The first lists the stable membership, which earlier versions
     /// neither write nor need. The second lists the nodes that wait for each other after a full cluster restart.
     Members {
-        /// The node names.
+        /// Names, not incarnations, because a node has a new incarnation after each restart.
         names: Vec<NodeName>,
     },
     /// The cluster time at which the following records were written.
@@ -59,13 +59,13 @@ pub enum Record {
     },
     /// Changes that the slot's owner made, in order.
     Changes {
-        /// The slot.
+        /// The slot whose log has the changes.
         slot: Slot,
-        /// The owner's epoch.
+        /// The epoch in which the owner made them. With an index, it gives the stamp of each.
         epoch: Epoch,
         /// The index of the change before the first of these.
         after: u64,
-        /// The changes.
+        /// Consecutive changes, from the index `after + 1` on.
         changes: Vec<Arc<Change>>,
         /// Changes up to this index were committed.
         committed: u64,
@@ -73,7 +73,7 @@ pub enum Record {
     /// A snapshot from another node, which was merged into the local slot data.
     #[serde(rename = "Merged")]
     MergedSnapshot {
-        /// The snapshot.
+        /// The data as this node received it, so that a replay repeats the merge.
         snapshot: SlotSnapshot,
         /// Whether it came from the slot's owner.
         from_owner: bool,
@@ -81,7 +81,7 @@ pub enum Record {
     /// All local data of a slot was committed.
     #[serde(rename = "Settled")]
     Committed {
-        /// The slot.
+        /// Applies to all earlier records of this slot.
         slot: Slot,
     },
     /// The node shut down cleanly, so no record before this one is missing.
@@ -92,9 +92,9 @@ pub enum Record {
 /// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// The last known members.
+    /// The nodes that wait for each other after a full cluster restart.
     pub last_known: Vec<NodeName>,
-    /// The stable membership.
+    /// The stable membership, from which majorities are counted. Empty on disks of earlier versions.
     pub stable: Vec<NodeName>,
 }
 
@@ -118,16 +118,16 @@ impl Members {
     }
 }
 
-/// The header of a segment.
+/// Says which node of which cluster wrote a segment, and in which format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SegmentHeader {
     /// The format version of the following records.
     pub format: u8,
-    /// The name of the cluster.
+    /// The `cluster` setting of the node that wrote the segment.
     pub cluster: String,
     /// The cluster's number of slots.
     pub slots: u16,
-    /// The name of the node.
+    /// The node that wrote the segment.
     pub node: NodeName,
     /// The cluster's running time, in milliseconds.
     pub cluster_time_ms: u64,

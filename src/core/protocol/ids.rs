@@ -232,7 +232,7 @@ impl Epoch {
 /// recreated never reuses an epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct StreamEpoch {
-    /// The slot's epoch.
+    /// The epoch of the owner that started this epoch of the stream.
     pub epoch: Epoch,
     /// The index of the slot's change that started this epoch in this stream.
     pub index: u64,

@@ -53,10 +53,10 @@ pub enum LinkFrame {
     },
     /// Acknowledges a ping and all earlier ones.
     Pong {
-        /// The ping's number.
+        /// The number of the latest ping that is acknowledged.
         number: u64,
     },
-    /// A gossip message.
+    /// A message of the membership protocol. It is opaque to the link.
     Gossip(Bytes),
 }
 
@@ -69,7 +69,7 @@ pub struct Hello {
     pub version_max: u16,
     /// Name and incarnation; the certificate must name the same node.
     pub node: NodeId,
-    /// The cluster's name.
+    /// Nodes with different cluster names refuse each other.
     pub cluster: String,
     /// The cluster's number of slots.
     pub slots: u16,
@@ -214,7 +214,7 @@ pub enum Refusal {
 pub struct Refuse {
     /// The reason as text.
     pub text: String,
-    /// The reason.
+    /// The reason for nodes that know this variant.
     pub reason: Refusal,
 }
 

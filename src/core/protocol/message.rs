@@ -41,7 +41,7 @@ pub struct ClientInfo {
     /// The user id; empty for anonymous.
     #[serde(deserialize_with = "crate::deserialize::arc_str")]
     pub user: Arc<str>,
-    /// The connection.
+    /// The id that the client got in its connect reply.
     pub client: ClientId,
     /// JSON from the `info` claim of the connect token; empty = none.
     pub conn_info: Bytes,
@@ -141,7 +141,7 @@ pub struct HistoryQuery {
     pub limit: u32,
     /// Start after this position (before it if reversed).
     pub since: Option<Position>,
-    /// Newest first.
+    /// Whether to read from the newest publication to the oldest.
     pub reverse: bool,
     /// Maximum total size of the returned publications in bytes. The first one is returned whatever its size.
     pub bytes: u32,

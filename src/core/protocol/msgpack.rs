@@ -6,7 +6,7 @@ use serde::Deserialize;
 /// Maximum nesting depth. Frames need far less. In an unoptimised build, a thousand levels overflow a thread's stack.
 const DEPTH_MAX: usize = 100;
 
-/// Decodes a value.
+/// Decodes untrusted bytes. Fails if they nest too deeply.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     let mut reader = Deserializer::from_read_ref(bytes);
     reader.set_max_depth(DEPTH_MAX);

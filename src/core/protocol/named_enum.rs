@@ -14,7 +14,7 @@ macro_rules! named_enum {
         }
 
         impl $name {
-            /// All variants.
+            /// All variants, in the order of their declaration.
             $vis const ALL: [Self; [$($word),+].len()] = [$(Self::$value),+];
 
             $(#[$what])*

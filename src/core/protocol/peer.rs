@@ -77,11 +77,11 @@ pub enum PeerFrame {
     Operation(Operation),
     /// A publication to an ephemeral channel: one without history. The owner forwards it to all nodes with subscribers.
     Fanout {
-        /// The channel's slot.
+        /// The slot that `channel` hashes to. The receiver should own it.
         slot: Slot,
-        /// The channel.
+        /// The channel whose subscribers get the message.
         channel: Channel,
-        /// The message.
+        /// It is neither stored nor acknowledged.
         #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
         /// Whether a node that isn't the owner has forwarded it already.
@@ -91,26 +91,26 @@ pub enum PeerFrame {
     /// may retry it. It retries a publication only if the receiver responded that it isn't the owner.
     #[serde(rename = "Ask")]
     Query {
-        /// The request number.
+        /// Chosen by the requester. The `Response` or the `NotOwner` repeats it.
         number: u64,
-        /// The channel's slot.
+        /// The slot of `channel`, or of the values or the export in `query`. The receiver should own it.
         slot: Slot,
         /// The highest epoch of the slot that the requester promised.
         epoch: Epoch,
-        /// The channel.
+        /// Ignored by queries on values and by exports.
         channel: Channel,
         /// The requester's configuration of the channel.
         options: ChannelOptions,
-        /// The query.
+        /// It determines the kind of [`Response`].
         query: Query,
     },
     /// A client has left a channel.
     Unsubscribe {
-        /// The channel's slot.
+        /// The slot that `channel` hashes to. The receiver should own it.
         slot: Slot,
-        /// The channel.
+        /// The channel that the client has left.
         channel: Channel,
-        /// The client.
+        /// The connection that the owner removes from the channel's presence.
         client: ClientId,
         /// Whether the client was the requester's last subscriber. If so, the requester withdraws its interest in the
         /// channel.
@@ -124,72 +124,72 @@ pub enum PeerFrame {
     /// The sender's complete interest in one span of a slot. It replaces the interest that the receiver has stored for
     /// that span.
     Interest {
-        /// The interest.
+        /// Only the channels and clients within `span`.
         interest: SlotInterest,
-        /// The span.
+        /// The range to replace. A large interest needs several frames.
         span: InterestSpan,
     },
 
     // To a requester, on the data lane unless a comment says otherwise.
-    /// The outcome of an operation.
+    /// The response to an `Operation`.
     Result {
-        /// The slot.
+        /// The [`Operation::slot`].
         slot: Slot,
-        /// The operation's number.
+        /// The [`Operation::number`].
         number: u64,
-        /// The outcome.
+        /// Whether the operation was applied, or what the requester must do next.
         outcome: Outcome,
     },
     /// The response to a [`PeerFrame::Query`]. Large responses to reads use the bulk lane.
     #[serde(rename = "Answer")]
     Response {
-        /// The request number.
+        /// The number of the `Query`.
         number: u64,
-        /// The response.
+        /// The variant that belongs to the query, or [`Response::Failed`].
         response: Response,
     },
     /// The receiver of a [`PeerFrame::Query`] doesn't own the slot.
     NotOwner {
-        /// The request number.
+        /// The number of the `Query`.
         number: u64,
         /// The owner in the view of the responding node.
         owner: Option<Incarnation>,
     },
-    /// A publication of a stream.
+    /// A committed publication, for a node with subscribers of its channel.
     Deliver {
-        /// The channel's slot.
+        /// The slot that `channel` hashes to.
         slot: Slot,
-        /// The channel.
+        /// The channel whose stream has the publication.
         channel: Channel,
         /// The preceding position; `None` if that is the previous offset of the same epoch.
         previous: Option<Position>,
-        /// The publication.
+        /// The receiver delivers it only if it continues the position of its subscribers.
         publication: Publication,
     },
     /// A publication to an ephemeral channel.
     Ephemeral {
-        /// The channel's slot.
+        /// The slot that `channel` hashes to.
         slot: Slot,
-        /// The channel.
+        /// The channel whose subscribers get the message.
         channel: Channel,
-        /// The message.
+        /// It has no position, so the receiver can't detect its loss.
         #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
     },
     /// A client has joined or left a channel.
     Presence {
-        /// The channel's slot.
+        /// The slot that `channel` hashes to.
         slot: Slot,
-        /// The channel.
+        /// The channel whose subscribers are notified.
         channel: Channel,
-        /// The client.
+        /// The client that has joined or left, as other clients see it.
         info: ClientInfo,
         /// Whether the client has joined.
         joined: bool,
     },
     /// The subscriptions or the status of a user have changed: the requester must fetch them.
     UserChanged {
-        /// The user's slot.
+        /// The slot that `channel` hashes to.
         slot: Slot,
         /// The user's inbox or status channel.
         channel: Channel,
@@ -197,9 +197,9 @@ pub enum PeerFrame {
     /// The stream that the requester follows can't be continued.
     #[serde(rename = "Lost")]
     StreamLost {
-        /// The channel's slot.
+        /// The slot that `channel` hashes to.
         slot: Slot,
-        /// The channel.
+        /// The channel whose subscribers must resubscribe.
         channel: Channel,
     },
     /// The response to a `Digest`, for the slots that the sender owns.
@@ -307,7 +307,7 @@ pub enum PeerFrame {
     /// Asks whether the sender's epochs are still the highest that the receiver has promised (control lane).
     #[serde(rename = "Confirm")]
     LeaseRequest {
-        /// The request number.
+        /// Chosen by the owner. The `LeaseGrant` repeats it.
         number: u64,
         /// The slots, with the terms of the sender's epochs.
         slots: Vec<SlotTerm>,
@@ -315,7 +315,7 @@ pub enum PeerFrame {
     /// The response to `LeaseRequest`: these epochs are still the highest. `Fenced` lists the others (control lane).
     #[serde(rename = "Confirmed")]
     LeaseGrant {
-        /// The request number.
+        /// The number of the `LeaseRequest`.
         number: u64,
         /// The slots, with the terms from the request.
         slots: Vec<SlotTerm>,
@@ -328,12 +328,12 @@ pub enum PeerFrame {
     // Status.
     /// Requests the receiver's status report (control lane).
     Inspect {
-        /// The request number.
+        /// Chosen by the sender. The `Inspected` repeats it.
         number: u64,
     },
     /// The response to `Inspect` (control lane).
     Inspected {
-        /// The request number.
+        /// The number of the `Inspect` or the `AdminQuery`.
         number: u64,
         /// The report, as JSON.
         report: Bytes,
@@ -344,9 +344,9 @@ pub enum PeerFrame {
     /// lane).
     #[serde(rename = "Heed")]
     WaitApplied {
-        /// The request number.
+        /// Chosen by the sender, and the same in each retry. The `Applied` repeats it.
         number: u64,
-        /// The user's inbox.
+        /// The inbox name identifies the user.
         user: Channel,
         /// The channel that the user was subscribed to or unsubscribed from.
         channel: Channel,
@@ -354,15 +354,15 @@ pub enum PeerFrame {
     /// The response to `WaitApplied`: the record is applied (data lane).
     #[serde(rename = "Heeded")]
     Applied {
-        /// The request number.
+        /// The number of the `WaitApplied`.
         number: u64,
     },
     /// Forwards commands that a client sent to a node other than the one that has its connection (data lane).
     #[serde(rename = "Carry")]
     ForwardCommands {
-        /// The request number.
+        /// Chosen by the sender. The `CommandsForwarded` repeats it.
         number: u64,
-        /// The connection.
+        /// A connection of the receiver, which executes the commands.
         client: ClientId,
         /// The secret that the client received in the connect reply.
         session: ClientId,
@@ -372,7 +372,7 @@ pub enum PeerFrame {
     /// The response to `ForwardCommands` (data lane).
     #[serde(rename = "Carried")]
     CommandsForwarded {
-        /// The request number.
+        /// The number of the `ForwardCommands`.
         number: u64,
         /// Whether the node has the connection and accepted the commands.
         accepted: bool,
@@ -380,15 +380,15 @@ pub enum PeerFrame {
     /// Asks the receiver to act on its connections, or to report on them (data lane).
     #[serde(rename = "Order")]
     ControlCommand {
-        /// The request number.
+        /// Chosen by the sender. The receiver recognises a retry by it, and the `ControlResult` repeats it.
         number: u64,
-        /// The control command.
+        /// It determines the kind of [`ControlResult`].
         command: Arc<ControlCommand>,
     },
     /// The response to a control command that was executed (data lane).
     #[serde(rename = "Ordered")]
     ControlResult {
-        /// The request number.
+        /// The number of the `ControlCommand`.
         number: u64,
         /// The matching connections or channels.
         result: ControlResult,
@@ -403,7 +403,7 @@ pub enum PeerFrame {
     /// A query from an operator who inspects the cluster. The response is an `Inspected` (control lane).
     #[serde(rename = "Question")]
     AdminQuery {
-        /// The request number.
+        /// Chosen by the sender. The `Inspected` repeats it.
         number: u64,
         /// The query in JSON. A node that doesn't know it responds with `null`.
         query: Bytes,
@@ -447,7 +447,7 @@ pub enum PeerFrame {
     Register {
         /// The highest number that the sender has assigned to a change of sets.
         number: u64,
-        /// The sets.
+        /// Each set once, with the slots that have it.
         sets: Vec<Registration>,
     },
     /// The response to `Register` (control lane).
@@ -467,7 +467,7 @@ impl PeerFrame {
         rmp_serde::encode::write(bytes, self)
     }
 
-    /// Decodes a frame.
+    /// Decodes untrusted bytes that [`Self::encode`] wrote on another node.
     #[inline(never)]
     pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
         msgpack::decode(bytes)

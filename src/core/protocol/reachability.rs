@@ -8,14 +8,14 @@ use super::ids::{Incarnation, NodeId};
 pub struct DialTarget {
     /// The node at this address; unknown for seeds and for unreachable members.
     pub id: Option<NodeId>,
-    /// The address.
+    /// The address of the peer's QUIC endpoint.
     pub address: SocketAddr,
 }
 
 /// The result of probing a peer's port, after its liveness connection was closed or when a new one was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeResult {
-    /// The peer.
+    /// The incarnation that was expected at the port.
     pub node: NodeId,
     /// The state of the peer's port.
     pub port: PortStatus,

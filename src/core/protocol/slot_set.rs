@@ -10,7 +10,7 @@ const WORD_BITS: usize = u64::BITS as usize;
 /// Enough for every `u16`.
 const INDEX_WORDS: usize = (1 << u16::BITS) / WORD_BITS / WORD_BITS;
 
-/// A set of slots.
+/// A set of slots that iterates in ascending order.
 #[derive(Default)]
 pub struct SlotSet {
     /// One bit for each slot.
@@ -20,7 +20,7 @@ pub struct SlotSet {
 }
 
 impl SlotSet {
-    /// Adds a slot.
+    /// Adds a slot. The bitmap grows up to the highest slot that was ever added.
     pub fn insert(&mut self, slot: Slot) {
         let word = slot.index() / WORD_BITS;
         if word >= self.words.len() {
@@ -30,7 +30,7 @@ impl SlotSet {
         self.index[word / WORD_BITS] |= bit(word);
     }
 
-    /// Removes a slot.
+    /// Removes a slot if the set has it.
     pub fn remove(&mut self, slot: Slot) {
         let word = slot.index() / WORD_BITS;
         let Some(bits) = self.words.get_mut(word) else { return };

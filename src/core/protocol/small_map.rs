@@ -85,7 +85,7 @@ impl<K, V, const INLINE: usize> SmallMap<K, V, INLINE> {
 }
 
 impl<K: Ord, V, const INLINE: usize> SmallMap<K, V, INLINE> {
-    /// The value of a key.
+    /// The value of a key. The key may be given in a borrowed form.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,

@@ -27,7 +27,7 @@ pub const USER_SUBSCRIPTIONS_MAX: usize = 100;
 /// have the same stamp, so every node can order them without a clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The owner's epoch.
+    /// Stamps are ordered by epoch first, and then by index.
     pub epoch: Epoch,
     /// The owner's index of the change.
     pub index: u64,
@@ -42,14 +42,14 @@ pub enum UserChange {
     Unsubscribe(Channel),
     /// An attribute is set.
     Set {
-        /// The attribute's key.
+        /// Unique among the user's attributes, so an earlier value is replaced.
         key: Arc<str>,
         /// JSON on one line.
         value: Bytes,
     },
     /// An attribute is deleted.
     Delete {
-        /// The attribute's key.
+        /// The attribute that gets a tombstone.
         key: Arc<str>,
     },
     /// The user has a connection. Only the owner makes this change.
@@ -152,9 +152,9 @@ pub enum RecordField {
 /// A change with its stamp.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct StampedChange {
-    /// The stamp of the change.
+    /// Orders the changes of one field: the later one wins.
     pub stamp: Stamp,
-    /// The change.
+    /// It sets or deletes one field of the record.
     pub change: UserChange,
 }
 

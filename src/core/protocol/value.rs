@@ -116,7 +116,7 @@ impl From<ValueState> for StepOutcome {
 /// An optimistic lock: the transaction runs only if a key is unchanged since it was read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueGuard {
-    /// The key.
+    /// The key that was read. It must be in the transaction's slot.
     pub key: ValueKey,
     /// The key's version when it was read.
     pub version: ValueVersion,
@@ -159,9 +159,9 @@ pub enum ValueRequest {
     Run(Transaction),
     /// Append a job to a queue. The reply is [`ValueReply::Queued`].
     Enqueue {
-        /// The queue.
+        /// Its name determines the slot.
         queue: QueueName,
-        /// The job.
+        /// The payload for the worker, which the cluster doesn't interpret.
         job: Bytes,
     },
     /// Lease the first job of a queue that isn't leased. The reply is [`ValueReply::Leased`].
@@ -224,7 +224,7 @@ impl ValueRequest {
 /// A request in the form in which an operation carries it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueOperation {
-    /// The request.
+    /// Shared, so that a retry doesn't copy the values.
     #[serde(deserialize_with = "crate::deserialize::arc")]
     pub request: Arc<ValueRequest>,
     /// Unused. Frames of version 4 have this field.
@@ -277,7 +277,7 @@ impl ValueReply {
 pub struct LeasedJob {
     /// The job's key in its queue.
     pub key: ValueKey,
-    /// The job.
+    /// The payload, as it was enqueued.
     pub bytes: Bytes,
 }
 
@@ -300,7 +300,7 @@ pub enum ValueQuery {
     Read(ValueKey),
     /// List the keys of a slot. The response is [`ValueResponse::Keys`].
     List {
-        /// The slot.
+        /// A scan of the cluster queries each slot in turn.
         slot: Slot,
         /// Only keys of this key space.
         space: KeySpace,
@@ -321,7 +321,7 @@ pub enum ValueQuery {
 }
 
 impl ValueQuery {
-    /// The slot of the query.
+    /// The slot whose owner answers the query, in a cluster with this many slots.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {
             Self::Read(key)
@@ -363,11 +363,11 @@ impl ValueQuery {
 /// The response to a [`ValueQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ValueResponse {
-    /// The state of the key.
+    /// The response to `Read` and `Metadata`.
     State(ValueState),
     /// Keys that have values, in cursor order.
     Keys {
-        /// The keys.
+        /// One page of the keys.
         keys: Vec<ValueKey>,
         /// The cursor of the next page, if there is one.
         next: Option<u32>,

@@ -15,9 +15,9 @@ pub struct Context<'a> {
     pub slots: u16,
     /// The ownership state machine.
     pub ownership: &'a Ownership,
-    /// The current time.
+    /// The time of the event, by this node's clock.
     pub now: Millis,
-    /// Outgoing frames.
+    /// Collects the frames to send, including those to this node.
     pub out: &'a mut Output,
     /// Actions for this node's shards.
     pub actions: &'a mut Vec<Action>,

@@ -19,7 +19,7 @@ pub const REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 2 * BATCH_BYTES;
 /// Requests the entries from a place on. The default is the start of the first slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BackupRequest {
-    /// The slot.
+    /// From 0, and below [`BackupResponse::slots`].
     pub slot: u16,
     /// The place in that slot.
     pub from: Cursor,
@@ -30,7 +30,7 @@ pub struct BackupRequest {
 pub struct BackupResponse {
     /// The cluster's number of slots.
     pub slots: u16,
-    /// The entries.
+    /// The entries from the requested place on, in the order of the backup.
     pub entries: Vec<Entry>,
     /// The slots whose values have changed between two pages.
     pub changed_slots: Vec<u16>,
@@ -41,7 +41,7 @@ pub struct BackupResponse {
 /// Adds entries to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RestoreRequest {
-    /// The id of the backup.
+    /// The `id` in the header of the backup file.
     pub backup: u128,
     /// The entries, in the order of the backup.
     pub writes: Vec<Write>,
@@ -50,7 +50,7 @@ pub struct RestoreRequest {
 /// An entry with its place. Each attempt to restore a backup computes the same places, so nothing is added twice.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Write {
-    /// The entry.
+    /// An entry of the backup file.
     pub entry: Entry,
     /// The number of a job within the backup or of a part within its list, or the new offset of a publication. All
     /// start at 1.
@@ -67,12 +67,12 @@ pub struct RestoreResponse {
     pub skipped: u64,
 }
 
-/// Encodes a body.
+/// Encodes a request or a response as MessagePack, with fields by position.
 pub fn encode(body: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(body).expect("these types can be encoded")
 }
 
-/// Decodes a body.
+/// Decodes an untrusted body, with a limit on nesting.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
     msgpack::decode(bytes)
 }

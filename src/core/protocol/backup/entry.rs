@@ -23,20 +23,20 @@ const OVERHEAD_BYTES: usize = 64;
 /// One piece of a cluster's data. A TTL is the time that remained when the entry was read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Entry {
-    /// A value.
+    /// A string, or a part of a collection.
     Value {
         /// The key, with its key space.
         key: ValueKey,
-        /// The content.
+        /// The whole string, or some members of the collection.
         content: Content,
         /// The TTL; `None` = the value never expires.
         ttl_ms: Option<u64>,
     },
     /// A job, leased or not. The jobs of a queue are in queue order.
     Job {
-        /// The queue.
+        /// The queue that the job waits in.
         queue: QueueName,
-        /// The job.
+        /// The payload, as it was enqueued.
         bytes: Bytes,
     },
     /// A publication. Those of one channel are adjacent, oldest first.
@@ -47,34 +47,34 @@ pub enum Entry {
         history_size: u32,
         /// The stream's `history_ttl`.
         history_ttl_ms: u64,
-        /// The message.
+        /// The message without its position, which a restore assigns again.
         message: Arc<Message>,
-        /// The TTL.
+        /// The remaining time until this publication expires.
         ttl_ms: u64,
     },
-    /// An attribute of a user.
+    /// One attribute in a user's record.
     Attribute {
-        /// The user's inbox.
+        /// The inbox name identifies the user.
         user: Channel,
-        /// The attribute's key.
+        /// Unique among the user's attributes.
         key: Arc<str>,
         /// The attribute's value in JSON.
         value: Bytes,
     },
     /// A subscription that the server API made for a user.
     Subscription {
-        /// The user's inbox.
+        /// The inbox name identifies the user.
         user: Channel,
-        /// The channel.
+        /// The channel to which all of the user's connections are subscribed.
         channel: Channel,
     },
     /// A revocation of a user's tokens.
     Revocation {
-        /// The user's inbox.
+        /// The inbox name identifies the user.
         user: Channel,
-        /// The tokens.
+        /// Which of the user's tokens are refused.
         revoked: TokenRevocation,
-        /// The TTL.
+        /// The remaining time until the revocation expires.
         ttl_ms: u64,
     },
 }
@@ -82,7 +82,7 @@ pub enum Entry {
 /// The content of a value, by its type.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Content {
-    /// A string of bytes.
+    /// The whole value of a key that isn't a collection.
     String(Bytes),
     /// Members of a collection, as [`crate::collection`] defines them. A large collection has several adjacent entries.
     Members(CollectionKind, Vec<Pair>),

@@ -31,7 +31,7 @@ const COMPRESSORS: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "zip"),
 ];
 
-/// Describes a backup.
+/// The first record of a backup file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Header {
     /// Identifies the backup. A later backup has a larger id.
@@ -47,7 +47,7 @@ pub struct Header {
 pub struct Block {
     /// When they were read, in Unix milliseconds. Their TTLs count from then.
     pub read_at_ms: u64,
-    /// The entries.
+    /// In the order in which they must be restored.
     pub entries: Vec<Entry>,
 }
 
@@ -67,7 +67,7 @@ pub enum FileError {
     /// The file is of another kind.
     #[error("not a file that `orbweb backup` has written")]
     NotABackup,
-    /// The file is compressed.
+    /// The file starts with the magic bytes of this compression format.
     #[error("the file is compressed with {0}: decompress it first")]
     Compressed(&'static str),
     /// The file is a tar archive.
@@ -116,7 +116,7 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Appends a block.
+    /// Appends a block as one record. A restore reads the blocks in this order.
     pub fn write(&mut self, block: Block) -> io::Result<()> {
         self.write_record(&Record::Block(block))
     }

@@ -23,7 +23,7 @@ pub const SMALL_SLOT_BYTES: usize = 128 << 10;
 /// Requests one page of a slot's entries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct ExportQuery {
-    /// The slot.
+    /// The query goes to the owner of this slot.
     pub slot: Slot,
     /// Where the page starts.
     pub from: Cursor,
@@ -39,27 +39,27 @@ pub enum Cursor {
     Start,
     /// After a value or a job.
     AfterValue {
-        /// Its key.
+        /// The last key that was exported.
         key: ValueKey,
         /// The fingerprint of the slot's values at that time.
         fingerprint: u64,
     },
     /// After a member of a collection.
     AfterMember {
-        /// The collection's key.
+        /// The collection that was exported in part.
         key: ValueKey,
-        /// The member's name.
+        /// The last of its members that was exported.
         name: Bytes,
         /// The fingerprint of the slot's values at that time.
         fingerprint: u64,
     },
     /// After the record of the user with this inbox.
     AfterUser(Channel),
-    /// After a publication.
+    /// Within the history of a channel.
     AfterPublication {
-        /// Its channel.
+        /// The channel whose stream was exported in part.
         channel: Channel,
-        /// Its offset.
+        /// The offset of its last publication that was exported.
         offset: u64,
         /// The stream's last offset when the export reached it. Without this end, a busy stream might never be finished.
         last: u64,
@@ -69,7 +69,7 @@ pub enum Cursor {
 /// The response to an [`ExportQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ExportPage {
-    /// The entries.
+    /// The entries after the query's cursor, about [`PAGE_BYTES`] at most.
     pub entries: Vec<Entry>,
     /// Where the next page starts; `None` if this one is the last.
     pub next: Option<Cursor>,
@@ -83,9 +83,9 @@ pub struct ExportPage {
 pub enum Restore {
     /// Append a publication, if the stream ends with its predecessor. It triggers no webhook event.
     Publication {
-        /// The message.
+        /// The message from the backup. It gets a position in the stream's current epoch.
         message: Arc<Message>,
-        /// Its remaining TTL.
+        /// Milliseconds until it expires, which can be less than the channel's TTL.
         ttl_ms: u64,
         /// The offset that it must get.
         offset: u64,

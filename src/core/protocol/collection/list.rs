@@ -32,9 +32,9 @@ pub enum End {
 pub enum ListOp {
     /// Adds elements at one end, one by one. The number is the new length.
     Push {
-        /// The end.
+        /// The front for `LPUSH`, and the back for `RPUSH`.
         end: End,
-        /// The elements.
+        /// The last one ends up outermost.
         elements: Vec<Bytes>,
         /// Whether the list must exist.
         if_exists: bool,
@@ -43,11 +43,11 @@ pub enum ListOp {
     Replace(i64, Bytes),
     /// Adds an element next to the first one that equals a pivot. The number is the new length.
     InsertAt {
-        /// The pivot.
+        /// The value of the existing element to look for.
         pivot: Bytes,
-        /// The side of the pivot.
+        /// `Front` inserts before the pivot, and `Back` after it.
         side: End,
-        /// The new element.
+        /// The value to insert.
         element: Bytes,
     },
     /// Removes the elements that a search finds, and counts them.
@@ -61,7 +61,7 @@ pub enum ListOp {
 /// Looks for equal elements of a list.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Search {
-    /// The element.
+    /// An element matches if it has exactly these bytes.
     pub element: Bytes,
     /// Where the search starts.
     pub from: End,

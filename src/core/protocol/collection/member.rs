@@ -38,9 +38,9 @@ impl MemberStamp {
 /// A member that is borrowed from its collection.
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
-    /// The name.
+    /// Unique in its collection: a field of a hash, a member of a set or a sorted set, or a position in a list.
     pub name: &'a [u8],
-    /// The value.
+    /// The value of a field, an element of a list, or an encoded score. Empty in a set.
     pub value: &'a [u8],
     pub(super) stamp: MemberStamp,
     /// The position of a field among the insertions into a small hash.

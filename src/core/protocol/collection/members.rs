@@ -20,9 +20,9 @@ const REMOVAL_STEP_BYTES: usize = PAGE_BYTES / 8;
 /// The parts of each member that a read returns. The other part is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Parts {
-    /// Only names.
+    /// The names, as for `HKEYS`.
     Names,
-    /// Only values.
+    /// The values, as for `HVALS`.
     Values,
     /// Names and values.
     Both,
@@ -46,7 +46,7 @@ impl Parts {
 /// Reads consecutive members.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct RangeRead {
-    /// The members.
+    /// The range to read, before `offset` and `limit` apply.
     pub selection: Selection,
     /// Whether the last member comes first.
     pub reverse: bool,
@@ -85,11 +85,11 @@ pub enum MemberOp {
     },
     /// Returns random members.
     Sample {
-        /// How many.
+        /// The number of members to return. With `distinct`, a small collection returns fewer.
         count: u64,
         /// Whether each member is returned at most once.
         distinct: bool,
-        /// The source of randomness.
+        /// Seeds the choice, because the state machines have no source of randomness.
         seed: u64,
         /// What is returned of each.
         parts: Parts,
@@ -102,7 +102,7 @@ pub enum MemberOp {
     Pop(End, u64),
     /// Removes the selected members, and counts them.
     RemoveRange {
-        /// The members.
+        /// The range to remove.
         selection: Selection,
         /// Whether it may stop early, and leave the rest to another operation.
         in_steps: bool,

@@ -34,7 +34,7 @@ pub enum CollectionOp {
 /// The data that an operation returns besides its number.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Returned {
-    /// Members.
+    /// The name and the value of each member. A part that wasn't requested is empty.
     Members(Vec<Pair>),
     /// The value for each requested name.
     Values(Vec<Option<Bytes>>),

@@ -20,9 +20,9 @@ pub enum Selection {
 }
 
 impl Selection {
-    /// All members.
+    /// From the first rank to the last one.
     pub const ALL: Self = Self::Ranks(0, -1);
-    /// No member.
+    /// An empty range: it ends before it starts.
     pub const NONE: Self = Self::Ranks(1, 0);
 
     /// The ranks of the selected members. With `reverse`, [`Self::Ranks`] count from the last member.

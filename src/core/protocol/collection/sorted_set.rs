@@ -25,7 +25,7 @@ impl Score {
         (!number.is_nan()).then_some(Self(if bits & SIGN == 0 { bits | SIGN } else { !bits }))
     }
 
-    /// The number.
+    /// Decodes the score, which is stored in a form that sorts like the number.
     pub fn get(self) -> f64 {
         f64::from_bits(if self.0 & SIGN == 0 { !self.0 } else { self.0 & !SIGN })
     }
@@ -87,7 +87,7 @@ pub enum SortedSetOp {
     Increment(Bytes, Score, AddOptions),
     /// Returns the score of a member. The number is its rank.
     Rank {
-        /// The member.
+        /// The member to look up.
         name: Bytes,
         /// Whether the highest score has rank 0.
         reverse: bool,

@@ -39,7 +39,7 @@ pub struct SegmentReader<'a> {
 }
 
 impl<'a> SegmentReader<'a> {
-    /// Reads the header.
+    /// Reads the header. Fails if it is missing, or if the format is newer than [`FORMAT`].
     pub fn open(bytes: &'a [u8]) -> Result<Self, SegmentError> {
         let (record, position) = read_record(bytes, 0).map_err(|_| SegmentError::MissingHeader)?;
         match record {

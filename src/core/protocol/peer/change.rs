@@ -18,7 +18,7 @@ pub type Changes = SmallVec<[Arc<Change>; 1]>;
 /// The tail of one slot's replication log, in order.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotTail {
-    /// The slot.
+    /// The slot whose log this is.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
@@ -26,7 +26,7 @@ pub struct SlotTail {
     pub from: u64,
     /// The index of the change before the first of these.
     pub after: u64,
-    /// The changes.
+    /// Consecutive changes, from the index `after + 1` on. There may be none.
     #[serde(deserialize_with = "crate::deserialize::arcs")]
     pub changes: Changes,
     /// Changes up to this index are committed.
@@ -39,7 +39,7 @@ pub struct SlotTail {
 /// Acknowledges the changes of a slot that a node has stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TailAck {
-    /// The slot.
+    /// The [`SlotTail::slot`].
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
@@ -57,7 +57,7 @@ pub struct TailAck {
 /// Asks a node to keep a full replica of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FollowRequest {
-    /// The slot.
+    /// A slot that the sender owns.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
@@ -77,9 +77,9 @@ pub struct FollowRequest {
 pub enum Change {
     /// A publication is appended to a stream.
     Publish {
-        /// The channel.
+        /// The channel whose stream grows.
         channel: Channel,
-        /// The channel's configuration.
+        /// The requester's configuration of the channel, which sets the limits of its history.
         options: ChannelOptions,
         /// The preceding position; `None` if that is the previous offset of the same epoch.
         previous: Option<Position>,
@@ -94,9 +94,9 @@ pub enum Change {
     /// A new, empty stream is created.
     #[serde(rename = "Begin")]
     CreateStream {
-        /// The channel.
+        /// The channel that gets the stream.
         channel: Channel,
-        /// The channel's configuration.
+        /// The requester's configuration of the channel, which sets the limits of its history.
         options: ChannelOptions,
         /// The stream's first epoch.
         epoch: StreamEpoch,
@@ -104,20 +104,20 @@ pub enum Change {
     /// A stream is deleted, because it was empty for a long time.
     #[serde(rename = "Forget")]
     DeleteStream {
-        /// The channel.
+        /// The channel that loses its stream.
         channel: Channel,
         /// The stream's last position.
         position: Position,
     },
     /// A user's record is changed.
     User {
-        /// The user's inbox.
+        /// The inbox name identifies the user.
         user: Channel,
         /// The TTL of the user's record, in milliseconds.
         ttl_ms: u64,
         /// The requester's operation that requested the change; `None` if there is none, or if it is recorded already.
         operation: Option<OperationId>,
-        /// The change.
+        /// The new state of one field. Of two changes of a field, the one with the later stamp wins.
         stamped: StampedChange,
         /// The change range from the owner's last tracked change to this one, if this one is new and
         /// [`is_tracked`](crate::user::UserChange::is_tracked) (version 5).
@@ -127,7 +127,7 @@ pub enum Change {
     /// The owner purges the tombstones of a user's record, up to a stamp.
     #[serde(rename = "ForgetUser")]
     PurgeUserTombstones {
-        /// The user's inbox.
+        /// The inbox name identifies the user.
         user: Channel,
         /// The stamp of the last purged tombstone.
         up_to: Stamp,
@@ -136,9 +136,9 @@ pub enum Change {
     // Version 2.
     /// Publications are removed from a channel's history.
     Remove {
-        /// The channel.
+        /// The channel whose history is removed.
         channel: Channel,
-        /// The publications.
+        /// Up to where each epoch is removed. Later publications stay.
         removal: Removal,
         /// The operation that requested the removal.
         operation: OperationId,
@@ -156,9 +156,9 @@ pub enum Change {
     /// A publication was delivered but isn't stored. Only its idempotency key is stored.
     #[serde(rename = "Key")]
     IdempotencyKey {
-        /// The channel.
+        /// Keys are unique only within a channel.
         channel: Channel,
-        /// The key.
+        /// The key that the publisher chose. Another publication with it is a duplicate.
         key: Arc<str>,
         /// The operation that used it.
         operation: OperationId,
@@ -182,14 +182,14 @@ pub enum Change {
     /// The owner purges tombstones of a value table that has no version vector.
     #[serde(rename = "ForgetValues")]
     PurgeValueTombstones {
-        /// The keys.
+        /// Each key with the stamp of its tombstone.
         keys: Vec<PurgedKey>,
     },
 
     // Version 5.
     /// The owner continues from the values that it has. Uncommitted changes that it doesn't have are discarded.
     TakeOverValues {
-        /// The owner's epoch.
+        /// The epoch in which the values continue.
         epoch: Epoch,
         /// The fingerprint of the owner's values; 0 if it has none.
         base: u64,
@@ -197,7 +197,7 @@ pub enum Change {
     /// These requesters are gone, so the owner discards its record of their applied operations.
     #[serde(rename = "ForgetGateways")]
     ForgetRequesters {
-        /// The requesters.
+        /// The incarnations that send no more operations.
         requesters: Vec<Incarnation>,
     },
 }

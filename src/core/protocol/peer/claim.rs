@@ -46,7 +46,7 @@ pub struct ClaimOmissions {
 /// A member that a node has seen fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailedMember {
-    /// The member's incarnation.
+    /// The incarnation that has failed. The same node may have restarted since.
     pub node: Incarnation,
     /// Milliseconds since the failure.
     pub ago_ms: u32,

@@ -17,7 +17,7 @@ pub enum ControlCommand {
     Connections {
         /// The user's inbox, or [`Channel::anonymous`].
         user: Channel,
-        /// Selects the connections.
+        /// Which of the user's connections get the action.
         selector: ConnectionSelector,
         /// The action to apply.
         action: ConnectionAction,
@@ -55,18 +55,18 @@ impl ConnectionSelector {
     }
 }
 
-/// An action on a connection.
+/// What a node does to each selected connection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ConnectionAction {
     /// Only count the connection.
     Count,
-    /// Describe the connection.
+    /// Return a description of the connection in JSON, and change nothing.
     Describe,
-    /// Close the connection.
+    /// Disconnect the client.
     Close {
-        /// The close code.
+        /// SDKs don't reconnect after a code from 3500 to 3999.
         code: u16,
-        /// The close reason.
+        /// The text that the client gets with the code.
         reason: Arc<str>,
     },
     /// Unsubscribe the connection from a channel, whether the client or the server subscribed it.
@@ -89,7 +89,7 @@ pub enum ConnectionAction {
 /// A server-side subscription of some connections.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Subscription {
-    /// The channel.
+    /// The channel to subscribe the connections to.
     pub channel: Channel,
     /// The point from which to recover missed publications.
     pub recover: Recover,
@@ -127,7 +127,7 @@ pub enum ControlResult {
     Connections(Vec<Bytes>),
     /// The channels; `None` if there are too many for one response.
     Channels(Option<Vec<ChannelSummary>>),
-    /// The totals of the node.
+    /// The response to [`ControlCommand::Count`].
     Count {
         /// The number of distinct users with connections.
         users: u64,
@@ -143,7 +143,7 @@ pub enum ControlResult {
 /// A channel with subscribers at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChannelSummary {
-    /// The channel.
+    /// A name that matches the pattern of the command.
     pub channel: Channel,
     /// How many connections of the node are subscribed.
     pub clients: u32,

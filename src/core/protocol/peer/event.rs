@@ -58,7 +58,7 @@ pub enum EventDetail {
     Publication {
         /// The publication's original position.
         position: Position,
-        /// The publication.
+        /// The event has its own reference, because the stream may evict the publication first.
         message: Arc<Message>,
     },
 }
@@ -76,7 +76,7 @@ impl EventDetail {
 /// The point up to which the events of one epoch don't need to be sent any more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EventWatermark {
-    /// The epoch.
+    /// The epoch in the stamps of these events.
     pub epoch: Epoch,
     /// The index of the last of these events.
     pub up_to: u64,

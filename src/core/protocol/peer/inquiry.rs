@@ -9,14 +9,14 @@ use crate::time::Millis;
 /// Requests for one slot that have no response yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Inquiry {
-    /// The slot.
+    /// The slot of all listed requests.
     pub slot: Slot,
     /// When the requester sent the inquiry, by its own clock.
     pub sent_at: Millis,
     /// The lane of the reply. It is the slowest lane of the responses, so that the reply arrives after them.
     pub reply_lane: Lane,
-    /// The numbers of operations.
+    /// The [`Operation::number`](super::Operation::number) of each operation.
     pub operations: Vec<u64>,
-    /// The numbers of queries.
+    /// The number in each [`PeerFrame::Query`](super::PeerFrame::Query).
     pub queries: Vec<u64>,
 }

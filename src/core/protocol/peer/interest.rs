@@ -9,7 +9,7 @@ use crate::message::ClientInfo;
 /// A requester's interest in one slot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotInterest {
-    /// The slot.
+    /// The slot that all of `channels` hash to.
     pub slot: Slot,
     /// The slot's channels that have subscribers at the requester.
     pub channels: Vec<ChannelInterest>,
@@ -28,7 +28,7 @@ impl SlotInterest {
 /// present in it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InterestBound {
-    /// The channel.
+    /// Bounds are ordered by channel first, and then by client.
     pub channel: Channel,
     /// The client; `None` for the channel itself.
     pub client: Option<ClientId>,
@@ -57,7 +57,7 @@ impl InterestSpan {
 /// A requester's interest in one channel.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ChannelInterest {
-    /// The channel.
+    /// The owner sends this channel's deliveries to the requester.
     pub channel: Channel,
     /// The requester's configuration of the channel.
     pub options: ChannelOptions,

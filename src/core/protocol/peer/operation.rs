@@ -15,7 +15,7 @@ use crate::value::{ValueOperation, ValueReply};
 /// An operation on a slot, numbered by the requester that sends it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Operation {
-    /// The slot.
+    /// The slot to change. A requester numbers the operations of each slot separately.
     pub slot: Slot,
     /// The highest epoch of the slot that the sender promised.
     pub epoch: Epoch,
@@ -27,7 +27,7 @@ pub struct Operation {
     pub channel: Channel,
     /// The sender's configuration of the channel.
     pub options: ChannelOptions,
-    /// The change.
+    /// It determines the kind of [`Outcome`].
     pub body: OperationBody,
 }
 
@@ -36,7 +36,7 @@ pub struct Operation {
 pub enum OperationBody {
     /// Publish to the channel.
     Publish {
-        /// The message.
+        /// The owner assigns its position.
         #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
         /// The idempotency key. Publications to a channel with the same key are deduplicated.
@@ -53,7 +53,7 @@ pub enum OperationBody {
     /// Deliver a publication to the subscribers of a channel with history, but store only its idempotency key.
     #[serde(rename = "Show")]
     PublishTransient {
-        /// The message.
+        /// It gets no position, so clients can't recover it.
         #[serde(deserialize_with = "crate::deserialize::arc")]
         message: Arc<Message>,
         /// The idempotency key, as for `Publish`.
@@ -89,13 +89,13 @@ impl OperationBody {
     }
 }
 
-/// The outcome of an operation.
+/// The owner's response to an operation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The publication was applied, by this attempt or an earlier one, and is replicated. The position is unknown if
     /// the stream has evicted the publication since.
     Published {
-        /// The publication's position.
+        /// Where the stream has it; `None` if that is unknown.
         position: Option<Position>,
         /// The number of nodes that are known to have stored it, including the owner.
         replicas: u8,

@@ -25,7 +25,7 @@ pub enum Query {
     },
     /// The requester itself is missing the publications after this position.
     Resume(Position),
-    /// Read a stream.
+    /// A range of the channel's history.
     History(HistoryQuery),
     /// The clients that are present.
     Presence,
@@ -92,7 +92,7 @@ pub enum Response {
     Presence(Vec<ClientInfo>),
     /// The response to `PresenceStats`.
     PresenceStats {
-        /// The number of connections.
+        /// The number of connections that are present, on all nodes.
         clients: u64,
         /// The number of distinct users.
         users: u64,
@@ -134,10 +134,10 @@ pub struct Subscribed {
     pub user: UserState,
 }
 
-/// An attribute of a user.
+/// One attribute in a user's record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Attribute {
-    /// The attribute's key.
+    /// Unique among the user's attributes.
     pub key: Arc<str>,
     /// The attribute's value in JSON.
     pub value: Bytes,

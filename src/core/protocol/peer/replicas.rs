@@ -39,9 +39,9 @@ pub struct Registration {
 /// The latest replica set that a node knows for some slots of a claim.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KnownReplicaSet {
-    /// The set.
+    /// The claimant looks for the latest values on the nodes of this set.
     pub set: Arc<ReplicaSet>,
-    /// The slots.
+    /// The claimed slots that have this set.
     pub slots: Vec<SlotRange>,
     /// Whether the node received this set, or an earlier one, directly from the owner that chose it. If not, the node
     /// may have lost a later one.

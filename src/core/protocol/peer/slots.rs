@@ -7,9 +7,9 @@ use crate::ids::{Epoch, Position, Slot};
 /// An inclusive range of slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SlotRange {
-    /// The lowest slot.
+    /// The lowest slot that the range includes.
     pub first: Slot,
-    /// The highest slot.
+    /// The highest slot that the range includes. It equals `first` in a range of one slot.
     pub last: Slot,
 }
 
@@ -28,7 +28,7 @@ impl SlotRange {
 /// Slots that one node owns or claims under the same term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RangeTerm {
-    /// The slots.
+    /// Consecutive slots share one entry, which keeps frames small.
     pub slots: SlotRange,
     /// The term of the node's epoch in each of them.
     pub term: u64,
@@ -37,7 +37,7 @@ pub struct RangeTerm {
 /// A slot, and a term in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotTerm {
-    /// The slot.
+    /// A slot that the sender of the `LeaseRequest` owns.
     pub slot: Slot,
     /// The term of an owner's epoch.
     pub term: u64,
@@ -46,25 +46,25 @@ pub struct SlotTerm {
 /// A slot, and the epoch that a node has promised for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotEpoch {
-    /// The slot.
+    /// A slot for which the receiver's epoch is superseded.
     pub slot: Slot,
-    /// The epoch.
+    /// The highest epoch that the sender has promised for it.
     pub epoch: Epoch,
 }
 
 /// A fingerprint of a node's data or interest for a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct SlotDigest {
-    /// The slot.
+    /// The slot whose data or interest was hashed.
     pub slot: Slot,
-    /// The fingerprint.
+    /// Equal on two nodes if they have the same data or interest.
     pub digest: u64,
 }
 
 /// The result of an owner comparing a requester's interest in a slot with its own record of that interest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotComparison {
-    /// The slot.
+    /// A slot from the requester's `Digest`, unless the result is unsolicited.
     pub slot: Slot,
     /// Whether the interest is equal.
     pub equal: bool,
@@ -76,7 +76,7 @@ pub struct SlotComparison {
 /// An owner's response to a node that reported its replica of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AckedOrphan {
-    /// The slot.
+    /// A slot from the node's `OrphanReport`.
     pub slot: Slot,
     /// The fingerprint of the replica, as the node reported it.
     pub digest: u64,
@@ -87,7 +87,7 @@ pub struct AckedOrphan {
 /// Acknowledges that a follower has the full replica that the slot's owner requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FollowAck {
-    /// The slot.
+    /// The [`FollowRequest::slot`](super::FollowRequest::slot).
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,
@@ -98,16 +98,16 @@ pub struct FollowAck {
 /// The last positions of the streams that a node has in a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotPositions {
-    /// The slot.
+    /// The slot to pull.
     pub slot: Slot,
-    /// The slot's streams.
+    /// The streams that the node has already, so that it needs only what follows.
     pub streams: Vec<LastPosition>,
 }
 
 /// The last position that a node has of a stream.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LastPosition {
-    /// The channel.
+    /// The channel name identifies the stream.
     pub channel: Channel,
     /// The position of the last publication.
     pub position: Position,

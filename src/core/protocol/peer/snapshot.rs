@@ -14,19 +14,19 @@ use crate::user::{Stamp, StampedChange};
 /// A snapshot of a node's data for one slot, or one part of such a snapshot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SlotSnapshot {
-    /// The slot.
+    /// The slot that all of this data belongs to.
     pub slot: Slot,
     /// For each requester, the first and the last id of each contiguous range of applied operations. Released versions
     /// send and use only the last one.
     pub applied: Vec<OperationId>,
-    /// The slot's streams.
+    /// The histories of channels. A long one continues in the next part.
     pub streams: Vec<StreamSnapshot>,
     /// Detached publications, which aren't on their channel's branch: their predecessor is missing, or their branch has
     /// diverged.
     pub detached: Vec<DetachedSnapshot>,
     /// The idempotency keys that were used.
     pub keys: Vec<KeySnapshot>,
-    /// Records of users.
+    /// The records of the users whose inboxes are in the slot.
     pub users: Vec<UserSnapshot>,
     /// Data that few slots have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,7 +45,7 @@ impl SlotSnapshot {
 pub struct SnapshotExtensions {
     /// The publications that were removed from histories.
     pub removed: Vec<RemovalSnapshot>,
-    /// Webhook events.
+    /// The webhook events that the backend hasn't acknowledged, and how far it has.
     #[serde(default)]
     pub events: Option<EventsSnapshot>,
     /// Values and jobs (version 4).
@@ -89,7 +89,7 @@ pub enum RecordsPart {
 pub struct ChangeRange {
     /// The term of the owner's epoch.
     pub term: u64,
-    /// A hash of the owner.
+    /// A hash of the epoch's owner, from [`Epoch::compact`].
     pub owner: u64,
     /// The range starts after this index.
     pub after: u64,
@@ -123,9 +123,9 @@ impl SnapshotExtensions {
 /// The publications that were removed from the history of a channel.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct RemovalSnapshot {
-    /// The channel.
+    /// The channel whose history was removed.
     pub channel: Channel,
-    /// The publications.
+    /// Up to where each epoch is removed, so that a merge doesn't bring the publications back.
     pub removal: Removal,
 }
 
@@ -141,18 +141,18 @@ pub struct Removal {
 /// A snapshot of a user's record, or of a part of it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct UserSnapshot {
-    /// The user's inbox.
+    /// The inbox name identifies the user.
     pub user: Channel,
     /// The TTL of the record, in milliseconds.
     pub ttl_ms: u64,
-    /// The record's fields.
+    /// The last change of each field, including tombstones.
     pub fields: Vec<FieldSnapshot>,
 }
 
 /// The last change of a field of a record.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct FieldSnapshot {
-    /// The change.
+    /// Of two changes of a field, the one with the later stamp wins.
     pub stamped: StampedChange,
     /// Whether it is committed.
     pub committed: bool,
@@ -163,9 +163,9 @@ pub struct FieldSnapshot {
 /// A detached publication with its channel.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct DetachedSnapshot {
-    /// The channel.
+    /// The channel to which it was published.
     pub channel: Channel,
-    /// The publication.
+    /// It waits until it can be attached to that channel's stream.
     pub publication: DetachedPublication,
 }
 
@@ -176,16 +176,16 @@ pub struct DetachedPublication {
     pub options: ChannelOptions,
     /// The preceding position on its own branch.
     pub previous: Position,
-    /// The publication.
+    /// The publication, with the operation that created it and its remaining TTL.
     pub entry: EntrySnapshot,
 }
 
 /// An idempotency key that was used.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct KeySnapshot {
-    /// The channel.
+    /// Keys are unique only within a channel.
     pub channel: Channel,
-    /// The key.
+    /// The key that the publisher chose. Another publication with it is a duplicate.
     pub key: Arc<str>,
     /// An operation that used it. A key with several operations is sent once for each.
     pub operation: OperationId,
@@ -199,7 +199,7 @@ pub struct KeySnapshot {
 /// A snapshot of a stream, or of its tail.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StreamSnapshot {
-    /// The channel.
+    /// The channel name identifies the stream.
     pub channel: Channel,
     /// The channel's configuration as of the last publication.
     pub options: ChannelOptions,
@@ -239,10 +239,10 @@ pub struct ForksSnapshot {
     pub merged: Vec<MergedEpoch>,
 }
 
-/// An epoch of a fork.
+/// An epoch that isn't on the stream's own branch. Clients may still have positions in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForkEpoch {
-    /// The epoch.
+    /// The epoch as clients have it in their positions.
     pub epoch: StreamEpoch,
     /// Where the epoch starts.
     pub start: ForkStart,
@@ -251,7 +251,7 @@ pub struct ForkEpoch {
 /// The position that a publication had on a fork.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForkPosition {
-    /// The position.
+    /// A client that was on the fork may resume from this position.
     pub position: Position,
     /// The operation that created the publication.
     pub operation: OperationId,
@@ -270,9 +270,9 @@ pub struct ForkGap {
 /// An epoch whose publications were merged up to an offset: they are in the stream, or were reported as lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MergedEpoch {
-    /// The epoch.
+    /// An epoch of a fork.
     pub epoch: StreamEpoch,
-    /// The offset.
+    /// The last merged offset in that epoch.
     pub up_to: u64,
 }
 
@@ -288,7 +288,7 @@ pub struct ForkStart {
 /// An epoch of a stream and its first offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochStart {
-    /// The epoch.
+    /// It lasts until the first offset of the stream's next epoch.
     pub epoch: StreamEpoch,
     /// The epoch's first offset.
     pub first: u64,
@@ -297,7 +297,7 @@ pub struct EpochStart {
 /// A publication with its operation and its remaining TTL.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct EntrySnapshot {
-    /// The publication.
+    /// The message with its position.
     pub publication: Publication,
     /// The operation that created the publication.
     pub operation: OperationId,

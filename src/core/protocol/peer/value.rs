@@ -15,7 +15,7 @@ use crate::value::{STEP_OVERHEAD_BYTES, StoredValue, ValueKey, ValueReply};
 /// The last change of a key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ValueSnapshot {
-    /// The key.
+    /// The key of a value or of a job.
     pub key: ValueKey,
     /// The stamp of the change. Of two changes of a key, the later one wins.
     pub stamp: Stamp,
@@ -46,7 +46,7 @@ impl ValueSnapshot {
 pub enum ValueDelta {
     /// Appends to a value, and sets its TTL.
     Update {
-        /// The key.
+        /// The key whose current value is changed.
         key: ValueKey,
         /// The bytes to append, if any.
         appended: Bytes,
@@ -58,7 +58,7 @@ pub enum ValueDelta {
     /// Removes a value that has expired or is evicted. Unlike a deletion, it doesn't override a write on the other side
     /// of a partition: its tombstone has the stamp of the value.
     Remove {
-        /// The key.
+        /// The key whose current value is removed.
         key: ValueKey,
         /// Whether a tombstone is needed, because unreachable nodes may have an earlier value.
         needs_tombstone: bool,
@@ -66,9 +66,9 @@ pub enum ValueDelta {
     /// Changes the members of a collection, and sets its TTL. If no member is left, the key is removed without a
     /// tombstone: it doesn't override the members that the other side of a partition has added.
     Members {
-        /// The key.
+        /// The key that has the collection afterwards.
         key: ValueKey,
-        /// The type.
+        /// The type of the collection, which is needed if the change creates it.
         kind: CollectionKind,
         /// The members that the changes apply to.
         base: MemberBase,
@@ -93,7 +93,7 @@ pub enum MemberBase {
 }
 
 impl ValueDelta {
-    /// The key.
+    /// The key that the delta changes.
     pub fn key(&self) -> &ValueKey {
         let (Self::Update { key, .. } | Self::Remove { key, .. } | Self::Members { key, .. }) =
             self;
@@ -116,7 +116,7 @@ impl ValueDelta {
 /// An operation on values that was applied, with its reply.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReplySnapshot {
-    /// The operation.
+    /// A retry of this operation gets the reply, and doesn't run again.
     pub operation: OperationId,
     /// The reply; `None` if it is uncertain whether the operation took effect.
     pub reply: Option<ValueReply>,
@@ -162,7 +162,7 @@ impl ValuesSnapshot {
 /// An old tombstone to purge from a value table without a [`ValueHistory`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PurgedKey {
-    /// The key.
+    /// The key whose value was deleted or has expired.
     pub key: ValueKey,
     /// The stamp of the key's last change.
     pub stamp: Stamp,
@@ -193,7 +193,7 @@ pub struct HistoryOrigin {
 /// The changes of one epoch that a table has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EpochChanges {
-    /// The term of the epoch.
+    /// The term of the epoch. With `owner`, it is the result of [`Epoch::compact`].
     pub term: u64,
     /// A hash of the epoch's owner.
     pub owner: u64,

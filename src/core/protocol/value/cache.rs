@@ -6,7 +6,7 @@ use super::{KeySpace, ValueKey};
 /// Declares the keys of a database that start with a prefix to be a cache.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CacheRule {
-    /// The number of the database.
+    /// The Redis database, as in `SELECT`.
     pub database: u8,
     /// The prefix; empty = all keys.
     pub prefix: Bytes,

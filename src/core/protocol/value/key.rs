@@ -99,17 +99,17 @@ impl ValueKey {
         Self { group, ..self }
     }
 
-    /// The group.
+    /// The key group that determines the slot; `None` if the name does.
     pub fn group(&self) -> Option<GroupId> {
         self.group
     }
 
-    /// The key space.
+    /// Keys with the same name are different keys in different key spaces.
     pub fn space(&self) -> KeySpace {
         self.space
     }
 
-    /// The bytes of the key.
+    /// The key as the application wrote it. It needn't be UTF-8.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -205,7 +205,7 @@ impl QueueName {
         Self::try_from(Bytes::copy_from_slice(name))
     }
 
-    /// The bytes of the name.
+    /// The name as the application wrote it. It needn't be UTF-8.
     pub fn name(&self) -> &Bytes {
         &self.0
     }

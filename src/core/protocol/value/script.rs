@@ -11,7 +11,7 @@ use crate::message::OperationId;
 /// A request to run a script.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScriptRequest {
-    /// A key of the slot.
+    /// Any key of the script. It determines the slot, and so the node that runs the script.
     pub key: ValueKey,
     /// The script and its arguments, in the format of the frontend that runs it.
     pub code: Bytes,
@@ -28,7 +28,7 @@ pub struct ScriptJob {
     pub code: Bytes,
 }
 
-/// The effects of a script.
+/// What a script would change, and its reply. The owner applies the changes afterwards.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScriptResult {
     /// Its writes, with a guard for each key that it has read.

@@ -15,7 +15,7 @@ use crate::collection::{
 /// A value with its TTL.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StoredValue {
-    /// The content of a string.
+    /// The content of a string; empty for a collection.
     pub bytes: Bytes,
     /// Milliseconds until the value expires; `None` = never.
     pub ttl_ms: Option<u64>,
@@ -25,12 +25,12 @@ pub struct StoredValue {
 }
 
 impl StoredValue {
-    /// Creates a string.
+    /// A value that isn't a collection. It never expires if `ttl_ms` is `None`.
     pub fn string(bytes: Bytes, ttl_ms: Option<u64>) -> Self {
         Self { bytes, ttl_ms, collection: None }
     }
 
-    /// Creates a collection.
+    /// A hash, a set, a list or a sorted set. It never expires if `ttl_ms` is `None`.
     pub fn collection(collection: impl Into<Arc<Collection>>, ttl_ms: Option<u64>) -> Self {
         Self { bytes: Bytes::new(), ttl_ms, collection: Some(collection.into()) }
     }
@@ -40,7 +40,7 @@ impl StoredValue {
         self.collection.as_deref().map(Collection::kind)
     }
 
-    /// The name of the type.
+    /// The name that Redis's `TYPE` returns.
     pub fn type_name(&self) -> &'static str {
         self.kind().map_or("string", CollectionKind::name)
     }
@@ -70,7 +70,7 @@ pub enum Ttl {
     Ms(u64),
 }
 
-/// The precondition of a step.
+/// What must hold for a step to change its key. Otherwise the step is skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Condition {
     /// The step is unconditional.
@@ -98,9 +98,9 @@ pub enum ValueEdit {
     /// No change: the step only reads.
     #[serde(rename = "Nothing")]
     ReadOnly,
-    /// Replace the value.
+    /// Create the value, or replace it with a string.
     Set(Bytes, Ttl),
-    /// Remove the value.
+    /// Remove the value, of whichever type it is.
     Delete,
     /// Set the TTL, if the value exists.
     #[serde(rename = "End")]
@@ -150,11 +150,11 @@ impl ValueEdit {
 /// A conditional change of one value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueStep {
-    /// The key.
+    /// The only key that the step changes.
     pub key: ValueKey,
     /// The change is made only if this condition is met. Operations on collections have none.
     pub condition: Condition,
-    /// The change.
+    /// What the step does if the condition is met.
     pub edit: ValueEdit,
     /// Whether the outcome includes the bytes of the previous value.
     pub return_previous: bool,
@@ -182,10 +182,10 @@ pub enum StepStatus {
     OutOfRange,
 }
 
-/// The outcome of a step.
+/// What one step returns to the requester.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StepOutcome {
-    /// The status.
+    /// Whether the change was made, or why not.
     pub status: StepStatus,
     /// The value before the step. Its bytes are omitted unless [`ValueStep::return_previous`] is set.
     pub previous: Option<StoredValue>,
@@ -246,7 +246,7 @@ impl ValueStep {
         Self { key, condition: Condition::Always, edit, return_previous: false }
     }
 
-    /// Sets the condition.
+    /// Makes the step conditional. It replaces an earlier condition.
     #[must_use]
     pub fn only_if(self, condition: Condition) -> Self {
         Self { condition, ..self }

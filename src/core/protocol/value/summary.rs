@@ -9,7 +9,7 @@ use super::KeySpace;
 use crate::collection::CollectionKind;
 use crate::ids::Slot;
 
-/// A number of keys.
+/// How many keys there are, and how many of them expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyCount {
     /// The keys that have a value.
@@ -28,9 +28,9 @@ impl AddAssign for KeyCount {
 /// The collections of one type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CollectionCount {
-    /// The number of keys.
+    /// The number of collections.
     pub keys: u64,
-    /// The number of their members.
+    /// The sum of their lengths.
     pub members: u64,
 }
 
