@@ -1,4 +1,6 @@
-//! Identifiers, messages and frames that all other modules use. The code here only parses, compares and encodes.
+//! The types that all other crates share: identifiers, messages, the frames between nodes, and the formats of disks and
+//! backups. It also has the logic that needs nothing but these types: the collections with their B-tree, the steps on
+//! values, the version vector, channel patterns, and a few containers. Nothing here does I/O or knows a node's state.
 #![forbid(unsafe_code)]
 
 pub mod backend;
