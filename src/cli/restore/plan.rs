@@ -55,8 +55,9 @@ impl Plan {
             } => {
                 let last = self.last_list.take().filter(|(last, ..)| last == key);
                 let (part, previous) = last.map_or((1, 0), |(_, part, it)| (part + 1, it));
-                self.last_list =
-                    elements.last().map(|it| (key.clone(), part, element_fingerprint(it)));
+                self.last_list = elements.last().map(|(position, value)| {
+                    (key.clone(), part, element_fingerprint(position, value))
+                });
                 (part, previous)
             }
             _ => (0, 0),

@@ -7,9 +7,8 @@ use tokio::sync::mpsc;
 
 use orbweb_ownership::parked::PARKED_MAX;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Incarnation;
 
-use orbweb_delivery::event::{Event, Reply};
+use orbweb_delivery::event::{Event, RemoteRequestId, Reply};
 use orbweb_delivery::operations::OPERATIONS_MAX;
 use orbweb_delivery::state_machine::StateMachine;
 
@@ -100,7 +99,7 @@ pub enum ShardMessage {
         /// The channel.
         channel: Channel,
         /// The id to return in the response.
-        remote_id: (Incarnation, u64),
+        remote_id: RemoteRequestId,
     },
 }
 

@@ -43,8 +43,14 @@ pub struct RequestId {
     pub number: u64,
 }
 
-/// Identifies a node's request to this node and its shards: the requesting node, and the number that it assigned.
-pub type RemoteRequestId = (Incarnation, u64);
+/// Identifies a node's request to this node and its shards.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct RemoteRequestId {
+    /// The node that waits for the response.
+    pub node: Incarnation,
+    /// A number that the waiting node assigned to the request, from 1.
+    pub number: u64,
+}
 
 /// An input to the state machine.
 #[derive(Debug)]

@@ -113,6 +113,15 @@ impl Interest {
     }
 }
 
+/// The place of a channel in [`Interests`], from which an iteration continues.
+#[derive(Debug)]
+pub struct InterestCursor {
+    /// Channels are ordered by slot first.
+    pub slot: Slot,
+    /// The last channel that was visited. It may have been removed since.
+    pub channel: Channel,
+}
+
 /// The local interest in all channels, by slot.
 #[derive(Debug, Default)]
 pub struct Interests {
@@ -159,13 +168,13 @@ impl Interests {
     /// Iterates over the channels after `last`, or over all channels.
     pub fn iter_after(
         &self,
-        last: Option<&(Slot, Channel)>,
+        last: Option<&InterestCursor>,
     ) -> impl Iterator<Item = (Slot, &Channel, &Interest)> {
-        let same_slot = last.and_then(|(slot, channel)| {
+        let same_slot = last.and_then(|InterestCursor { slot, channel }| {
             let channels = self.slots.get(slot)?.iter_after(channel);
             Some(channels.map(|(channel, interest)| (*slot, channel, &**interest)))
         });
-        let first = last.map_or(Bound::Unbounded, |(slot, _)| Bound::Excluded(*slot));
+        let first = last.map_or(Bound::Unbounded, |last| Bound::Excluded(last.slot));
         let later_slots = self.slots.range((first, Bound::Unbounded));
         let later_slots = later_slots.flat_map(|(slot, channels)| {
             channels.iter().map(|(channel, interest)| (*slot, channel, &**interest))

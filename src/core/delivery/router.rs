@@ -16,7 +16,7 @@ mod users;
 
 use bytes::Bytes;
 
-use super::event::{DeliveryBody, Request, RequestKind};
+use super::event::{DeliveryBody, RemoteRequestId, Request, RequestKind};
 use super::interest::Interests;
 use super::operations::{Destination, Operations, OperationsToSend};
 use await_applied::ApplyWaits;
@@ -172,13 +172,15 @@ impl Router {
                 }
             }
             PeerFrame::WaitApplied { number, user, channel } => {
-                let (remote_id, interests) = ((from, number), &subscriptions.interests);
+                let remote_id = RemoteRequestId { node: from, number };
+                let interests = &subscriptions.interests;
                 self.apply_waits
                     .handle_await_applied(remote_id, user, channel, interests, queries, context);
             }
             PeerFrame::Applied { number } => self.apply_waits.handle_applied(from, number, context),
             PeerFrame::ControlCommand { number, command } => {
-                let (remote_id, interests) = ((from, number), &subscriptions.interests);
+                let remote_id = RemoteRequestId { node: from, number };
+                let interests = &subscriptions.interests;
                 match &*command {
                     ControlCommand::Connections { user, selector, action } => {
                         self.control

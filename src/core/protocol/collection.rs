@@ -74,7 +74,7 @@ named_enum! {
 
 impl CollectionKind {
     /// Whether an untrusted member is valid in this type.
-    pub fn accepts(self, (name, value): &Pair) -> bool {
+    pub fn accepts(self, name: &[u8], value: &[u8]) -> bool {
         name.len() + value.len() <= TRANSACTION_BYTES_MAX
             && match self {
                 Self::Hash => true,
@@ -254,7 +254,7 @@ impl Collection {
             MemberChange::Put(name, value) => self.put(name, value, stamp),
             MemberChange::Remove(name) => self.remove(name),
             MemberChange::RemoveRange(first, last) if self.kind == CollectionKind::List => {
-                self.members.splice(self.members.ranks_between(first, last), None);
+                self.members.remove_ranks(self.members.ranks_between(first, last));
             }
             MemberChange::RemoveRange(..) => {}
         }
@@ -276,9 +276,9 @@ impl Collection {
                 self.by_score.remove(&[previous.value, name].concat());
             }
             let key = [value, name].concat();
-            self.by_score.splice(self.by_score.locate(&key).0, Some((&key, &[])));
+            self.by_score.replace(self.by_score.locate(&key).0, &key, &[]);
         }
-        self.members.splice(ranks, Some((&key, &[&Member::encode_header(stamp, order), value])));
+        self.members.replace(ranks, &key, &[&Member::encode_header(stamp, order), value]);
     }
 
     fn remove(&mut self, name: &[u8]) {
@@ -286,6 +286,6 @@ impl Collection {
         if self.kind == CollectionKind::SortedSet {
             self.by_score.remove(&[Member::decode(entry, PREFIX_BYTES).value, name].concat());
         }
-        self.members.splice(ranks, None);
+        self.members.remove_ranks(ranks);
     }
 }

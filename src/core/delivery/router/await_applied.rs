@@ -27,7 +27,7 @@ use orbweb_protocol::time::Millis;
 const RETRY_INTERVAL_MS: u64 = 500;
 
 /// The id of a control command that needs no response. Real request numbers start at 1.
-const NO_REQUESTER: RemoteRequestId = (Incarnation(0), 0);
+const NO_REQUESTER: RemoteRequestId = RemoteRequestId { node: Incarnation(0), number: 0 };
 
 /// A server API call that waits for the nodes with connections of the user.
 #[derive(Debug)]
@@ -216,7 +216,7 @@ impl ApplyWaits {
     /// Notifies the coordinator that this node's connections have applied the record.
     fn complete_waiter(&mut self, remote_id: RemoteRequestId, context: &mut Context<'_>) {
         if self.waiters.remove(&remote_id).is_some() {
-            let (to, number) = remote_id;
+            let RemoteRequestId { node: to, number } = remote_id;
             context.out.send(to, Lane::Data, PeerFrame::Applied { number });
         }
     }

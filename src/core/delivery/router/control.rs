@@ -258,7 +258,7 @@ impl ControlCommands {
         if execution.read_only {
             self.executions.remove(&remote_id);
         }
-        let (to, number) = remote_id;
+        let RemoteRequestId { node: to, number } = remote_id;
         context.out.send(to, Lane::Data, PeerFrame::ControlResult { number, result });
     }
 }

@@ -20,7 +20,11 @@ use throttle::ReadThrottle;
 const PRESENCE_ENTRY_COST: usize = 512;
 
 /// The options and the query of a read. Reads of a channel are coalesced if both are equal.
-type ReadKey = (ChannelOptions, Query);
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct ReadKey {
+    options: ChannelOptions,
+    query: Query,
+}
 
 /// The in-flight and queued read queries of each channel.
 #[derive(Debug, Default)]
@@ -90,7 +94,7 @@ impl Reads {
             coalesced.next = None;
         } else if coalesced.in_flight == Some(number) {
             coalesced.in_flight = None;
-            if is_expensive(&key.1) {
+            if is_expensive(&key.query) {
                 reads.throttle.on_response(cost);
             }
         }
@@ -115,7 +119,7 @@ impl Reads {
 
 impl ChannelReads {
     fn enqueue(&mut self, key: ReadKey) {
-        let queue = if is_expensive(&key.1) { &mut self.expensive } else { &mut self.cheap };
+        let queue = if is_expensive(&key.query) { &mut self.expensive } else { &mut self.cheap };
         queue.push_back(key);
     }
 
@@ -153,7 +157,8 @@ impl Reads {
         queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
-        let (channel, key) = (to.channel.clone(), (to.options, query.clone()));
+        let (channel, key) =
+            (to.channel.clone(), ReadKey { options: to.options, query: query.clone() });
         if let Some(number) = self.unsent_query(&channel, &key) {
             if !queries.join(number, request) {
                 context.fail(request, ErrorCode::TooManyRequests);
@@ -184,7 +189,7 @@ impl Reads {
             requests.into_iter().for_each(|request| context.reply(request, reply.clone()));
         }
         let Destination { channel, options, .. } = pending.to;
-        self.finish(&channel, &(options, pending.query), number, cost);
+        self.finish(&channel, &ReadKey { options, query: pending.query }, number, cost);
         self.send(&channel, queries, context);
     }
 

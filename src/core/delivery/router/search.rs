@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 
 use super::Context;
 use crate::event::RemoteRequestId;
-use crate::interest::{Interest, Interests, SEARCH_RESULTS_MAX};
+use crate::interest::{Interest, InterestCursor, Interests, SEARCH_RESULTS_MAX};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Slot;
 use orbweb_protocol::pattern::Pattern;
 use orbweb_protocol::peer::{ChannelSummary, ControlResult, Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
@@ -34,7 +33,7 @@ struct Search {
     remote_id: RemoteRequestId,
     target: SearchTarget,
     /// The last channel scanned.
-    cursor: Option<(Slot, Channel)>,
+    cursor: Option<InterestCursor>,
     started_at: Millis,
 }
 
@@ -103,7 +102,7 @@ impl Searches {
                 ControlResult::Channels(Some(result.unwrap_or_default()))
             }
         };
-        let (to, number) = remote_id;
+        let RemoteRequestId { node: to, number } = remote_id;
         context.out.send(to, Lane::Bulk, PeerFrame::ControlResult { number, result });
     }
 
@@ -139,12 +138,14 @@ impl Searches {
             }
             scanned += 1;
             if scanned == CHANNELS_PER_BATCH {
-                (finished, cursor) = (false, Some((slot, channel.clone())));
+                (finished, cursor) =
+                    (false, Some(InterestCursor { slot, channel: channel.clone() }));
                 break;
             }
         }
         if finished {
-            let ((to, number), (result, lane)) = (search.remote_id, search.target.into_result());
+            let RemoteRequestId { node: to, number } = search.remote_id;
+            let (result, lane) = search.target.into_result();
             return context.out.send(to, lane, PeerFrame::ControlResult { number, result });
         }
         search.cursor = cursor;

@@ -139,7 +139,9 @@ impl Entry {
                 ensure(key.space() != KeySpace::Jobs, "a value has the key of a job")?;
                 let is_valid = match content {
                     Content::String(bytes) => bytes.len() <= VALUE_BYTES_MAX,
-                    Content::Members(kind, members) => members.iter().all(|it| kind.accepts(it)),
+                    Content::Members(kind, members) => {
+                        members.iter().all(|(name, value)| kind.accepts(name, value))
+                    }
                 };
                 ensure(is_valid, "a value is too large, or has a malformed member")?;
                 ensure(*ttl_ms <= Some(VALUE_TTL_MS_MAX), "the TTL of a value is too long")

@@ -9,7 +9,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::Entry;
 use crate::channel::Channel;
 use crate::codes::ErrorCode;
-use crate::collection::Pair;
 use crate::ids::Slot;
 use crate::message::Message;
 use crate::user::UserChange;
@@ -115,6 +114,6 @@ pub fn fingerprint(message: &Message) -> u64 {
 }
 
 /// Distinguishes a restored element of a list from one that was pushed.
-pub fn element_fingerprint((position, value): &Pair) -> u64 {
+pub fn element_fingerprint(position: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64_with_seed(position, 0))
 }

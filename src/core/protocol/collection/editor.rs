@@ -89,7 +89,8 @@ impl<'a> Editor<'a> {
     /// Adds a member, or replaces its `previous` value.
     pub(super) fn put(
         &mut self,
-        (name, value): (Bytes, Bytes),
+        name: Bytes,
+        value: Bytes,
         previous: Option<&[u8]>,
     ) -> Result<(), OpError> {
         self.charge(name.len() + value.len())?;

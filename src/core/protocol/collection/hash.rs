@@ -27,16 +27,16 @@ impl HashOp {
     pub(super) fn run(&self, editor: &mut Editor<'_>) -> OpResult {
         match self {
             Self::Set(pairs) => {
-                for pair in pairs {
-                    let previous = editor.get(&pair.0);
-                    editor.put(pair.clone(), previous.as_deref())?;
+                for (field, value) in pairs {
+                    let previous = editor.get(field);
+                    editor.put(field.clone(), value.clone(), previous.as_deref())?;
                 }
                 Ok((editor.len() - editor.collection.len()) as i64)
             }
             Self::Add(field, operand) => {
                 let previous = editor.get(field);
                 let sum = add_to_integer(previous.as_deref(), *operand).map_err(OpError::Failed)?;
-                editor.put((field.clone(), sum.to_string().into()), previous.as_deref())?;
+                editor.put(field.clone(), sum.to_string().into(), previous.as_deref())?;
                 Ok(sum)
             }
         }

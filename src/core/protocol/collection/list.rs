@@ -115,14 +115,14 @@ impl ListOp {
                         End::Front => position_between(&[], &outermost, writer)?,
                         End::Back => position_between(&outermost, &[], writer)?,
                     };
-                    editor.put((outermost.clone(), element.clone()), None)?;
+                    editor.put(outermost.clone(), element.clone(), None)?;
                 }
             }
             Self::Replace(index, element) => {
                 let index = if *index < 0 { index + list.len() as i64 } else { *index };
                 let previous = usize::try_from(index).ok().and_then(|index| list.at(index));
                 let previous = previous.ok_or(OpError::Failed(StepStatus::OutOfRange))?;
-                editor.put((previous.name_bytes(), element.clone()), Some(previous.value))?;
+                editor.put(previous.name_bytes(), element.clone(), Some(previous.value))?;
             }
             Self::InsertAt { pivot, side, element } => {
                 let search = Search::first(pivot.clone(), End::Front);
@@ -130,8 +130,11 @@ impl ListOp {
                     let index = index + usize::from(*side == End::Back);
                     let [before, after] = [index.checked_sub(1), Some(index)]
                         .map(|index| position_at(index).unwrap_or_default());
-                    editor
-                        .put((position_between(&before, &after, writer)?, element.clone()), None)?;
+                    editor.put(
+                        position_between(&before, &after, writer)?,
+                        element.clone(),
+                        None,
+                    )?;
                 }
             }
             Self::RemoveEqual(search) => {

@@ -153,9 +153,9 @@ impl MemberOp {
                 sample(editor, *count, *seed, *parts);
             }
             Self::Insert(pairs) => {
-                for pair in pairs {
-                    if editor.get(&pair.0).is_none() {
-                        editor.put(pair.clone(), None)?;
+                for (name, value) in pairs {
+                    if editor.get(name).is_none() {
+                        editor.put(name.clone(), value.clone(), None)?;
                     }
                 }
             }

@@ -175,10 +175,14 @@ impl PackedMap {
         Self { nodes }
     }
 
-    /// Replaces the entries with these ranks with a key and the concatenation of its value's parts, or with nothing.
-    /// The key must belong in that place.
-    pub(super) fn splice(&mut self, ranks: Range<usize>, entry: Option<(&[u8], &[&[u8]])>) {
-        self.splice_page(ranks, entry.map(|(key, value)| Page::of_entry(key, value)));
+    /// Replaces the entries with these ranks with a key and the concatenation of its value's parts. The key must belong
+    /// in that place.
+    pub(super) fn replace(&mut self, ranks: Range<usize>, key: &[u8], value: &[&[u8]]) {
+        self.splice_page(ranks, Some(Page::of_entry(key, value)));
+    }
+
+    pub(super) fn remove_ranks(&mut self, ranks: Range<usize>) {
+        self.splice_page(ranks, None);
     }
 
     fn splice_page(&mut self, ranks: Range<usize>, page: Option<Page>) {
@@ -188,7 +192,7 @@ impl PackedMap {
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
-        self.splice(self.locate(key).0, None);
+        self.remove_ranks(self.locate(key).0);
     }
 
     /// Adds the entries of another map, if they all follow the entries of this one.

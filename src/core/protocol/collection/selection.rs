@@ -37,12 +37,12 @@ impl Selection {
                 if reverse { len - end..len - start } else { start..end }
             }
             Self::Scores(min, max) => {
-                between(collection, (min.as_ref(), max.as_ref()), |key, score| {
+                between(collection, min.as_ref(), max.as_ref(), |key, score| {
                     Score::from_bytes(key).cmp(score)
                 })
             }
             Self::Names(min, max) => {
-                between(collection, (min.as_ref(), max.as_ref()), |key, name| {
+                between(collection, min.as_ref(), max.as_ref(), |key, name| {
                     key.get(Score::BYTES..).unwrap_or_default().cmp(name)
                 })
             }
@@ -59,7 +59,8 @@ impl Selection {
 
 fn between<T>(
     collection: &Collection,
-    (min, max): (Bound<&T>, Bound<&T>),
+    min: Bound<&T>,
+    max: Bound<&T>,
     compare: impl Fn(&[u8], &T) -> std::cmp::Ordering,
 ) -> Range<usize> {
     let map = collection.ordered();

@@ -144,7 +144,7 @@ fn set_score(
     score: Score,
 ) -> Result<bool, OpError> {
     if previous != Some(score) {
-        editor.put((name.clone(), score.to_bytes()), previous.map(Score::to_bytes).as_deref())?;
+        editor.put(name.clone(), score.to_bytes(), previous.map(Score::to_bytes).as_deref())?;
     }
     Ok(previous != Some(score))
 }

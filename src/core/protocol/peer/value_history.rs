@@ -41,11 +41,13 @@ impl HistoryOrigin {
 impl ValueHistory {
     /// The index of the last change of an epoch, or 0 if there is none.
     pub fn last(&self, epoch: Epoch) -> u64 {
-        self.last_of(epoch.compact())
+        let (term, owner) = epoch.compact();
+        self.last_of(&EpochChanges { term, owner, last: 0 })
     }
 
-    fn last_of(&self, epoch: (u64, u64)) -> u64 {
-        self.epochs.iter().rev().find(|it| it.epoch() == epoch).map_or(0, |it| it.last)
+    /// The index of this table's last change in the epoch of `other`.
+    fn last_of(&self, other: &EpochChanges) -> u64 {
+        self.epochs.iter().rev().find(|it| it.epoch() == other.epoch()).map_or(0, |it| it.last)
     }
 
     /// Returns the *horizon*: the term before which this history has all changes of `other`. A change may come from any
@@ -90,8 +92,7 @@ impl ValueHistory {
 
     fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
         let horizon = self.horizon_for(other);
-        let is_covered =
-            |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it.epoch());
+        let is_covered = |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it);
         // The other history no longer lists the changes before its horizon, so they can't be compared one by one.
         let term_bound = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
         other.origins.iter().all(|origin| self.has_origin(origin.id))

@@ -3,10 +3,10 @@ use crate::backlog::DropPolicy;
 use orbweb_centrifuge::{Content, PublicationFields, Push, SubscribeResult};
 use orbweb_client::mailbox::SharedDelivery;
 use orbweb_client::traces::SpanKind;
-use orbweb_delivery::event::{DeliveryBody, RequestKind};
+use orbweb_delivery::event::{DeliveryBody, RemoteRequestId, RequestKind};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::DisconnectCode;
-use orbweb_protocol::ids::{Incarnation, Position};
+use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
@@ -154,7 +154,7 @@ impl<S: Socket> Shard<S> {
     fn execute_control_command(
         &mut self,
         inbox: &Channel,
-        request_id: (Incarnation, u64),
+        request_id: RemoteRequestId,
         selection: &ConnectionSelector,
         action: &ConnectionAction,
     ) {

@@ -7,7 +7,8 @@ use tokio::sync::mpsc;
 
 use orbweb_client::mailbox::{ShardMessage, ShardSender, SharedDelivery};
 use orbweb_delivery::event::{
-    Delivery, DeliveryBody, Event, HistoryQuery, Recover, Reply, Request, RequestKind, ShardId,
+    Delivery, DeliveryBody, Event, HistoryQuery, Recover, RemoteRequestId, Reply, Request,
+    RequestKind, ShardId,
 };
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
@@ -164,7 +165,7 @@ impl FakeCore {
         let shards = {
             let mut state = self.state();
             state.control_tx = Some(control_tx);
-            let id = (Incarnation(1), 1);
+            let id = RemoteRequestId { node: Incarnation(1), number: 1 };
             state.deliver(&inbox, DeliveryBody::Control { remote_id: id, selection, action });
             state.shards.len()
         };

@@ -6,7 +6,7 @@ use crate::backup::Cluster;
 use crate::bridge::text::to_message;
 use crate::bridge::{PublishError, is_from_php};
 use orbweb_client::mailbox::{ShardMessage, ShardReceiver};
-use orbweb_delivery::event::{Delivery, DeliveryBody, RequestKind};
+use orbweb_delivery::event::{Delivery, DeliveryBody, RemoteRequestId, RequestKind};
 use orbweb_gateway::ws;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
@@ -109,7 +109,7 @@ impl EventLoop {
     fn execute_control_command(
         &mut self,
         inbox: &Channel,
-        command_id: (Incarnation, u64),
+        command_id: RemoteRequestId,
         selection: &ConnectionSelector,
         action: &ConnectionAction,
     ) {

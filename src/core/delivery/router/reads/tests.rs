@@ -34,7 +34,7 @@ fn read_key(kind: u32) -> ReadKey {
             Query::History(HistoryQuery { limit: limit - 2, since: None, reverse: false, bytes: 1 })
         }
     };
-    (ChannelOptions::default(), query)
+    ReadKey { options: ChannelOptions::default(), query }
 }
 
 /// The `Reads` under test, and the expected state of its queries.

@@ -9,7 +9,7 @@ use crate::msgpack;
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn put(map: &mut PackedMap, key: &[u8], value: &[u8]) {
-    map.splice(map.locate(key).0, Some((key, &[value])));
+    map.replace(map.locate(key).0, key, &[value]);
 }
 
 fn entries<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -47,7 +47,7 @@ proptest! {
                     model.remove(&key[..]);
                 }
                 _ => {
-                    map.splice(map.ranks_between(&key, &last), None);
+                    map.remove_ranks(map.ranks_between(&key, &last));
                     model.retain(|other, _| !(&key[..]..=&last[..]).contains(&&other[..]));
                 }
             }

@@ -64,7 +64,8 @@ impl CollectionPart {
             self.step(MemberOp::Read(RangeRead::new(Selection::Ranks(-1, -1), Parts::Both)));
         let returned = store.read_step(None, &read_last).await?.output.and_then(|it| it.returned);
         let Some(Returned::Members(last)) = returned else { return Ok(false) };
-        Ok(last.first().map(element_fingerprint) == Some(previous))
+        Ok(last.first().map(|(position, value)| element_fingerprint(position, value))
+            == Some(previous))
     }
 
     fn step(&self, op: MemberOp) -> ValueStep {
