@@ -9,6 +9,7 @@ mod positions;
 mod queries;
 mod reads;
 mod responses;
+mod scatter_gather;
 mod search;
 mod submit;
 mod subscriptions;

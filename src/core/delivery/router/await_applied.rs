@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
 use super::queries::{Purpose, QUERIES_MAX, Queries};
+use super::scatter_gather::ScatterGather;
 use super::subscriptions::Subscriptions;
 use crate::event::{Action, DeliveryBody, RemoteRequestId, Reply, RequestId, ShardId};
 use crate::interest::Interests;
@@ -23,24 +24,8 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 
-/// The interval between retries to a node that hasn't responded.
-const RETRY_INTERVAL_MS: u64 = 500;
-
 /// The id of a control command that needs no response. Real request numbers start at 1.
 const NO_REQUESTER: RemoteRequestId = RemoteRequestId { node: Incarnation(0), number: 0 };
-
-/// A server API call that waits for the nodes with connections of the user.
-#[derive(Debug)]
-struct ApiCall {
-    request: RequestId,
-    /// The user's inbox.
-    user: Channel,
-    /// The channel that the user was subscribed to or unsubscribed from.
-    channel: Channel,
-    pending_nodes: BTreeSet<Incarnation>,
-    started_at: Millis,
-    sent_at: Millis,
-}
 
 /// A coordinator that waits until this node's connections of a user have applied the user's record.
 #[derive(Debug)]
@@ -68,9 +53,8 @@ enum WaitStep {
 /// The waits in progress, both those that this node coordinates and those that it takes part in.
 #[derive(Debug, Default)]
 pub(super) struct ApplyWaits {
-    calls: BTreeMap<u64, ApiCall>,
+    calls: ScatterGather<()>,
     waiters: BTreeMap<RemoteRequestId, Waiter>,
-    last_number: u64,
 }
 
 /// The coordinator's side.
@@ -89,11 +73,8 @@ impl ApplyWaits {
         };
         let cluster_state = context.ownership.cluster_state();
         let nodes = nodes.into_iter().filter(|node| cluster_state.is_live(*node)).collect();
-        self.last_number += 1;
-        let (started_at, sent_at) = (context.now, context.now);
-        let call = ApiCall { request, user, channel, pending_nodes: nodes, started_at, sent_at };
-        call.send(self.last_number, context);
-        self.calls.insert(self.last_number, call);
+        let frame = |number| PeerFrame::WaitApplied { number, user, channel };
+        self.calls.start(request, nodes, frame, (), context);
         self.complete_calls(context);
     }
 
@@ -104,24 +85,13 @@ impl ApplyWaits {
         number: u64,
         context: &mut Context<'_>,
     ) {
-        if let Some(call) = self.calls.get_mut(&number) {
-            call.pending_nodes.remove(&from);
-        }
+        self.calls.gather(number, from);
         self.complete_calls(context);
     }
 
     fn complete_calls(&mut self, context: &mut Context<'_>) {
-        for (_, call) in self.calls.extract_if(.., |_, call| call.pending_nodes.is_empty()) {
-            context.reply(call.request, Reply::Applied);
-        }
-    }
-}
-
-impl ApiCall {
-    fn send(&self, number: u64, context: &mut Context<'_>) {
-        let nodes: Vec<Incarnation> = self.pending_nodes.iter().copied().collect();
-        let (user, channel) = (self.user.clone(), self.channel.clone());
-        context.out.send_all(&nodes, Lane::Data, PeerFrame::WaitApplied { number, user, channel });
+        self.calls
+            .complete(context, |call, _| call.pending_nodes.is_empty().then_some(Reply::Applied));
     }
 }
 
@@ -290,18 +260,13 @@ impl ApplyWaits {
         let now = context.now;
         self.waiters.retain(|_, waiter| now.since(waiter.started_at) < OPERATION_TIMEOUT_MS);
         self.advance(interests, queries, context);
-        self.calls.retain(|number, call| {
-            call.pending_nodes.retain(|node| context.ownership.cluster_state().is_live(*node));
-            if now.since(call.started_at) >= OPERATION_TIMEOUT_MS {
-                context.fail(call.request, ErrorCode::Internal);
-                return false;
-            }
-            if now.since(call.sent_at) >= RETRY_INTERVAL_MS {
-                call.sent_at = now;
-                call.send(*number, context);
-            }
-            true
+        self.calls.complete(context, |call, cluster_state| {
+            // The connections of a dead node are gone.
+            call.pending_nodes.retain(|node| cluster_state.is_live(*node));
+            let is_overdue = now.since(call.started_at) >= OPERATION_TIMEOUT_MS;
+            is_overdue.then_some(Reply::Failed(ErrorCode::Internal))
         });
+        self.calls.retry(context);
         self.complete_calls(context);
     }
 }

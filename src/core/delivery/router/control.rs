@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::Context;
 use super::queries::{Purpose, QUERIES_MAX, Queries};
+use super::scatter_gather::{Call, ScatterGather};
 use super::search::BROADCAST_TIMEOUT_MS;
 use crate::event::{Action, Delivery, DeliveryBody, RemoteRequestId, Reply, RequestId, ShardId};
 use crate::interest::Interests;
@@ -29,22 +30,23 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 
-/// The interval between retries to a node that hasn't responded.
-const RETRY_INTERVAL_MS: u64 = 500;
 /// The maximum bytes of connection descriptions in one response. A longer list is truncated.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// A server API call that waits for responses from nodes.
+/// What the coordinator needs for its reply to the server API.
 #[derive(Debug)]
-struct ControlCall {
-    request: RequestId,
-    command: Arc<ControlCommand>,
-    pending_nodes: BTreeSet<Incarnation>,
-    /// For a cluster-wide query: the names of all nodes at the time of the call.
-    names: BTreeMap<Incarnation, NodeName>,
+struct Gathered {
+    scope: Scope,
     results: Vec<(Incarnation, ControlResult)>,
-    started_at: Millis,
-    sent_at: Millis,
+}
+
+/// What a command addresses.
+#[derive(Debug)]
+enum Scope {
+    /// Some connections. The call fails unless all live nodes respond.
+    Connections,
+    /// All nodes, with their names at the time of the call. The reply names those that haven't responded.
+    Cluster(BTreeMap<Incarnation, NodeName>),
 }
 
 /// A command that this node's shards are executing, or have executed recently.
@@ -60,9 +62,8 @@ struct Execution {
 /// The control commands in progress, both those that this node coordinates and those that it executes.
 #[derive(Debug, Default)]
 pub(crate) struct ControlCommands {
-    calls: BTreeMap<u64, ControlCall>,
+    calls: ScatterGather<Gathered>,
     executions: BTreeMap<RemoteRequestId, Execution>,
-    last_number: u64,
     /// The number of shards with clients; they have the lowest ids. Commands for anonymous clients go to all of them.
     pub(crate) shards: u16,
 }
@@ -100,25 +101,21 @@ impl ControlCommands {
         response: Response,
         context: &mut Context<'_>,
     ) {
-        let Response::Requesters(pending_nodes) = response else {
+        let Response::Requesters(nodes) = response else {
             return context.reply(request, response.into());
         };
         if self.calls.len() >= QUERIES_MAX {
             return context.fail(request, ErrorCode::TooManyRequests);
         }
-        self.last_number += 1;
-        let (started_at, sent_at) = (context.now, context.now);
-        let names = match *command {
+        let scope = match *command {
             ControlCommand::Channels { .. } | ControlCommand::Count | ControlCommand::Keys(_) => {
-                node_names(context.ownership.cluster_state())
+                Scope::Cluster(node_names(context.ownership.cluster_state()))
             }
-            ControlCommand::Connections { .. } => BTreeMap::new(),
+            ControlCommand::Connections { .. } => Scope::Connections,
         };
-        let (pending_nodes, results) = (pending_nodes.into_iter().collect(), Vec::new());
-        let call =
-            ControlCall { request, command, pending_nodes, names, results, started_at, sent_at };
-        call.send(self.last_number, context);
-        self.calls.insert(self.last_number, call);
+        let frame = |number| PeerFrame::ControlCommand { number, command };
+        let gathered = Gathered { scope, results: Vec::new() };
+        self.calls.start(request, nodes.into_iter().collect(), frame, gathered, context);
         self.complete_calls(context);
     }
 
@@ -130,63 +127,43 @@ impl ControlCommands {
         result: ControlResult,
         context: &mut Context<'_>,
     ) {
-        if let Some(call) = self.calls.get_mut(&number)
-            && call.pending_nodes.remove(&from)
-        {
-            call.results.push((from, result));
+        if let Some(gathered) = self.calls.gather(number, from) {
+            gathered.results.push((from, result));
         }
         self.complete_calls(context);
     }
 
-    /// Replies to the calls that wait for no more live nodes, or that have timed out.
     fn complete_calls(&mut self, context: &mut Context<'_>) {
-        let (cluster_state, now) = (context.ownership.cluster_state(), context.now);
-        // The connections of a dead node are gone.
-        let is_live = |node: &Incarnation| cluster_state.is_live(*node);
-        let finished = self.calls.extract_if(.., |_, call| {
-            let timeout_ms = match *call.command {
-                ControlCommand::Channels { .. }
-                | ControlCommand::Count
-                | ControlCommand::Keys(_) => BROADCAST_TIMEOUT_MS,
-                ControlCommand::Connections { .. } => OPERATION_TIMEOUT_MS,
-            };
-            !call.pending_nodes.iter().any(is_live) || now.since(call.started_at) >= timeout_ms
-        });
-        for (_, call) in finished {
-            let reply = match *call.command {
-                // It is unknown whether those nodes executed the command.
-                ControlCommand::Connections { .. } if call.pending_nodes.iter().any(is_live) => {
-                    Reply::Failed(ErrorCode::Internal)
-                }
-                ControlCommand::Connections { .. } => {
-                    Reply::Control { results: call.results, unresponsive: vec![] }
-                }
-                // A node that has left in the meantime counts as unresponsive, because its data is missing from the
-                // result.
-                ControlCommand::Channels { .. }
-                | ControlCommand::Count
-                | ControlCommand::Keys(_) => {
-                    let name = |node| match call.names.get(node) {
-                        Some(name) => name.to_string(),
-                        None => node.to_string(),
-                    };
-                    let unresponsive = call.pending_nodes.iter().map(name).collect();
-                    Reply::Control { results: call.results, unresponsive }
-                }
-            };
-            context.reply(call.request, reply);
-        }
+        let now = context.now;
+        self.calls.complete(context, |call, cluster_state| reply(call, cluster_state, now));
     }
 }
 
-impl ControlCall {
-    fn send(&self, number: u64, context: &mut Context<'_>) {
-        let cluster_state = context.ownership.cluster_state();
-        let nodes = self.pending_nodes.iter().copied();
-        let nodes: Vec<_> = nodes.filter(|node| cluster_state.is_live(*node)).collect();
-        let command = self.command.clone();
-        context.out.send_all(&nodes, Lane::Data, PeerFrame::ControlCommand { number, command });
+/// The reply to a call that waits for no more live nodes, or that has timed out.
+fn reply(call: &mut Call<Gathered>, cluster_state: &ClusterState, now: Millis) -> Option<Reply> {
+    // The connections of a dead node are gone.
+    let is_waiting = call.pending_nodes.iter().any(|node| cluster_state.is_live(*node));
+    let timeout_ms = match call.state.scope {
+        Scope::Connections => OPERATION_TIMEOUT_MS,
+        Scope::Cluster(_) => BROADCAST_TIMEOUT_MS,
+    };
+    if is_waiting && now.since(call.started_at) < timeout_ms {
+        return None;
     }
+    let unresponsive = match &call.state.scope {
+        // It is unknown whether those nodes executed the command.
+        Scope::Connections if is_waiting => return Some(Reply::Failed(ErrorCode::Internal)),
+        Scope::Connections => vec![],
+        // A node that has left in the meantime counts as unresponsive, because its data is missing from the result.
+        Scope::Cluster(names) => {
+            let name = |node| match names.get(node) {
+                Some(name) => name.to_string(),
+                None => node.to_string(),
+            };
+            call.pending_nodes.iter().map(name).collect()
+        }
+    };
+    Some(Reply::Control { results: std::mem::take(&mut call.state.results), unresponsive })
 }
 
 /// The side of the nodes that have the connections.
@@ -276,12 +253,7 @@ impl ControlCommands {
         self.executions
             .retain(|_, execution| now.since(execution.started_at) < OPERATION_TIMEOUT_MS);
         self.complete_calls(context);
-        for (number, call) in &mut self.calls {
-            if now.since(call.sent_at) >= RETRY_INTERVAL_MS {
-                call.sent_at = now;
-                call.send(*number, context);
-            }
-        }
+        self.calls.retry(context);
     }
 }
 
