@@ -88,6 +88,12 @@ impl Interest {
             *count -= 1;
         }
         self.shards.retain(|(_, count)| *count > 0);
+        debug_assert_eq!(
+            self.shards.iter().map(|(_, count)| *count as usize).sum::<usize>(),
+            self.subscribers.len(),
+            "the subscribers of the shards {:?}",
+            self.shards
+        );
     }
 
     /// The shards that have subscribers.
@@ -157,6 +163,7 @@ impl Interests {
         if channels.is_empty() {
             self.slots.remove(&slot);
         }
+        debug_assert_eq!(self.slots.is_empty(), self.channels == 0, "{} channels", self.channels);
         interest
     }
 

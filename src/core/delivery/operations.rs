@@ -84,6 +84,13 @@ impl Queues {
         self.0.get_mut(slot.index())?.as_deref_mut()
     }
 
+    /// The queue of a slot that has pending operations.
+    fn of_pending_slot(&mut self, slot: Slot) -> &mut Queue {
+        let queue = self.get_or_insert(slot);
+        debug_assert!(!queue.pending.is_empty(), "{slot:?} is listed without pending operations");
+        queue
+    }
+
     /// Returns the queue of a slot, creating it if needed.
     fn get_or_insert(&mut self, slot: Slot) -> &mut Queue {
         self.0.resize_with(self.0.len().max(slot.index() + 1), || None);
@@ -284,7 +291,7 @@ impl Operations {
     pub fn due_retries(&mut self, now: Millis) -> Vec<(Slot, OperationsToSend)> {
         let mut retries = Vec::new();
         for slot in self.pending_slots.iter() {
-            let Some(queue) = self.queues.get_mut(slot) else { continue };
+            let queue = self.queues.of_pending_slot(slot);
             if now.since(queue.sent_at) >= queue.backoff_ms {
                 let all =
                     queue.backoff_ms < INITIAL_BACKOFF_MS || (queue.probed && queue.got_response);
@@ -311,7 +318,7 @@ impl Operations {
     pub fn expire(&mut self, now: Millis) -> Vec<PendingOperation> {
         let mut expired = Vec::new();
         for slot in self.pending_slots.take() {
-            let Some(queue) = self.queues.get_mut(slot) else { continue };
+            let queue = self.queues.of_pending_slot(slot);
             let before = expired.len();
             while queue
                 .pending
@@ -331,7 +338,15 @@ impl Operations {
         }
         self.len -= expired.len();
         self.bytes -= expired.iter().map(|pending| pending.body.len()).sum::<usize>();
+        self.assert_accounting();
         expired
+    }
+
+    /// Checks the totals against the queues. This takes one step for each slot with pending operations.
+    fn assert_accounting(&self) {
+        let queues = self.pending_slots.iter().filter_map(|slot| self.queues.get(slot));
+        debug_assert_eq!(self.len, queues.map(|queue| queue.pending.len()).sum::<usize>());
+        debug_assert!(self.len > 0 || self.bytes == 0, "no operation has {} bytes", self.bytes);
     }
 
     /// The payload bytes of all pending operations.

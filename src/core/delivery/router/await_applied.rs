@@ -186,8 +186,7 @@ impl ApplyWaits {
     /// Notifies the coordinator that this node's connections have applied the record.
     fn complete_waiter(&mut self, remote_id: RemoteRequestId, context: &mut Context<'_>) {
         if self.waiters.remove(&remote_id).is_some() {
-            let RemoteRequestId { node: to, number } = remote_id;
-            context.out.send(to, Lane::Data, PeerFrame::Applied { number });
+            send_applied(remote_id, context);
         }
     }
 
@@ -203,8 +202,7 @@ impl ApplyWaits {
         queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
-        for remote_id in self.waiters.keys().copied().collect::<Vec<_>>() {
-            let Some(waiter) = self.waiters.get_mut(&remote_id) else { continue };
+        self.waiters.retain(|&remote_id, waiter| {
             if let WaitStep::Shards { pending, subscribed } = &waiter.step
                 && pending.is_empty()
             {
@@ -221,11 +219,18 @@ impl ApplyWaits {
                     );
                 }
             }
-            if waiter.step == WaitStep::Subscriptions && waiter.is_subscribed(interests, context) {
-                self.complete_waiter(remote_id, context);
+            let is_done =
+                waiter.step == WaitStep::Subscriptions && waiter.is_subscribed(interests, context);
+            if is_done {
+                send_applied(remote_id, context);
             }
-        }
+            !is_done
+        });
     }
+}
+
+fn send_applied(to: RemoteRequestId, context: &mut Context<'_>) {
+    context.out.send(to.node, Lane::Data, PeerFrame::Applied { number: to.number });
 }
 
 impl Waiter {

@@ -5,6 +5,7 @@ use super::Context;
 use super::queries::{Purpose, Queries};
 use super::subscriptions::Subscriptions;
 use crate::event::{Action, Delivery, DeliveryBody};
+use crate::interest::Interest;
 use crate::operations::Destination;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Position, Slot};
@@ -35,38 +36,20 @@ impl Subscriptions {
             }
             interest.last_idempotent_position = Some(Box::new(position));
             let body = DeliveryBody::ephemeral(publication.message);
-            return self.deliver_to_shards(slot, channel.clone(), body, context);
+            return deliver_to(interest, channel.clone(), body, context);
         };
         if is_disabled(Rule::ContinuesPosition) {
-            return self.deliver_next(slot, channel, publication, context);
+            return deliver_next(interest, channel, publication, context);
         }
         let is_duplicate = publication.epoch < position.epoch
             || (publication.epoch == position.epoch && publication.offset <= position.offset);
         match previous == position {
             _ if interest.catch_up_query.is_some() => {}
             // The epoch doesn't matter: the position may be on a branch that has diverged.
-            true => self.deliver_next(slot, channel, publication, context),
+            true => deliver_next(interest, channel, publication, context),
             false if is_duplicate => {}
             false => self.catch_up(slot, channel, queries, context),
         }
-    }
-
-    /// Delivers a publication that continues the channel's position.
-    fn deliver_next(
-        &mut self,
-        slot: Slot,
-        channel: &Channel,
-        publication: Publication,
-        context: &mut Context<'_>,
-    ) {
-        let Some(interest) = self.interests.get_mut(slot, channel) else { return };
-        let position = publication.position();
-        let previous = interest.position.replace(position);
-        let include_epoch = std::mem::take(&mut interest.epoch_unannounced);
-        let new_epoch_after = previous.filter(|previous| previous.epoch != position.epoch);
-        let (message, position) = (publication.message, Some(position));
-        let body = DeliveryBody::Publication { message, position, new_epoch_after, include_epoch };
-        self.deliver_to_shards(slot, channel.clone(), body, context);
     }
 
     /// Delivers `body` to the channel's local subscribers.
@@ -77,10 +60,8 @@ impl Subscriptions {
         body: DeliveryBody,
         context: &mut Context<'_>,
     ) {
-        let Some(interest) = self.interests.get(slot, &channel) else { return };
-        let shards = interest.shards();
-        if !shards.is_empty() {
-            context.actions.push(Action::Deliver { shards, delivery: Delivery { channel, body } });
+        if let Some(interest) = self.interests.get(slot, &channel) {
+            deliver_to(interest, channel, body, context);
         }
     }
 
@@ -111,21 +92,23 @@ impl Subscriptions {
         queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
+        debug_assert_eq!(
+            self.interests.get(slot, &channel).and_then(|it| it.catch_up_query),
+            Some(query_id),
+            "a query for {channel:?} wasn't cancelled with its catch-up"
+        );
         let Response::Subscribed(subscribed) = response else {
             return self.drop_subscribers(slot, channel, queries, context);
         };
         let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
-        if interest.catch_up_query != Some(query_id) {
-            return;
-        }
+
         interest.catch_up_query = None;
         let Some(position) = subscribed.position.filter(|_| subscribed.recovered) else {
             return self.drop_subscribers(slot, channel, queries, context);
         };
         for publication in subscribed.publications {
-            self.deliver_next(slot, &channel, publication, context);
+            deliver_next(interest, &channel, publication, context);
         }
-        let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
         let Some(previous) =
             interest.position.replace(position).filter(|previous| *previous != position)
         else {
@@ -133,7 +116,7 @@ impl Subscriptions {
         };
         // The owner has skipped publications that were already delivered here at other positions.
         interest.epoch_unannounced |= previous.epoch != position.epoch;
-        self.deliver_to_shards(slot, channel, DeliveryBody::PositionAdvanced(position), context);
+        deliver_to(interest, channel, DeliveryBody::PositionAdvanced(position), context);
     }
 
     /// Closes all local subscriptions to a channel. Their clients resubscribe and recover.
@@ -161,5 +144,33 @@ impl Subscriptions {
             let delivery = Delivery { channel, body: DeliveryBody::StreamLost };
             context.actions.push(Action::Deliver { shards, delivery });
         }
+    }
+}
+
+/// Delivers a publication that continues the channel's position.
+fn deliver_next(
+    interest: &mut Interest,
+    channel: &Channel,
+    publication: Publication,
+    context: &mut Context<'_>,
+) {
+    let position = publication.position();
+    let previous = interest.position.replace(position);
+    let include_epoch = std::mem::take(&mut interest.epoch_unannounced);
+    let new_epoch_after = previous.filter(|previous| previous.epoch != position.epoch);
+    let (message, position) = (publication.message, Some(position));
+    let body = DeliveryBody::Publication { message, position, new_epoch_after, include_epoch };
+    deliver_to(interest, channel.clone(), body, context);
+}
+
+fn deliver_to(
+    interest: &Interest,
+    channel: Channel,
+    body: DeliveryBody,
+    context: &mut Context<'_>,
+) {
+    let shards = interest.shards();
+    if !shards.is_empty() {
+        context.actions.push(Action::Deliver { shards, delivery: Delivery { channel, body } });
     }
 }

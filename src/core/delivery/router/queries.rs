@@ -239,6 +239,10 @@ impl Queries {
 
     /// Sends a deferred query.
     pub(super) fn release(&mut self, number: u64, context: &mut Context<'_>) {
+        debug_assert!(
+            self.pending.get(&number).is_some_and(|pending| pending.deferred),
+            "query {number} isn't deferred"
+        );
         let Some(pending) = self.pending.get_mut(&number) else { return };
         (pending.deferred, pending.sent_at) = (false, context.now);
         if let Some(owner) = context.preferred_owner(pending.to.slot) {
@@ -248,6 +252,10 @@ impl Queries {
 
     /// Adds a request to an existing read query. Returns false if too many queries are pending.
     pub(super) fn join(&mut self, number: u64, request: RequestId) -> bool {
+        debug_assert!(
+            self.pending.get(&number).is_some_and(|pending| pending.deferred),
+            "a read joins query {number}, which isn't deferred"
+        );
         let has_capacity = self.len() < QUERIES_MAX;
         let pending = self.pending.get_mut(&number).filter(|_| has_capacity);
         let Some(PendingQuery { purpose: Purpose::Read(requests), .. }) = pending else {
@@ -264,6 +272,12 @@ impl Queries {
         if let Purpose::Read(requests) = &pending.purpose {
             self.coalesced -= requests.len() - 1;
         }
+        debug_assert!(
+            !self.pending.is_empty() || (self.bytes, self.coalesced) == (0, 0),
+            "no query is pending, but {} bytes and {} reads are counted",
+            self.bytes,
+            self.coalesced
+        );
         Some(pending)
     }
 

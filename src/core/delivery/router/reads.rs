@@ -57,7 +57,13 @@ impl Reads {
         self.channels.get(channel)?.by_key.get(key)?.next
     }
 
-    /// Queues a query.
+    /// Whether this query is in flight or queued.
+    fn contains(&self, channel: &Channel, key: &ReadKey, number: u64) -> bool {
+        let coalesced = self.channels.get(channel).and_then(|reads| reads.by_key.get(key));
+        coalesced.is_some_and(|it| [it.in_flight, it.next].contains(&Some(number)))
+    }
+
+    /// Queues a query, which `pop` returns once it may be sent.
     fn push(&mut self, channel: &Channel, key: ReadKey, number: u64) {
         let reads = self.channels.entry(channel.clone()).or_default();
         let coalesced = reads.by_key.entry(key.clone()).or_default();
@@ -88,11 +94,15 @@ impl Reads {
 
     /// Records that a query has finished, with a response of this cost.
     fn finish(&mut self, channel: &Channel, key: &ReadKey, number: u64, cost: usize) {
+        debug_assert!(
+            self.contains(channel, key, number),
+            "query {number} isn't a read of {channel:?}"
+        );
         let Some(reads) = self.channels.get_mut(channel) else { return };
         let Some(coalesced) = reads.by_key.get_mut(key) else { return };
         if coalesced.next == Some(number) {
             coalesced.next = None;
-        } else if coalesced.in_flight == Some(number) {
+        } else {
             coalesced.in_flight = None;
             if is_expensive(&key.query) {
                 reads.throttle.on_response(cost);

@@ -87,6 +87,10 @@ impl Subscriptions {
         queries: &mut Queries,
         context: &mut Context<'_>,
     ) {
+        debug_assert!(
+            self.interests.get(slot, &channel).is_some_and(|it| it.pending.contains_key(&client)),
+            "the query of {client:?} for {channel:?} wasn't cancelled with its subscribe"
+        );
         let Some(interest) = self.interests.get_mut(slot, &channel) else { return };
         let Some(PendingSubscriber { request, info, .. }) = interest.pending.remove(&client) else {
             return;
