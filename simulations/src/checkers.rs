@@ -31,3 +31,6 @@ pub(crate) mod split_brain;
 pub(crate) mod user_records;
 pub(crate) mod values;
 pub(crate) mod webhook_events;
+
+/// Within this time after a status change, each watcher has been notified of it or of a later one.
+const NOTIFIED_WITHIN_MS: u64 = 9_000;

@@ -1,9 +1,10 @@
-//! What runs of whole nodes and of real processes share: their parameters, their clients, and the records that the
-//! checkers read.
+//! The records that the checkers read, and the parameters and clients that whole nodes and real processes share.
 //!
 //! In reading order: [`setup`] generates the parameters, and [`conditions`] describes the faults of the network.
 //! [`clock`] provides the time, and [`trace`] logs the run. [`endpoints`], [`client`] and [`websocket`] are the client
-//! side. [`history`] records what clients observed, and [`event_log`] what nodes did.
+//! side. [`history`] records what clients observed, and [`event_log`] what nodes did. [`channel_clients`] is the record of
+//! the clients in a state machine run.
+pub(crate) mod channel_clients;
 pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod conditions;

@@ -3,7 +3,7 @@
 //! The modules, in reading order:
 //!
 //! - [`simulate`] is the entry point of the two deterministic kinds, which use a virtual clock. `options` is its command
-//!   line, `scenario` names the scenarios, and `parallel` executes many runs.
+//!   line, `scenario` names the scenarios, `parallel` executes many runs, and `replay` says how to repeat one.
 //! - `state_machines` runs the state machines of a cluster.
 //! - `whole_nodes` runs whole nodes. Both kinds use the simulated `disk`.
 //! - [`processes`] is the third kind, with its own entry point: real processes of the production binary.
@@ -17,7 +17,10 @@ mod harness;
 mod options;
 mod parallel;
 pub mod processes;
+mod replay;
 mod scenario;
 pub mod simulate;
 mod state_machines;
+#[cfg(test)]
+mod tests;
 mod whole_nodes;

@@ -5,8 +5,9 @@
 //! In reading order: `options` is the command line, and `unshare` isolates the run in its own namespaces. `schedule`
 //! generates `fault`s from the seed, and `setup` the parameters. `hosts` is the network, `node` is a process, and
 //! `status_client` queries it. `endpoints` and `balancer` route clients to nodes, and `sdk` is a real client. `values`
-//! exercises and checks values through the client in `redis`. `cluster` ties all of these together, `inject` injects
-//! faults, and `convergence` waits for recovery. `run` executes the schedule, and `summary` reports the result.
+//! exercises and checks values through the client in `redis`, and `observer` tracks the faults that weaken their
+//! guarantees. `cluster` ties all of these together, `inject` injects faults, and `convergence` waits for recovery.
+//! `run` executes the schedule, and `summary` reports the result.
 mod balancer;
 mod cluster;
 mod convergence;
@@ -15,6 +16,7 @@ mod fault;
 mod hosts;
 mod inject;
 mod node;
+mod observer;
 mod options;
 mod redis;
 mod run;

@@ -3,13 +3,14 @@
 //! it.
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
-use std::time::Instant;
 
 use clap::Parser;
 
-use crate::options::{Arguments, RunConfig};
+use crate::options::{Arguments, seeds};
 use crate::parallel::{self, FailedRun};
+use crate::replay::replay_command;
 use crate::scenario::Scenario;
+use crate::state_machines::config::RunConfig;
 use crate::state_machines::outcome::Outcome;
 use crate::state_machines::timeline::Timeline;
 use crate::state_machines::{World, bus, client_backup, membership_cost, plans, scaling};
@@ -35,10 +36,10 @@ pub fn main() -> ExitCode {
         return exit_code(shrink::shrink(&args));
     }
     if let Some(plan) = &args.plan {
-        return exit_code(plans::replay(plan, &args));
+        return exit_code(plans::replay(plan, &args.plan_options()));
     }
     if let Some(depth) = args.plans {
-        return exit_code(plans::run_all(depth, &args));
+        return exit_code(plans::run_all(depth, &args.plan_options()));
     }
     if !args.scale.is_empty() {
         return exit_code(scale(&args));
@@ -96,21 +97,6 @@ fn scale(args: &Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The seeds to run: the requested ones, or random ones until the time is up.
-pub(crate) fn seeds(args: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
-    if let Some(seed) = args.seed {
-        return Box::new(std::iter::once(seed));
-    }
-    if let Some(minutes) = args.minutes {
-        let first: u32 = rand::random();
-        println!("random seeds from {first}");
-        let started_at = Instant::now();
-        let has_time_left = move |_: &u64| started_at.elapsed().as_secs_f64() / 60.0 < minutes;
-        return Box::new((u64::from(first)..).take_while(has_time_left));
-    }
-    Box::new(args.from..args.from + args.seeds)
-}
-
 /// Disables the rule with this name.
 fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
@@ -126,17 +112,6 @@ fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
         "disabling rules needs a build with RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants"
     );
     Ok(())
-}
-
-/// The command that replays a run in a build like this one. The build matters, because some sizes differ with `--cfg
-/// mutants`.
-pub(crate) fn replay_command(args: &str, without: Option<&str>) -> String {
-    let wrapper = match cfg!(mutants) {
-        true => "RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants ",
-        false => "",
-    };
-    let rule = without.map(|rule| format!(" --without {rule}")).unwrap_or_default();
-    format!("{wrapper}cargo run --profile sim --example simulations -- {args}{rule}")
 }
 
 /// The scenario, the seed, and the configuration derived from it.

@@ -2,7 +2,8 @@
 //! generator. It has nodes, each with its own view, and their clients. A phase with faults is followed by a quiet
 //! phase, in which the cluster must converge.
 //!
-//! This file has the event queue and the phases of a run. The submodules are:
+//! This file has the event queue and the phases of a run, whose sizes and fault rates are in [`config`]. The other
+//! submodules are:
 //!
 //! - Nodes: [`nodes`] has their lifecycle, inputs and actions, [`disks`] their disk writes, and [`majority`] their
 //!   quorum. [`membership`] has their views, and [`network`] carries their frames.
@@ -38,15 +39,16 @@ use crate::checkers::promises::PromiseChecker;
 use crate::checkers::replication::WriteStamps;
 use crate::checkers::retention::RetentionChecker;
 use crate::checkers::{bounds, convergence, durability, presence};
-use crate::options::RunConfig;
+use crate::harness::channel_clients::{CAPPED, EXPIRING, RETAINED};
 use crate::scenario::Scenario;
 
 mod backend;
 mod blackouts;
 pub(crate) mod bus;
 pub(crate) mod client_backup;
-pub(crate) mod clients;
+mod clients;
 mod collection_workload;
+pub(crate) mod config;
 mod crashes;
 mod disks;
 mod disruptions;
@@ -67,6 +69,7 @@ mod random_operations;
 mod removals;
 mod responses;
 pub(crate) mod scaling;
+mod script_run;
 mod scripts;
 pub(crate) mod timeline;
 mod tracked_users;
@@ -74,7 +77,8 @@ mod traffic;
 mod value_workload;
 
 use blackouts::Power;
-use clients::{CAPPED, Clients, EXPIRING, RETAINED};
+use clients::Clients;
+use config::RunConfig;
 use crashes::{CrashPoint, RESTART_MS};
 use disks::Disks;
 use membership::{MemberInfo, cluster_state};
@@ -314,11 +318,12 @@ impl World {
         self.advance(self.ends_at())?;
         self.check_final()?;
         self.outcome.virtual_ms = self.now;
-        self.outcome.acknowledged = self.clients.acknowledged_count();
+        self.outcome.acknowledged = self.clients.channels.acknowledged_count();
         self.outcome.failed = self.clients.failed;
         self.outcome.mark("retried with idempotency key", self.clients.retried);
         self.outcome.mark("position recovered", self.clients.recovered);
-        self.outcome.mark("published right after subscribing", self.clients.own_payload_count());
+        self.outcome
+            .mark("published right after subscribing", self.clients.channels.own_payload_count());
         self.outcome.mark("position not recovered", self.clients.unrecovered);
         let FaultStats { lost, duplicated, reordered } = self.network.stats();
         self.outcome.mark("frame lost", lost);
@@ -568,7 +573,7 @@ impl World {
         }
         let nodes = self.reachable_nodes();
         convergence::check_no_orphans(&nodes)?;
-        presence::check(&self.clients)?;
+        presence::check(&self.clients.channels)?;
         // A permanently unreachable node also keeps sending its own events to the backend.
         if self.blocked.is_empty() {
             for (number, user) in self.clients.tracked_users.iter().enumerate() {
@@ -581,33 +586,33 @@ impl World {
             }
             self.check_publication_events()?;
         }
-        let streams = durability::check_streams(&nodes, &self.clients, self.config.slots)?;
+        let streams = durability::check_streams(&nodes, &self.clients.channels, self.config.slots)?;
         let partitioned = !self.config.scenario.is_strict() && !self.has_disks();
         self.clients.writes.check(&nodes, self.config.slots, partitioned)?;
         self.clients.removals.check(&nodes, self.config.slots, partitioned)?;
         if self.config.scenario.is_strict() {
-            durability::check_no_gaps(&streams, &self.clients)?;
-            durability::check_in_order(&streams, &self.clients)?;
-            durability::check_capped(&self.clients)?;
+            durability::check_no_gaps(&streams, &self.clients.channels)?;
+            durability::check_in_order(&streams, &self.clients.channels)?;
+            durability::check_capped(&self.clients.channels)?;
             let unrecovered = self.clients.unrecovered;
             anyhow::ensure!(unrecovered == 0, "I1: {unrecovered} positions were not recovered");
         }
         if self.config.scenario != Scenario::Chaos {
             // Here no node dies as the last replica of an acknowledged write.
-            durability::check_delivered(&self.clients)?;
+            durability::check_delivered(&self.clients.channels)?;
         }
         if self.has_disks() {
             self.check_blackouts(&streams)?;
         }
-        self.positions.check_order(&self.clients.sent_by)?;
+        self.positions.check_order(&self.clients.channels.sent_by)?;
         if self.config.scenario.is_strict() && self.config.pause_interval_ms == 0 {
-            durability::check_sender_order(&self.clients)?;
+            durability::check_sender_order(&self.clients.channels)?;
         }
         if self.config.scenario == Scenario::Moves {
             let failed = self.clients.failed;
             anyhow::ensure!(failed == 0, "I1: {failed} publishes failed");
             // This holds only where no request is sent twice.
-            durability::check_own_publications(&self.clients)?;
+            durability::check_own_publications(&self.clients.channels)?;
         }
         Ok(())
     }

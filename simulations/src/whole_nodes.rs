@@ -55,6 +55,7 @@ use crate::harness::{clock, history};
 use disks::Disks;
 use network::Network;
 use pause_switch::PauseSwitch;
+use udp_socket::VirtualSocket;
 
 /// The accept backlog of a node's client listener.
 const ACCEPT_BACKLOG: usize = 64;
@@ -166,7 +167,7 @@ impl Cluster {
         let (listener, dialer) = MemoryListener::bind(ACCEPT_BACKLOG);
         let pause_switch = PauseSwitch::default();
         let mesh = MeshSockets {
-            socket: Arc::new(self.network.bind(mesh_address(machine))),
+            socket: Arc::new(VirtualSocket::bind(&self.network, mesh_address(machine))),
             runtime: pause_switch.runtime(),
             liveness_listener: None,
             advertise: mesh_address(machine),

@@ -8,18 +8,6 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::SlotRange;
 
 use crate::harness::setup::node_name;
-use crate::whole_nodes::Cluster;
-
-pub(crate) async fn check(cluster: &Cluster, is_idle: bool) -> anyhow::Result<()> {
-    check_single_owner(cluster)?;
-    let mut names: Vec<String> = cluster.running().into_iter().map(node_name).collect();
-    names.sort_unstable();
-    for node in cluster.running() {
-        let reports = cluster.node_context(node)?.cluster().await;
-        check_reports(&node_name(node), &names, &reports, is_idle)?;
-    }
-    Ok(())
-}
 
 /// Checks what one node reports about itself and all others. `names` are the running nodes.
 pub(crate) fn check_reports(
@@ -42,14 +30,17 @@ pub(crate) fn check_reports(
 
 /// Checks that every slot has one owner, according to each node's own report. If no node has anything to claim either,
 /// that owner is the one that the placement assigns.
-fn check_single_owner(cluster: &Cluster) -> anyhow::Result<()> {
+pub(crate) fn check_single_owner(
+    owned: &BTreeMap<usize, Vec<SlotRange>>,
+    slots: u16,
+) -> anyhow::Result<()> {
     let mut owners: BTreeMap<Slot, Vec<String>> = BTreeMap::new();
-    for node in cluster.running() {
-        for slot in cluster.owned_slots(node)?.into_iter().flat_map(SlotRange::iter) {
-            owners.entry(slot).or_default().push(node_name(node));
+    for (node, ranges) in owned {
+        for slot in ranges.iter().copied().flat_map(SlotRange::iter) {
+            owners.entry(slot).or_default().push(node_name(*node));
         }
     }
-    for slot in (0..cluster.setup.slots).map(Slot) {
+    for slot in (0..slots).map(Slot) {
         let owners = owners.remove(&slot).unwrap_or_default();
         ensure!(owners.len() == 1, "I8: {slot:?} is owned by {owners:?}");
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use orbweb_protocol::ids::ClientId;
 
-use super::online_status::NOTIFIED_WITHIN_MS;
+use super::NOTIFIED_WITHIN_MS;
 
 /// The connections of one user.
 #[derive(Default)]

@@ -14,7 +14,7 @@ use orbweb_protocol::user::{Stamp, StampedChange};
 use orbweb_protocol::value::ValueKey;
 
 use super::durability::parse_payload;
-use crate::state_machines::clients::{Clients, EXPIRING};
+use crate::harness::channel_clients::{ChannelClients, EXPIRING};
 
 /// The longest lifetime of an expiring publication. It may be acknowledged and written to disk some time before its TTL
 /// starts there. The TTL restarts once if the publication is merged into a stream.
@@ -64,7 +64,7 @@ pub(crate) fn check(
 /// time.
 pub(crate) fn check_restored(
     machine: &StateMachine,
-    clients: &Clients,
+    clients: &ChannelClients,
     slots: u16,
     now: u64,
     uptime_ms: impl Fn(u64) -> u64,

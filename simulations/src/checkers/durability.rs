@@ -14,7 +14,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::HistoryQuery;
 
-use crate::state_machines::clients::{Clients, Subscriber};
+use crate::harness::channel_clients::{ChannelClients, Subscriber};
 
 /// The payloads of a channel's stream on its owner, in order.
 pub(crate) fn stream_payloads(
@@ -46,7 +46,7 @@ pub(crate) fn parse_payload(data: &[u8]) -> anyhow::Result<u64> {
 /// Checks that at least one of these nodes stores each acknowledged publication.
 pub(crate) fn check_stored(
     nodes: &[(Incarnation, &StateMachine)],
-    clients: &Clients,
+    clients: &ChannelClients,
     slots: u16,
 ) -> anyhow::Result<()> {
     for (channel, acknowledged) in &clients.acknowledged {
@@ -66,7 +66,7 @@ pub(crate) fn check_stored(
 /// Checks that the owner's stream has each acknowledged publication once. Returns the streams.
 pub(crate) fn check_streams(
     nodes: &[(Incarnation, &StateMachine)],
-    clients: &Clients,
+    clients: &ChannelClients,
     slots: u16,
 ) -> anyhow::Result<BTreeMap<Channel, Vec<u64>>> {
     let mut streams: BTreeMap<Channel, Vec<u64>> = BTreeMap::new();
@@ -97,7 +97,7 @@ pub(crate) fn check_streams(
 /// Checks that every subscriber has received everything after the first publication that it received.
 pub(crate) fn check_no_gaps(
     streams: &BTreeMap<Channel, Vec<u64>>,
-    clients: &Clients,
+    clients: &ChannelClients,
 ) -> anyhow::Result<()> {
     for (client, subscriber) in clients.retained_subscribers() {
         let stream = streams.get(&subscriber.channel).map_or(&[][..], |stream| stream);
@@ -122,7 +122,7 @@ pub(crate) fn check_no_gaps(
 
 /// Checks that every subscriber has received each acknowledged publication that was sent after it subscribed, or after
 /// its last announced gap. The order is ignored, because a slot may have had two owners at once.
-pub(crate) fn check_delivered(clients: &Clients) -> anyhow::Result<()> {
+pub(crate) fn check_delivered(clients: &ChannelClients) -> anyhow::Result<()> {
     let retained = clients.retained_subscribers().map(|entry| (entry, &clients.acknowledged));
     let capped = clients.capped_subscribers().map(|entry| (entry, &clients.acknowledged_capped));
     for ((client, subscriber), acknowledged) in retained.chain(capped) {
@@ -143,7 +143,7 @@ pub(crate) fn check_delivered(clients: &Clients) -> anyhow::Result<()> {
 
 /// Checks that a client that published right after its subscribe request has received its own publication, if the
 /// slot's owner never changed.
-pub(crate) fn check_own_publications(clients: &Clients) -> anyhow::Result<()> {
+pub(crate) fn check_own_publications(clients: &ChannelClients) -> anyhow::Result<()> {
     for (client, subscriber) in clients.retained_subscribers() {
         let seen: BTreeSet<u64> = subscriber.received.iter().copied().collect();
         let acknowledged = clients.acknowledged.get(&subscriber.channel);
@@ -163,7 +163,7 @@ pub(crate) fn check_own_publications(clients: &Clients) -> anyhow::Result<()> {
 /// Checks that every subscriber has received the stream since it subscribed, once and in order.
 pub(crate) fn check_in_order(
     streams: &BTreeMap<Channel, Vec<u64>>,
-    clients: &Clients,
+    clients: &ChannelClients,
 ) -> anyhow::Result<()> {
     for (client, subscriber) in clients.retained_subscribers() {
         let stream = streams.get(&subscriber.channel).map_or(&[][..], |stream| stream);
@@ -179,7 +179,7 @@ pub(crate) fn check_in_order(
 }
 
 /// Checks that no subscriber has received an acknowledged, retained publication twice.
-pub(crate) fn check_no_duplicates(clients: &Clients) -> anyhow::Result<()> {
+pub(crate) fn check_no_duplicates(clients: &ChannelClients) -> anyhow::Result<()> {
     for (client, subscriber) in clients.retained_subscribers() {
         let acknowledged = clients.acknowledged.get(&subscriber.channel);
         let acknowledged: BTreeSet<&u64> = acknowledged.into_iter().flatten().collect();
@@ -198,7 +198,7 @@ pub(crate) fn check_no_duplicates(clients: &Clients) -> anyhow::Result<()> {
 /// Checks that the streams contain everything that subscribers received after their last announced gap.
 pub(crate) fn check_loss_announced(
     streams: &BTreeMap<Channel, Vec<u64>>,
-    clients: &Clients,
+    clients: &ChannelClients,
 ) -> anyhow::Result<()> {
     for (client, Subscriber { node, channel, received: seen, .. }) in clients.retained_subscribers()
     {
@@ -214,7 +214,7 @@ pub(crate) fn check_loss_announced(
 
 /// Checks that every subscriber receives the publications of one node to a channel in the order in which they were
 /// sent. Retried publications are skipped.
-pub(crate) fn check_sender_order(clients: &Clients) -> anyhow::Result<()> {
+pub(crate) fn check_sender_order(clients: &ChannelClients) -> anyhow::Result<()> {
     let is_expiring = |s: &Subscriber| s.channel.as_str().starts_with('x');
     for (client, subscriber) in clients.subscribers.iter().filter(|(_, s)| !is_expiring(s)) {
         let mut last: BTreeMap<Incarnation, u64> = BTreeMap::new();
@@ -234,7 +234,7 @@ pub(crate) fn check_sender_order(clients: &Clients) -> anyhow::Result<()> {
 
 /// Checks that no subscriber of a capped channel has received a publication twice, even one that the history has
 /// dropped.
-pub(crate) fn check_capped(clients: &Clients) -> anyhow::Result<()> {
+pub(crate) fn check_capped(clients: &ChannelClients) -> anyhow::Result<()> {
     let capped = clients.subscribers.iter().filter(|(_, s)| s.channel.as_str().starts_with('b'));
     for (client, subscriber) in capped {
         let mut unique = BTreeSet::new();

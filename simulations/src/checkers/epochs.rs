@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use orbweb_protocol::ids::{Epoch, Slot};
 
-use crate::state_machines::clients::Clients;
+use crate::harness::channel_clients::ChannelClients;
 
 /// The highest epochs that were acknowledged before the last blackout.
 #[derive(Default)]
@@ -16,7 +16,12 @@ pub(crate) struct EpochChecker {
 
 impl EpochChecker {
     /// Checks the publications since the last call. Call it when all nodes are down, and at the end of the run.
-    pub(crate) fn check(&mut self, clients: &Clients, slots: u16, now: u64) -> anyhow::Result<()> {
+    pub(crate) fn check(
+        &mut self,
+        clients: &ChannelClients,
+        slots: u16,
+        now: u64,
+    ) -> anyhow::Result<()> {
         let mut highest = self.highest.clone();
         for (channel, payloads) in &clients.acknowledged {
             let slot = channel.slot(slots);

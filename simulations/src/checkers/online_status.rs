@@ -1,19 +1,34 @@
 //! I1 and I9 for the online status of users. A user is reported offline only after being disconnected for the
 //! configured time, and online only with a connection. No watcher receives the same status twice in a row, and each has
 //! the correct status at the end.
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use orbweb_protocol::ids::{ClientId, Incarnation};
 
+use super::NOTIFIED_WITHIN_MS;
 use super::connection_events::ConnectionEvents;
-use super::webhook_events::ReceivedEvents;
 
 /// How long a user stays online without a connection, in runs that check every status notification. It is longer than
 /// the retransmission of a lost message takes.
 pub(crate) const OFFLINE_AFTER_MS: u64 = 6_500;
 /// The same in runs that check only the final status. A new owner that takes over late restarts the timer.
 pub(crate) const SHORT_OFFLINE_AFTER_MS: u64 = 3_000;
-/// Within this time after a status change, each watcher has been notified of it or of a later one.
-pub(super) const NOTIFIED_WITHIN_MS: u64 = 9_000;
+
+/// The events that the backend received for one user or channel.
+#[derive(Default)]
+pub(crate) struct ReceivedEvents {
+    /// By event id: whether it reports an arrival (online, occupied) or a departure.
+    pub(super) events: BTreeMap<String, bool>,
+    /// Whether earlier events were dropped, so that there may be a gap before the next one.
+    pub(super) has_gap: bool,
+}
+
+impl ReceivedEvents {
+    pub(crate) fn record_gap(&mut self) {
+        self.has_gap = true;
+    }
+}
 
 /// A user with at most one connection at a time, and a client that watches the user's status.
 #[derive(Default)]

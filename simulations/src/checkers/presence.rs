@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use orbweb_protocol::ids::ClientId;
 
-use crate::state_machines::clients::Clients;
+use crate::harness::channel_clients::ChannelClients;
 
-pub(crate) fn check(clients: &Clients) -> anyhow::Result<()> {
+pub(crate) fn check(clients: &ChannelClients) -> anyhow::Result<()> {
     for (channel, listed) in &clients.presence {
         let subscribed =
             clients.subscribers.iter().filter(|(_, s)| s.subscribed && s.channel == *channel);

@@ -13,7 +13,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 
 use super::promises::PromiseChecker;
-use crate::state_machines::clients::Clients;
+use crate::harness::channel_clients::ChannelClients;
 
 /// How many of the latest acknowledged publications are checked. A response has at most 300.
 const CHECKED_PUBLICATIONS: usize = 40;
@@ -22,7 +22,7 @@ pub(crate) const LEASE_MS: u64 = 500;
 
 /// Finds a publication that was acknowledged before the query and is missing from the response.
 pub(crate) fn find_missing(
-    clients: &Clients,
+    clients: &ChannelClients,
     channel: &Channel,
     acknowledged: usize,
     response: &[u64],

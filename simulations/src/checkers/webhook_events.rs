@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use orbweb_protocol::backend::{BackendEvent, EventKind};
 
-use super::online_status::{NOTIFIED_WITHIN_MS, OFFLINE_AFTER_MS, TrackedUser};
+use super::NOTIFIED_WITHIN_MS;
+use super::online_status::{OFFLINE_AFTER_MS, TrackedUser};
 
 /// All events, by id.
 #[derive(Default)]
@@ -22,21 +23,6 @@ impl EventIds {
         let same = known == kind || matches!(kind, EventKind::Dropped { .. });
         ensure!(same, "I2: event {id} is both {known:?} and {kind:?}");
         Ok(())
-    }
-}
-
-/// The events that the backend received for one user or channel.
-#[derive(Default)]
-pub(crate) struct ReceivedEvents {
-    /// By event id: whether it reports an arrival (online, occupied) or a departure.
-    events: BTreeMap<String, bool>,
-    /// Whether earlier events were dropped, so that there may be a gap before the next one.
-    has_gap: bool,
-}
-
-impl ReceivedEvents {
-    pub(crate) fn record_gap(&mut self) {
-        self.has_gap = true;
     }
 }
 

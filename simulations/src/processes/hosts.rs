@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::values::{FaultObserver, now_us};
+use super::observer::{FaultObserver, now_us};
 use crate::harness::conditions::{Conditions, Direction};
 
 const CLIENT_PORT: u16 = 8_000;

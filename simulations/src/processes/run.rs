@@ -1,6 +1,5 @@
 //! Runs the fault schedule of a seed and reports the result. After the fault of each round, the cluster quiesces and
 //! the client history is checked.
-use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,12 +11,10 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::ProcessCluster;
-use super::fault::{FaultClass, RoundFaults};
+use super::fault::RoundFaults;
 use super::options::Arguments;
 use super::schedule::{KillLimit, Round, Schedule};
-use super::summary::{self, Summary};
-use super::values::ValueCounts;
-use crate::checkers::positions::PositionChecker;
+use super::summary::{self, Progress, Summary};
 use crate::checkers::{contiguous, in_order, no_duplicates};
 use crate::harness::client::Activity;
 use crate::harness::clock;
@@ -25,20 +22,6 @@ use crate::harness::clock;
 /// A client that is offline for too long misses more publications than one recovery reply holds. A fault must end this
 /// long before that limit, so that the nodes agree in time.
 const RECOVERY_MS: u64 = 3_000;
-
-/// The counters of a run so far.
-#[derive(Default)]
-pub(super) struct Progress {
-    pub(super) rounds: u64,
-    pub(super) faults: BTreeMap<FaultClass, u64>,
-    /// The concurrent faults, by class.
-    pub(super) concurrent: BTreeMap<FaultClass, u64>,
-    /// The time from the end of each fault until all nodes agreed.
-    pub(super) recovery_times: BTreeMap<FaultClass, Vec<Duration>>,
-    pub(super) duplicates: usize,
-    pub(super) values: ValueCounts,
-    names: PositionChecker,
-}
 
 /// Runs a seed's schedule inside the run's namespaces, and prints the result.
 pub(super) fn run(arguments: &Arguments, seed: u64) -> anyhow::Result<ExitCode> {

@@ -9,10 +9,24 @@ use serde::Serialize;
 use super::cluster::ProcessCluster;
 use super::fault::FaultClass;
 use super::options;
-use super::run::Progress;
 use super::values::ValueCounts;
 use crate::checkers::delivery;
+use crate::checkers::positions::PositionChecker;
 use crate::harness::clock;
+
+/// The counters of a run so far.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) rounds: u64,
+    pub(super) faults: BTreeMap<FaultClass, u64>,
+    /// The concurrent faults, by class.
+    pub(super) concurrent: BTreeMap<FaultClass, u64>,
+    /// The time from the end of each fault until all nodes agreed.
+    pub(super) recovery_times: BTreeMap<FaultClass, Vec<Duration>>,
+    pub(super) duplicates: usize,
+    pub(super) values: ValueCounts,
+    pub(super) names: PositionChecker,
+}
 
 /// The statistics and the outcome of a run.
 #[derive(Serialize)]

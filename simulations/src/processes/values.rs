@@ -2,10 +2,9 @@
 //! linearizable. Each round uses new keys.
 //!
 //! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them. `recorder`
-//! stores and checks the histories. `observer` decides which part of them must be linearizable.
+//! stores and checks the histories. The [`FaultObserver`] decides which part of them must be linearizable.
 mod client;
 mod commands;
-mod observer;
 mod recorder;
 #[cfg(test)]
 mod tests;
@@ -19,10 +18,9 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::clock;
+use super::observer::FaultObserver;
 use crate::harness::setup::Setup;
 use client::ValueClient;
-pub(super) use observer::FaultObserver;
 use recorder::Recorder;
 pub(super) use recorder::ValueCounts;
 use workload::Workload;
@@ -91,9 +89,4 @@ impl ValueTester {
     fn client(&self, node: usize) -> ValueClient {
         ValueClient::new(node, self.recorder.clone(), self.observer.clone())
     }
-}
-
-/// The clock of the histories: microseconds since the start of the run.
-pub(super) fn now_us() -> u64 {
-    clock::elapsed().as_micros() as u64
 }

@@ -137,7 +137,7 @@ impl World {
         self.disks.logs.clear();
         self.disks.syncing.clear();
         self.power.outages.push(self.now..u64::MAX);
-        self.power.epochs.check(&self.clients, self.config.slots, self.now)?;
+        self.power.epochs.check(&self.clients.channels, self.config.slots, self.now)?;
         self.disks.full = None;
         let outage_ms = self.rng.random_range(50..1_000);
         for (node, number) in all {
@@ -233,7 +233,7 @@ impl World {
                 let started = &self.nodes[&node].machine;
                 disks::check_restored(
                     started,
-                    &self.clients,
+                    &self.clients.channels,
                     self.config.slots,
                     self.now,
                     uptime_ms,
@@ -247,10 +247,10 @@ impl World {
         &mut self,
         streams: &BTreeMap<Channel, Vec<u64>>,
     ) -> anyhow::Result<()> {
-        self.power.epochs.check(&self.clients, self.config.slots, self.now)?;
+        self.power.epochs.check(&self.clients.channels, self.config.slots, self.now)?;
         if !self.power.was_late {
-            durability::check_no_duplicates(&self.clients)?;
-            durability::check_loss_announced(streams, &self.clients)?;
+            durability::check_no_duplicates(&self.clients.channels)?;
+            durability::check_loss_announced(streams, &self.clients.channels)?;
         }
         // Without a sync before each acknowledgement, a client may have received something that was on no disk yet.
         if self.config.sync_before_ack && !self.power.was_late {

@@ -21,39 +21,17 @@ use orbweb_protocol::value::{
     KeySpace, StepOutcome, ValueKey, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };
 
-use super::clients::PendingRequest;
-use super::scripts::{Script, ScriptRun};
+use super::clients::{CollectionCall, CollectionChecks, PendingRequest};
+use super::script_run::{Script, ScriptRun};
 use super::value_workload::to_request_kind;
 use super::{SimEvent, World};
 use crate::checkers::durability::parse_payload;
-use crate::checkers::members::MemberChecker;
 use crate::scenario::Scenario;
 
 /// The number of slots with a list, a sorted set and a set.
 const GROUPS: usize = 4;
 /// Interval between two operations.
 const INTERVAL_MS: u64 = 50;
-
-/// The purpose of a pending request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum CollectionCall {
-    Push(u64),
-    Pop,
-    Reserve,
-    AddUser(u64),
-    RemoveUser(u64),
-    /// A read of the set that began at this time.
-    ReadUsers(u64),
-}
-
-/// What clients know of the collections in one slot.
-#[derive(Default)]
-pub(crate) struct CollectionChecks {
-    pub(crate) jobs: MemberChecker,
-    pub(crate) users: MemberChecker,
-    /// The users whose removal can be requested.
-    online: Vec<u64>,
-}
 
 fn key(group: usize, name: &str) -> ValueKey {
     ValueKey::new(KeySpace::Database(0), format!("{{g{group}}}{name}").as_bytes())

@@ -129,7 +129,7 @@ impl World {
         let delay_ms = self.rng.random_range(50..RESTART_MS);
         self.schedule(SimEvent::Restart(number), delay_ms);
         let alive: Vec<_> = self.nodes.iter().map(|(node, n)| (*node, &n.machine)).collect();
-        durability::check_stored(&alive, &self.clients, self.config.slots)
+        durability::check_stored(&alive, &self.clients.channels, self.config.slots)
     }
 
     /// The cause of a crash may disturb other nodes, too: some falsely declare further nodes dead, around the time at

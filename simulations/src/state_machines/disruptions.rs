@@ -8,9 +8,9 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use orbweb_delivery::event::TICK_MS;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 
+use super::config::LONG_FAULT_MS;
 use super::partitions::Sides;
 use super::{SLOW_TICK_MS, SLOW_TICKS_AFTER_MS, SimEvent, World};
-use crate::options::LONG_FAULT_MS;
 
 /// The delays until the next disruption: around failure detection, around the requesters' request timeout, and after the
 /// stable membership has changed.

@@ -21,7 +21,7 @@ use orbweb_protocol::value::{
 use super::World;
 use super::clients::PendingRequest;
 use super::collection_workload::{pop, push};
-use super::scripts::{Script, ScriptRun, encode};
+use super::script_run::{Script, ScriptRun, encode};
 use super::value_workload::to_request_kind;
 use crate::checkers::linearizable::{Completion, Key, Operation, Response};
 

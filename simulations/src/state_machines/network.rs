@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 
-use crate::options::RunConfig;
+use super::config::RunConfig;
 
 /// Initial buffer capacity, enough for most frames.
 const INITIAL_CAPACITY: usize = 256;

@@ -10,10 +10,9 @@ use std::panic::{self, AssertUnwindSafe};
 use anyhow::{anyhow, bail, ensure};
 
 use super::timeline::Timeline;
-use crate::options::Arguments;
 use crate::parallel;
+use crate::replay::replay_command;
 use crate::scenario::Scenario;
-use crate::simulate::replay_command;
 
 mod anomalies;
 mod enumerate;
@@ -27,25 +26,41 @@ use anomalies::{Anomalies, Anomaly};
 use enumerate::PlanSpace;
 use plan::Plan;
 
+/// The options of the command line that apply to plans.
+pub(crate) struct PlanOptions {
+    /// The seed of a single plan, which decides when nodes detect a fault.
+    pub(crate) seed: Option<u64>,
+    /// The number of the sample, from 0.
+    pub(crate) from: u64,
+    /// The maximum number of plans for each length and cluster.
+    pub(crate) sample: u64,
+    /// Whether to continue after a plan has failed.
+    pub(crate) keep_going: bool,
+    /// 1 prints the timeline, and 2 also every frame.
+    pub(crate) trace: u8,
+    /// The disabled rule, which the replay command must repeat.
+    pub(crate) without: Option<String>,
+}
+
 /// Runs one plan, for `--plan`.
-pub(crate) fn replay(plan: &Plan, args: &Arguments) -> anyhow::Result<()> {
-    let seed = args.seed.unwrap_or(0);
-    let anomalies = run(plan, seed, Timeline::new(args.trace));
-    ensure!(anomalies.is_empty(), "{}", report(plan, seed, &anomalies, args));
+pub(crate) fn replay(plan: &Plan, options: &PlanOptions) -> anyhow::Result<()> {
+    let seed = options.seed.unwrap_or(0);
+    let anomalies = run(plan, seed, Timeline::new(options.trace));
+    ensure!(anomalies.is_empty(), "{}", report(plan, seed, &anomalies, options));
     println!("{plan} passed");
     Ok(())
 }
 
 /// Runs the plans of up to `depth` steps, shortest first, for `--plans`.
-pub(crate) fn run_all(depth: usize, args: &Arguments) -> anyhow::Result<()> {
-    let plans: Vec<Plan> = (1..=depth).flat_map(|length| sample(length, args)).collect();
-    let first_seed = args.from * plans.len() as u64;
+pub(crate) fn run_all(depth: usize, options: &PlanOptions) -> anyhow::Result<()> {
+    let plans: Vec<Plan> = (1..=depth).flat_map(|length| sample(length, options)).collect();
+    let first_seed = options.from * plans.len() as u64;
     let runs = (first_seed..).take(plans.len()).map(|seed| (seed, Scenario::Values));
     let plan_of = |seed: u64| &plans[(seed - first_seed) as usize];
     let run_one = |_, seed| {
         let anomalies = run(plan_of(seed), seed, Timeline::default());
-        let may_continue = anomalies.is_empty() || args.keep_going;
-        ensure!(may_continue, "{}", report(plan_of(seed), seed, &anomalies, args));
+        let may_continue = anomalies.is_empty() || options.keep_going;
+        ensure!(may_continue, "{}", report(plan_of(seed), seed, &anomalies, options));
         Ok((seed, anomalies))
     };
     // The seeds and evidence of each kind of anomaly, with and without `majority`.
@@ -63,7 +78,7 @@ pub(crate) fn run_all(depth: usize, args: &Arguments) -> anyhow::Result<()> {
     for ((anomaly, majority), runs) in &found {
         let Some((seed, evidence)) = runs.first_key_value() else { continue };
         let partition = if *majority { "majority" } else { "serve" };
-        let first = report(plan_of(*seed), *seed, &[(*anomaly, evidence.clone())].into(), args);
+        let first = report(plan_of(*seed), *seed, &[(*anomaly, evidence.clone())].into(), options);
         println!("\n{} plans with `{partition}` show {anomaly:?}, first {first}", runs.len());
     }
     if !found.is_empty() {
@@ -74,9 +89,9 @@ pub(crate) fn run_all(depth: usize, args: &Arguments) -> anyhow::Result<()> {
 }
 
 /// The plans of one length to run.
-fn sample(length: usize, args: &Arguments) -> Vec<Plan> {
+fn sample(length: usize, options: &PlanOptions) -> Vec<Plan> {
     let spaces: Vec<_> = enumerate::clusters().map(|it| PlanSpace::new(it, length)).collect();
-    let samples = spaces.iter().flat_map(|space| space.sample(args.sample, args.from));
+    let samples = spaces.iter().flat_map(|space| space.sample(options.sample, options.from));
     let plans: Vec<Plan> = samples.collect();
     let count: u128 = spaces.iter().map(PlanSpace::count).sum();
     println!("length {length}: {} of {count} plans", plans.len());
@@ -90,11 +105,11 @@ fn run(plan: &Plan, seed: u64, timeline: Timeline) -> Anomalies {
     result.unwrap_or_else(|error| [(Anomaly::Aborted, format!("{error:#}"))].into())
 }
 
-fn report(plan: &Plan, seed: u64, anomalies: &Anomalies, args: &Arguments) -> String {
+fn report(plan: &Plan, seed: u64, anomalies: &Anomalies, options: &PlanOptions) -> String {
     let mut report = format!("{plan}\n");
     for (anomaly, evidence) in anomalies {
         writeln!(report, "  {anomaly:?}: {evidence}").expect("writing to a string cannot fail");
     }
     let replay = format!("--plan '{plan}' --seed {seed} --trace");
-    format!("{report}  replay: {}", replay_command(&replay, args.without.as_deref()))
+    format!("{report}  replay: {}", replay_command(&replay, options.without.as_deref()))
 }

@@ -29,7 +29,11 @@ impl World {
             0 => {}
             1 => return self.publish_skip_history(node, channel),
             _ => {
-                self.clients.removals.begin_publish(&channel, self.clients.sent + 1, self.now);
+                self.clients.removals.begin_publish(
+                    &channel,
+                    self.clients.channels.sent + 1,
+                    self.now,
+                );
                 return self.publish_on(node, channel, false);
             }
         }

@@ -32,7 +32,7 @@ impl World {
     ) -> anyhow::Result<()> {
         if let Some(position) = position {
             self.positions.check(&channel, position, payload)?;
-            self.clients.acknowledged_epoch.entry(payload).or_insert(position.epoch.epoch);
+            self.clients.channels.acknowledged_epoch.entry(payload).or_insert(position.epoch.epoch);
         }
         if let Some(position) = position.filter(|_| is_retained(&channel)) {
             let data = payload.to_string();
@@ -49,11 +49,11 @@ impl World {
         if has_publication_webhook(&channel) {
             self.clients.publication_events.acknowledge(payload, self.now);
         }
-        self.clients.acknowledged_at.entry(payload).or_insert(self.now);
+        self.clients.channels.acknowledged_at.entry(payload).or_insert(self.now);
         if is_retained(&channel) && !is_retry {
-            self.clients.acknowledged.entry(channel).or_default().push(payload);
+            self.clients.channels.acknowledged.entry(channel).or_default().push(payload);
         } else if is_capped(&channel) && !is_retry {
-            self.clients.acknowledged_capped.entry(channel).or_default().push(payload);
+            self.clients.channels.acknowledged_capped.entry(channel).or_default().push(payload);
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl World {
             }
             (PendingRequest::Presence { channel }, Response::Presence(present)) => {
                 let clients = present.iter().map(|info| info.client).collect();
-                self.clients.presence.insert(channel, clients);
+                self.clients.channels.presence.insert(channel, clients);
             }
             (
                 PendingRequest::History { channel, acknowledged, requested_at: at },
@@ -151,7 +151,7 @@ impl World {
             (Some(PendingRequest::Publish { channel, payload, .. }), _) => {
                 self.log(format_args!("{node:?}: publication {payload} to {channel} failed"));
                 self.clients.failed += 1;
-                self.clients.sent_by[payload as usize] = None;
+                self.clients.channels.sent_by[payload as usize] = None;
             }
             (
                 Some(PendingRequest::RemoveHistory { channel, number }),
@@ -187,7 +187,7 @@ impl World {
                 Reply::Subscribed(Subscribed { position, recovered, publications, .. }),
             ) => self.handle_subscribed(client, position, recovered, &publications)?,
             (Some(PendingRequest::Subscribe { client }), _) => {
-                if let Some(subscriber) = self.clients.subscribers.get_mut(&client) {
+                if let Some(subscriber) = self.clients.channels.subscribers.get_mut(&client) {
                     subscriber.pending_publish = None;
                 }
                 self.schedule(SimEvent::Resubscribe(client), 200);
@@ -221,7 +221,8 @@ impl World {
         (channel, acknowledged, requested_at): (&Channel, usize, u64),
         response: &[u64],
     ) -> anyhow::Result<()> {
-        let Some(missing) = reads::find_missing(&self.clients, channel, acknowledged, response)
+        let Some(missing) =
+            reads::find_missing(&self.clients.channels, channel, acknowledged, response)
         else {
             return Ok(());
         };
@@ -260,7 +261,7 @@ impl World {
         if stored.any(|(other, _, message)| other == channel && *message.data == *data.as_bytes()) {
             return true;
         }
-        let acknowledged_epoch = self.clients.acknowledged_epoch.get(&missing).copied();
+        let acknowledged_epoch = self.clients.channels.acknowledged_epoch.get(&missing).copied();
         let own_epoch = self.promises.last_owned_epoch(slot, owner);
         let (Some(acknowledged_epoch), Some(own_epoch)) = (acknowledged_epoch, own_epoch) else {
             return true;
@@ -284,10 +285,12 @@ impl World {
         publications: &[Publication],
     ) -> anyhow::Result<()> {
         let subscription =
-            self.clients.subscribers.get(&client).map(|s| (s.node, s.channel.clone()));
+            self.clients.channels.subscribers.get(&client).map(|s| (s.node, s.channel.clone()));
         let current_epoch =
             subscription.and_then(|(node, channel)| self.owner_epoch(node, &channel));
-        let Some(subscriber) = self.clients.subscribers.get_mut(&client) else { return Ok(()) };
+        let Some(subscriber) = self.clients.channels.subscribers.get_mut(&client) else {
+            return Ok(());
+        };
         let retained = is_retained(&subscriber.channel);
         match (subscriber.position, recovered) {
             (Some(_), false) if is_capped(&subscriber.channel) => {
@@ -348,7 +351,7 @@ impl World {
     ) -> anyhow::Result<()> {
         self.handle_user_delivery(node, &delivery.channel, &delivery.body)?;
         let slot = delivery.channel.slot(self.config.slots);
-        let local = self.clients.subscribers.iter_mut().filter(|(_, subscriber)| {
+        let local = self.clients.channels.subscribers.iter_mut().filter(|(_, subscriber)| {
             subscriber.node == node
                 && subscriber.channel == delivery.channel
                 && subscriber.subscribed
@@ -371,7 +374,7 @@ impl World {
                                 let skipped =
                                     payload_at(&self.nodes, &subscriber.channel, slot, at);
                                 skipped.is_some_and(|payload| {
-                                    let sent_at = self.clients.sent_at[payload as usize];
+                                    let sent_at = self.clients.channels.sent_at[payload as usize];
                                     subscriber
                                         .subscribed_at
                                         .is_some_and(|subscribed_at| sent_at <= subscribed_at)

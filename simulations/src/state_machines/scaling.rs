@@ -12,11 +12,11 @@ use orbweb_ownership::serving::Serving;
 use orbweb_protocol::ids::Incarnation;
 use rand::Rng as _;
 
+use super::config::RunConfig;
 use super::membership::{MemberInfo, State, cluster_state};
 use super::timeline::Timeline;
 use super::{World, all_channels};
 use crate::checkers::convergence;
-use crate::options::RunConfig;
 use crate::scenario::Scenario;
 
 /// The default number of slots.
@@ -185,7 +185,7 @@ impl MeasuredCluster {
         })?;
         // Some subscribers also publish when they subscribe.
         let clients = &self.world.clients;
-        let (acknowledged, failed) = (clients.acknowledged_count(), clients.failed);
+        let (acknowledged, failed) = (clients.channels.acknowledged_count(), clients.failed);
         anyhow::ensure!(
             acknowledged >= publications && failed == 0,
             "at least {publications} were published, {acknowledged} acknowledged, {failed} failed"

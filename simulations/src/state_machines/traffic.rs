@@ -13,8 +13,9 @@ use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::user::UserChange;
 
 use super::backend::has_publication_webhook;
-use super::clients::{PendingRequest, Subscriber};
+use super::clients::PendingRequest;
 use super::{SimEvent, World, all_channels, channel_options, is_expiring, is_retained};
+use crate::harness::channel_clients::Subscriber;
 use orbweb_protocol::peer::{OperationBody, Query};
 
 /// One in this many publications goes to an expiring channel: few enough that such channels expire.
@@ -88,11 +89,11 @@ impl World {
 
     /// Allocates the payload of the next publication, which is sent to `node`.
     pub(super) fn next_payload(&mut self, node: Incarnation) -> u64 {
-        self.clients.sent += 1;
-        let payload = self.clients.sent;
-        self.clients.sent_at.resize(payload as usize + 1, self.now);
-        self.clients.sent_by.resize(payload as usize, None);
-        self.clients.sent_by.push(Some(node));
+        self.clients.channels.sent += 1;
+        let payload = self.clients.channels.sent;
+        self.clients.channels.sent_at.resize(payload as usize + 1, self.now);
+        self.clients.channels.sent_by.resize(payload as usize, None);
+        self.clients.channels.sent_by.push(Some(node));
         payload
     }
 
@@ -126,7 +127,7 @@ impl World {
             return Ok(());
         }
         let Some(node) = self.random_up_node() else { return Ok(()) };
-        self.clients.sent_by[payload as usize] = None;
+        self.clients.channels.sent_by[payload as usize] = None;
         self.publish_payload(node, channel, payload, true)
     }
 
@@ -143,8 +144,8 @@ impl World {
         let Some(node) = self.random_up_node() else { return Ok(()) };
         let user = Channel::inbox(&format!("u{}", self.rng.random_range(0..USERS)))?;
         let name = format!("f{}", self.rng.random_range(0..FIELDS));
-        self.clients.sent += 1;
-        let value = Bytes::from(self.clients.sent.to_string());
+        self.clients.channels.sent += 1;
+        let value = Bytes::from(self.clients.channels.sent.to_string());
         let change = match self.rng.random_range(0..6) {
             0 => UserChange::Subscribe(Channel::parse(&name)?),
             1 => UserChange::Unsubscribe(Channel::parse(&name)?),
@@ -177,7 +178,7 @@ impl World {
         if !is_retained(&channel) {
             return Ok(());
         }
-        let acknowledged = self.clients.acknowledged.get(&channel).map_or(0, Vec::len);
+        let acknowledged = self.clients.channels.acknowledged.get(&channel).map_or(0, Vec::len);
         let pending = PendingRequest::History {
             channel: channel.clone(),
             acknowledged,
@@ -201,17 +202,19 @@ impl World {
         let node = nodes[self.rng.random_range(0..nodes.len())];
         let client = ClientId(self.rng.random());
         let subscriber = Subscriber::new(node, channel.clone());
-        self.clients.subscribers.insert(client, subscriber);
+        self.clients.channels.subscribers.insert(client, subscriber);
         self.schedule(SimEvent::Resubscribe(client), 50);
         Ok(())
     }
 
     /// A subscriber loses its connection and resumes from its position on another node, or a new client replaces it.
     pub(super) fn move_subscriber(&mut self) -> anyhow::Result<()> {
-        let clients: Vec<ClientId> = self.clients.subscribers.keys().copied().collect();
+        let clients: Vec<ClientId> = self.clients.channels.subscribers.keys().copied().collect();
         let Some(to) = self.random_up_node().filter(|_| !clients.is_empty()) else { return Ok(()) };
         let client = clients[self.rng.random_range(0..clients.len())];
-        let Some(subscriber) = self.clients.subscribers.get_mut(&client) else { return Ok(()) };
+        let Some(subscriber) = self.clients.channels.subscribers.get_mut(&client) else {
+            return Ok(());
+        };
         if !subscriber.subscribed {
             // The client cancels before the response, and retries after it. This is skipped on a paused node: its
             // response may already be in flight, and the client would count as subscribed after it had unsubscribed.
@@ -239,7 +242,9 @@ impl World {
     }
 
     pub(super) fn subscribe(&mut self, client: ClientId) -> anyhow::Result<()> {
-        let Some(subscriber) = self.clients.subscribers.get(&client) else { return Ok(()) };
+        let Some(subscriber) = self.clients.channels.subscribers.get(&client) else {
+            return Ok(());
+        };
         if subscriber.subscribed {
             return Ok(());
         }
@@ -255,7 +260,9 @@ impl World {
                 }
             }
         }
-        let Some(subscriber) = self.clients.subscribers.get_mut(&client) else { return Ok(()) };
+        let Some(subscriber) = self.clients.channels.subscribers.get_mut(&client) else {
+            return Ok(());
+        };
         subscriber.node = node;
         let channel = subscriber.channel.clone();
         let recover = subscriber.position.map_or(Recover::No, Recover::From);
@@ -272,8 +279,9 @@ impl World {
             self.publish_on(node, channel.clone(), false)?;
         }
         // Recorded before the request, because the response may come at once.
-        let pending_publish = current_epoch.map(|epoch| (self.clients.sent + 1, epoch));
+        let pending_publish = current_epoch.map(|epoch| (self.clients.channels.sent + 1, epoch));
         self.clients
+            .channels
             .subscribers
             .entry(client)
             .and_modify(|entry| entry.pending_publish = pending_publish);

@@ -66,9 +66,21 @@ impl Cluster {
 
     /// Checks twice, because the slot counts in a node's report may lag behind its view.
     async fn check_agreement(&self, quiescent: bool) -> anyhow::Result<()> {
-        agreement::check(self, quiescent).await?;
+        self.check_reports(quiescent).await?;
         sleep(STATUS_LAG).await;
-        agreement::check(self, quiescent).await
+        self.check_reports(quiescent).await
+    }
+
+    async fn check_reports(&self, quiescent: bool) -> anyhow::Result<()> {
+        let owned = self.running().into_iter().map(|node| Ok((node, self.owned_slots(node)?)));
+        agreement::check_single_owner(&owned.collect::<anyhow::Result<_>>()?, self.setup.slots)?;
+        let mut names: Vec<String> = self.running().into_iter().map(node_name).collect();
+        names.sort_unstable();
+        for node in self.running() {
+            let reports = self.node_context(node)?.cluster().await;
+            agreement::check_reports(&node_name(node), &names, &reports, quiescent)?;
+        }
+        Ok(())
     }
 
     async fn poll_agreement(&self, quiescent: bool) -> anyhow::Result<()> {

@@ -13,7 +13,6 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::udp_socket::VirtualSocket;
 use crate::harness::clock;
 use crate::harness::conditions::{Conditions, DirectedLink};
 use crate::harness::setup::node_of;
@@ -32,6 +31,13 @@ pub(super) struct Datagram {
     pub(super) from: SocketAddr,
     to: SocketAddr,
     pub(super) bytes: Box<[u8]>,
+}
+
+/// One of the sockets that were bound to an address. Only the latest can send and receive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SocketId {
+    pub(super) address: SocketAddr,
+    number: u64,
 }
 
 /// The datagrams that have arrived at a socket and wait to be read.
@@ -121,12 +127,12 @@ impl Network {
     }
 
     /// Binds a socket, taking the address from any earlier socket.
-    pub(crate) fn bind(&self, address: SocketAddr) -> VirtualSocket {
+    pub(crate) fn bind(&self, address: SocketAddr) -> SocketId {
         let mut state = self.lock();
         state.last_socket_id += 1;
         let socket_id = state.last_socket_id;
         state.buffers.insert(address, ReceiveBuffer { socket_id, ..ReceiveBuffer::default() });
-        VirtualSocket::new(self.clone(), address, socket_id)
+        SocketId { address, number: socket_id }
     }
 
     /// Unbinds an address. Its socket can neither send nor receive afterwards.
@@ -162,7 +168,12 @@ impl Network {
         self.lock().overflow_drops
     }
 
-    pub(super) fn send(&self, (from, socket_id): (SocketAddr, u64), to: SocketAddr, bytes: &[u8]) {
+    pub(super) fn send(
+        &self,
+        SocketId { address: from, number: socket_id }: SocketId,
+        to: SocketAddr,
+        bytes: &[u8],
+    ) {
         let mut state = self.lock();
         let next = state.in_flight.keys().next().copied();
         if state.buffers.get(&from).is_some_and(|buffer| buffer.socket_id == socket_id) {
@@ -177,7 +188,7 @@ impl Network {
     /// nothing. Returns `None` if the socket is no longer bound.
     pub(super) fn with_receive_buffer<T>(
         &self,
-        (address, socket_id): (SocketAddr, u64),
+        SocketId { address, number: socket_id }: SocketId,
         read: impl FnOnce(&mut ReceiveBuffer, bool) -> T,
     ) -> Option<T> {
         let mut state = self.lock();

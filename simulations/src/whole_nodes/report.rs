@@ -65,7 +65,7 @@ pub(super) fn render(
         escape(&decision),
         escape(&summary),
         canvas.finish(),
-        escape(&crate::whole_nodes::runner::replay_command(spec, disabled_rule)),
+        escape(&spec.replay_command(disabled_rule)),
         escape(&format_events(&events)),
     )
 }

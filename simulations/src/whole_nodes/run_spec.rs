@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use super::plan::Plan;
 use crate::harness::setup::Setup;
 use crate::options::Arguments;
+use crate::replay::replay_command;
 use crate::scenario::Scenario;
 
 /// Everything that is needed to reproduce a run.
@@ -67,6 +68,11 @@ impl RunSpec {
         let generated = Plan::generate(self.seed, &Setup::generate(self.seed)).steps;
         let skipped = generated.iter().map(|step| step.number).filter(|step| !kept.contains(step));
         Self { skipped_steps: skipped.collect(), ..self.clone() }
+    }
+
+    /// The command that replays this run without a rule, or with all.
+    pub(crate) fn replay_command(&self, without: Option<&str>) -> String {
+        replay_command(&self.arguments().join(" "), without)
     }
 
     /// The command-line arguments that reproduce this run.

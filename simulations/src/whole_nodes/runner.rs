@@ -4,25 +4,19 @@ use std::process::ExitCode;
 
 use super::run;
 use super::run_spec::RunSpec;
-use crate::options::Arguments;
+use crate::options::{self, Arguments};
 use crate::parallel::{self, FailedRun};
 use crate::scenario::Scenario;
-use crate::simulate;
 
 /// The seed that is run twice.
 const META_SEED: u64 = 1;
-
-/// The command that replays a run.
-pub(crate) fn replay_command(spec: &RunSpec, without: Option<&str>) -> String {
-    simulate::replay_command(&spec.arguments().join(" "), without)
-}
 
 pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
     let without = args.without.as_deref();
     let mut runs = 0_u64;
     let seeds = match args.seed {
         None if args.meta => Box::new(std::iter::once(META_SEED)),
-        _ => simulate::seeds(args),
+        _ => options::seeds(args),
     };
     let all = seeds.flat_map(|seed| scenarios.iter().map(move |scenario| (seed, *scenario)));
     let spec = |scenario, seed| RunSpec::new(scenario, seed, args);
@@ -42,7 +36,7 @@ pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
         println!(
             "{}{} {replay_flag}",
             run::REPLAY_PREFIX,
-            replay_command(&spec(scenario, seed), without)
+            spec(scenario, seed).replay_command(without)
         );
         return ExitCode::FAILURE;
     }

@@ -10,7 +10,6 @@ use anyhow::{Context as _, bail, ensure};
 use super::plan::{FaultClass, Step};
 use super::run;
 use super::run_spec::RunSpec;
-use super::runner::replay_command;
 use crate::options::Arguments;
 use crate::parallel::{self, FailedRun};
 use crate::scenario::Scenario;
@@ -31,7 +30,7 @@ pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
     let original = RunSpec::new(Scenario::Swarm, seed, args);
     let decision = run::failure_in_subprocess(&original, without)?;
     let decision = decision
-        .with_context(|| format!("the run passes: {}", replay_command(&original, without)))?;
+        .with_context(|| format!("the run passes: {}", original.replay_command(without)))?;
     println!("{} steps fail: {decision}", original.plan().steps.len());
     let mut search =
         Search { without, signature: failure_signature(&decision), smallest: original, runs: 1 };
@@ -171,7 +170,7 @@ impl Search<'_> {
         let failed = first.context("the smallest run passes")?;
         println!("\nthe smallest run after {}\n{failed}", self.sizes());
         self.smallest.plan().steps.iter().for_each(|step| println!("  step {step}"));
-        println!("{}", replay_command(&self.smallest, self.without));
+        println!("{}", self.smallest.replay_command(self.without));
         Ok(())
     }
 }

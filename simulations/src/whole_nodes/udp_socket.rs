@@ -9,26 +9,25 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-use super::network::{Network, ReceiveBuffer};
+use super::network::{Network, ReceiveBuffer, SocketId};
 
 /// How many datagrams QUIC may pass in one call.
 const SEGMENTS_MAX: usize = 10;
 
 pub(crate) struct VirtualSocket {
     network: Network,
-    address: SocketAddr,
-    id: u64,
+    id: SocketId,
 }
 
 impl VirtualSocket {
-    pub(super) fn new(network: Network, address: SocketAddr, id: u64) -> Self {
-        Self { network, address, id }
+    pub(super) fn bind(network: &Network, address: SocketAddr) -> Self {
+        Self { network: network.clone(), id: network.bind(address) }
     }
 }
 
 impl fmt::Debug for VirtualSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "VirtualSocket({}, id {})", self.address, self.id)
+        write!(f, "VirtualSocket({:?})", self.id)
     }
 }
 
@@ -50,7 +49,7 @@ impl AsyncUdpSocket for VirtualSocket {
         let total_len = transmit.contents.len().max(1);
         let segment = transmit.segment_size.unwrap_or(total_len);
         for bytes in transmit.contents.chunks(segment) {
-            self.network.send((self.address, self.id), transmit.destination, bytes);
+            self.network.send(self.id, transmit.destination, bytes);
         }
         Ok(())
     }
@@ -61,14 +60,13 @@ impl AsyncUdpSocket for VirtualSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let count =
-            self.network.with_receive_buffer((self.address, self.id), |receive_buffer, stalled| {
-                let count = if stalled { 0 } else { read_datagrams(receive_buffer, buffers, meta) };
-                if count == 0 {
-                    receive_buffer.waker = Some(context.waker().clone());
-                }
-                count
-            });
+        let count = self.network.with_receive_buffer(self.id, |receive_buffer, stalled| {
+            let count = if stalled { 0 } else { read_datagrams(receive_buffer, buffers, meta) };
+            if count == 0 {
+                receive_buffer.waker = Some(context.waker().clone());
+            }
+            count
+        });
         match count {
             Some(count) if count > 0 => Poll::Ready(Ok(count)),
             _ => Poll::Pending,
@@ -76,7 +74,7 @@ impl AsyncUdpSocket for VirtualSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.address)
+        Ok(self.id.address)
     }
 
     fn max_transmit_segments(&self) -> usize {

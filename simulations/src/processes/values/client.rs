@@ -9,11 +9,11 @@ use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::observer::FaultObserver;
+use super::commands;
 use super::recorder::Recorder;
-use super::{commands, now_us};
 use crate::checkers::linearizable::{Completion, Operation};
 use crate::harness::setup::node_name;
+use crate::processes::observer::{FaultObserver, now_us};
 use crate::processes::redis::RedisClient;
 
 /// The maximum delay between operations. All these clients together cause about as much load as the publishers.

@@ -6,10 +6,10 @@ use std::{fmt, mem};
 use anyhow::{Context as _, ensure};
 use serde::Serialize;
 
-use super::observer::FaultObserver;
 use super::workload::Workload;
 use crate::checkers::linearizable::{Call, Completion, Operation, Response, ValueHistory};
 use crate::harness::setup::node_name;
+use crate::processes::observer::FaultObserver;
 
 /// A history with this many calls gets no new ones, except for the final reads.
 pub(super) const CALLS_MAX: usize = 300;

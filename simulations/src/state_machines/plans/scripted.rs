@@ -8,11 +8,12 @@ use orbweb_delivery::event::{Event, TICK_MS};
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::ids::{Incarnation, Slot};
 
-use super::plan::{Fault, Plan, Step};
+use super::plan::{ClusterSpec, Fault, Plan, Step};
 use super::workload::{self, Invocation, OFFSETS_MS, Side};
 use crate::checkers::linearizable::ValueHistory;
 use crate::disk::Disk;
-use crate::options::RunConfig;
+use crate::scenario::Scenario;
+use crate::state_machines::config::RunConfig;
 use crate::state_machines::membership::{State, cluster_state};
 use crate::state_machines::observer::SlotObservation;
 use crate::state_machines::partitions::Sides;
@@ -278,5 +279,27 @@ impl ScriptedWorld {
         self.run_for(ms - usual_ms)?;
         self.world.tick_ms = TICK_MS;
         self.run_for(usual_ms)
+    }
+}
+
+impl RunConfig {
+    /// A cluster with one slot and a fast, lossless network. Only its plan injects faults.
+    fn for_plan(ClusterSpec { nodes, majority, disks }: ClusterSpec) -> Self {
+        Self {
+            scenario: if disks { Scenario::Blackouts } else { Scenario::Crashes },
+            nodes,
+            majority,
+            sync_before_ack: disks,
+            partitions: true,
+            slots: 1,
+            copies: 2,
+            copies_vary: false,
+            zones: 0,
+            latency_ms: 5,
+            idle_timeout_ms: 900,
+            watched_users: 0,
+            channels: 0,
+            ..Self::from_seed(Scenario::Moves, 0)
+        }
     }
 }

@@ -6,14 +6,15 @@ use std::collections::BTreeSet;
 
 use orbweb_config::Partition;
 
+use super::fault::TOLERATED_LOSS_PERCENT;
 use crate::checkers::linearizable::ValueHistory;
+use crate::harness::clock;
 use crate::harness::conditions::Conditions;
 use crate::harness::setup::Setup;
-use crate::processes::fault::TOLERATED_LOSS_PERCENT;
 
 /// Tracks the faults of a round. All times use the clock of the histories.
 #[derive(Debug)]
-pub(in crate::processes) struct FaultObserver {
+pub(super) struct FaultObserver {
     nodes: usize,
     copies: usize,
     partition: Partition,
@@ -43,7 +44,7 @@ impl FaultObserver {
     }
 
     /// Records that a node is about to be killed. Nodes have no disks.
-    pub(in crate::processes) fn observe_kill(&mut self, node: usize, now_us: u64) {
+    pub(super) fn observe_kill(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.killed.insert(node);
         if self.round.killed.len() >= self.copies {
@@ -52,13 +53,13 @@ impl FaultObserver {
     }
 
     /// Records that a node is about to be paused.
-    pub(in crate::processes) fn observe_pause(&mut self, node: usize, now_us: u64) {
+    pub(super) fn observe_pause(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.paused.insert(node);
     }
 
     /// Records the network conditions that are about to be applied.
-    pub(in crate::processes) fn observe_network(&mut self, conditions: &Conditions, now_us: u64) {
+    pub(super) fn observe_network(&mut self, conditions: &Conditions, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.blocked.extend(&conditions.blocked);
         self.round.is_lossy |= u64::from(conditions.quality.loss) > 100 * TOLERATED_LOSS_PERCENT;
@@ -104,4 +105,9 @@ impl FaultObserver {
         let is_paused = paused.contains(&node) || paused.contains(&other);
         node == other || !(is_blocked || is_paused || killed.contains(&other))
     }
+}
+
+/// The clock of the histories: microseconds since the start of the run.
+pub(super) fn now_us() -> u64 {
+    clock::elapsed().as_micros() as u64
 }

@@ -1,0 +1,134 @@
+//! The publishers and subscribers of a state machine run: what they publish, what is acknowledged to them, and what they
+//! receive.
+use std::collections::{BTreeMap, BTreeSet};
+
+use orbweb_protocol::channel::{Channel, ChannelOptions};
+use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position};
+
+/// The options of most channels of a run, the *retained* channels: their histories outlast the run.
+pub(crate) const RETAINED: ChannelOptions = ChannelOptions {
+    history_size: 100_000,
+    history_ttl_ms: 600_000,
+    presence: true,
+    join_leave: true,
+};
+
+/// The options of *capped* channels: as busy as the others, but with a small history that drops old publications.
+pub(crate) const CAPPED: ChannelOptions = ChannelOptions { history_size: 30, ..RETAINED };
+
+/// The options of *expiring* channels: a tiny history that expires after a moment without publications.
+pub(crate) const EXPIRING: ChannelOptions =
+    ChannelOptions { history_size: 3, history_ttl_ms: 300, presence: false, join_leave: false };
+
+/// A subscriber on one node. It tracks its position as SDKs do.
+#[derive(Clone, Debug)]
+pub(crate) struct Subscriber {
+    pub(crate) node: Incarnation,
+    pub(crate) channel: Channel,
+    pub(crate) position: Option<Position>,
+    /// When it reached this position.
+    pub(crate) reached_at: u64,
+    /// Whether all nodes have lost power since then, possibly before they synced the position to disk.
+    pub(crate) maybe_unsynced: bool,
+    pub(crate) subscribed: bool,
+    /// The payloads received since the last subscription without recovery, in order.
+    pub(crate) received: Vec<u64>,
+    /// When that subscription started; `None` before it.
+    pub(crate) subscribed_at: Option<u64>,
+    /// While its last subscribe request is pending: the payload that it published right after that request, and the
+    /// slot's epoch at that time.
+    pub(crate) pending_publish: Option<(u64, Epoch)>,
+    /// All payloads that it published this way. It must receive the acknowledged ones.
+    pub(crate) own_payloads: BTreeSet<u64>,
+}
+
+impl Subscriber {
+    pub(crate) fn new(node: Incarnation, channel: Channel) -> Self {
+        let (received, subscribed_at, pending_publish, own_payloads) = <_>::default();
+        let (position, reached_at, maybe_unsynced, subscribed) = (None, 0, false, false);
+        Self {
+            node,
+            channel,
+            position,
+            reached_at,
+            maybe_unsynced,
+            subscribed,
+            received,
+            subscribed_at,
+            pending_publish,
+            own_payloads,
+        }
+    }
+
+    /// Sets the position, and returns the previous one.
+    pub(crate) fn set_position(
+        &mut self,
+        position: Option<Position>,
+        now: u64,
+    ) -> Option<Position> {
+        if self.position != position {
+            (self.reached_at, self.maybe_unsynced) = (now, false);
+        }
+        std::mem::replace(&mut self.position, position)
+    }
+
+    /// Clears what it has received, because it restarts at the channel's current position.
+    pub(crate) fn reset(&mut self) {
+        self.received.clear();
+        self.subscribed_at = None;
+        self.own_payloads.clear();
+    }
+}
+
+/// What all publishers and subscribers have observed.
+#[derive(Default)]
+pub(crate) struct ChannelClients {
+    pub(crate) subscribers: BTreeMap<ClientId, Subscriber>,
+    /// The acknowledged payloads of retained channels, in acknowledgement order.
+    pub(crate) acknowledged: BTreeMap<Channel, Vec<u64>>,
+    /// The same for capped channels.
+    pub(crate) acknowledged_capped: BTreeMap<Channel, Vec<u64>>,
+    pub(crate) sent: u64,
+    /// When each payload was first sent.
+    pub(crate) sent_at: Vec<u64>,
+    /// The node that received each payload. `None` if it was retried or the request failed: then it may be applied at
+    /// any time.
+    pub(crate) sent_by: Vec<Option<Incarnation>>,
+    /// When each payload was first acknowledged.
+    pub(crate) acknowledged_at: BTreeMap<u64, u64>,
+    /// The epoch in which each payload was first acknowledged.
+    pub(crate) acknowledged_epoch: BTreeMap<u64, Epoch>,
+    /// The clients that presence listed in each channel at the end.
+    pub(crate) presence: BTreeMap<Channel, BTreeSet<ClientId>>,
+}
+
+impl ChannelClients {
+    pub(crate) fn acknowledged_count(&self) -> u64 {
+        self.acknowledged.values().map(|payloads| payloads.len() as u64).sum()
+    }
+
+    pub(crate) fn own_payload_count(&self) -> u64 {
+        self.subscribers.values().map(|subscriber| subscriber.own_payloads.len() as u64).sum()
+    }
+
+    /// Subscribers of retained channels.
+    pub(crate) fn retained_subscribers(&self) -> impl Iterator<Item = (&ClientId, &Subscriber)> {
+        let is_retained = |s: &Subscriber| s.channel.as_str().starts_with('c');
+        self.subscribers.iter().filter(move |(_, s)| s.subscribed && is_retained(s))
+    }
+
+    /// Subscribers of capped channels.
+    pub(crate) fn capped_subscribers(&self) -> impl Iterator<Item = (&ClientId, &Subscriber)> {
+        let is_capped = |s: &Subscriber| s.channel.as_str().starts_with('b');
+        self.subscribers.iter().filter(move |(_, s)| s.subscribed && is_capped(s))
+    }
+
+    /// Publications acknowledged since this time become unknown, and positions reached since then may be lost.
+    pub(crate) fn unacknowledge_since(&mut self, at: u64) {
+        let is_unsynced =
+            |payload: &u64| self.acknowledged_at.get(payload).is_some_and(|it| *it >= at);
+        let lists = self.acknowledged.values_mut().chain(self.acknowledged_capped.values_mut());
+        lists.for_each(|payloads| payloads.retain(|payload| !is_unsynced(payload)));
+        self.subscribers.values_mut().for_each(|it| it.maybe_unsynced |= it.reached_at >= at);
+    }
+}
