@@ -15,6 +15,14 @@ pub(crate) struct ConnectionEvents {
     has_gap: bool,
 }
 
+/// Whether live nodes may count as dead.
+pub(crate) struct Suspicions {
+    /// Other nodes may consider the connection's node dead.
+    pub(crate) node_suspected: bool,
+    /// No live node is declared dead in this run.
+    pub(crate) strict: bool,
+}
+
 struct Connection {
     attempted_at: u64,
     established_at: Option<u64>,
@@ -46,14 +54,14 @@ impl ConnectionEvents {
         self.has_gap = true;
     }
 
-    /// Checks an event that occurred at `at`. `node_suspected` says that other nodes may consider the connection's node dead. In
-    /// a `strict` run, no live node is declared dead.
+    /// Checks an event that occurred at `at`.
     pub(crate) fn check_event(
         &mut self,
         client: ClientId,
-        (id, connected): (&str, bool),
+        id: &str,
+        connected: bool,
         at: u64,
-        (node_suspected, strict): (bool, bool),
+        Suspicions { node_suspected, strict }: Suspicions,
     ) -> anyhow::Result<()> {
         let known = self.by_client.get_mut(&client);
         let connection = known

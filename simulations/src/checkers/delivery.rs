@@ -9,11 +9,10 @@ use crate::harness::history::{ClientId, History, Observation};
 
 pub(crate) fn check(history: &History) -> anyhow::Result<()> {
     let acknowledged = Acknowledged::from_history(history);
-    for subscription in &history.expected {
-        let (client, channel) = subscription;
-        let since = subscribed_at(history, subscription);
+    for &(client, ref channel) in &history.expected {
+        let since = subscribed_at(history, client, channel);
         ensure!(since.is_some(), "I1: client {client} never subscribed to {channel}");
-        let missed = acknowledged.missed(history, subscription);
+        let missed = acknowledged.missed(history, client, channel);
         ensure!(
             missed.is_empty(),
             "I1: client {client} never saw {missed:?} of {channel}; it subscribed at {since:?} ms"
@@ -25,8 +24,10 @@ pub(crate) fn check(history: &History) -> anyhow::Result<()> {
 /// The number of acknowledged publications that some client should have received and did not.
 pub(crate) fn count_lost(history: &History) -> usize {
     let acknowledged = Acknowledged::from_history(history);
-    let missed =
-        history.expected.iter().flat_map(|subscription| acknowledged.missed(history, subscription));
+    let missed = history
+        .expected
+        .iter()
+        .flat_map(|(client, channel)| acknowledged.missed(history, *client, channel));
     missed.collect::<BTreeSet<u64>>().len()
 }
 
@@ -44,19 +45,24 @@ impl<'a> Acknowledged<'a> {
     }
 
     /// The numbers of the publications that a client should have received in a channel and did not.
-    pub(crate) fn missed(&self, history: &History, subscription: &(ClientId, Channel)) -> Vec<u64> {
+    pub(crate) fn missed(
+        &self,
+        history: &History,
+        client: ClientId,
+        channel: &Channel,
+    ) -> Vec<u64> {
         let received: BTreeSet<u64> =
-            events(history, subscription).filter_map(Observation::number).collect();
-        let since = subscribed_at(history, subscription);
-        let expected = self.0.get(&subscription.1).into_iter().flatten();
+            events(history, client, channel).filter_map(Observation::number).collect();
+        let since = subscribed_at(history, client, channel);
+        let expected = self.0.get(channel).into_iter().flatten();
         let expected = expected.filter(|(_, at_ms)| Some(*at_ms) > since);
         expected.map(|(number, _)| *number).filter(|number| !received.contains(number)).collect()
     }
 }
 
 /// The time since which the client has been subscribed without a gap.
-fn subscribed_at(history: &History, subscription: &(ClientId, Channel)) -> Option<u64> {
-    events(history, subscription).rev().find_map(|event| match event {
+fn subscribed_at(history: &History, client: ClientId, channel: &Channel) -> Option<u64> {
+    events(history, client, channel).rev().find_map(|event| match event {
         Observation::Started { at_ms, .. } => Some(*at_ms),
         _ => None,
     })
@@ -64,7 +70,8 @@ fn subscribed_at(history: &History, subscription: &(ClientId, Channel)) -> Optio
 
 fn events<'a>(
     history: &'a History,
-    subscription: &(ClientId, Channel),
-) -> impl DoubleEndedIterator<Item = &'a Observation> {
-    history.observations.get(subscription).into_iter().flatten()
+    client: ClientId,
+    channel: &Channel,
+) -> impl DoubleEndedIterator<Item = &'a Observation> + use<'a> {
+    history.observations.get(&(client, channel.clone())).into_iter().flatten()
 }

@@ -10,7 +10,9 @@ use orbweb_protocol::time::Millis;
 pub(crate) fn check(
     node: Incarnation,
     machine: &StateMachine,
-    (channel, position, slot): (&Channel, Position, Slot),
+    channel: &Channel,
+    position: Position,
+    slot: Slot,
     now: u64,
 ) -> anyhow::Result<()> {
     let incomplete = machine.ownership().is_incomplete(slot, Millis(now));
@@ -27,7 +29,9 @@ pub(crate) fn check(
 /// Checks that some node still knows a position that is declared lost. This holds as long as no node dies.
 pub(crate) fn check_known<'a>(
     mut machines: impl Iterator<Item = &'a StateMachine>,
-    (channel, position, slot): (&Channel, Position, Slot),
+    channel: &Channel,
+    position: Position,
+    slot: Slot,
 ) -> anyhow::Result<()> {
     let knows = |machine: &StateMachine| {
         let stream = machine.ownership().slot_data(slot).and_then(|data| data.stream(channel));

@@ -17,7 +17,8 @@ pub(crate) struct PromiseChecker {
 impl PromiseChecker {
     pub(crate) fn check(
         &mut self,
-        (node, ownership): (Incarnation, &Ownership),
+        node: Incarnation,
+        ownership: &Ownership,
         slots: u16,
         claimed_while: Option<Serving>,
         now: u64,

@@ -37,11 +37,20 @@ pub(crate) fn find_missing(
     last.find(|payload| !response.contains(payload)).copied()
 }
 
+/// A response that misses an acknowledged publication.
+pub(crate) struct StaleRead {
+    pub(crate) slot: Slot,
+    /// The epoch of the owner that has responded.
+    pub(crate) own_epoch: Epoch,
+    /// The epoch in which the publication was acknowledged.
+    pub(crate) acknowledged_epoch: Epoch,
+}
+
 /// Whether an owner's response to a query sent at `requested_at` may miss what was acknowledged in another epoch.
 /// `others` are the nodes that were alive since then and could have confirmed the owner.
 pub(crate) fn may_be_stale(
     promises: &PromiseChecker,
-    (slot, own_epoch, acknowledged_epoch): (Slot, Epoch, Epoch),
+    StaleRead { slot, own_epoch, acknowledged_epoch }: StaleRead,
     mut others: impl Iterator<Item = Incarnation>,
     requested_at: u64,
 ) -> bool {

@@ -46,7 +46,8 @@ impl WriteStamps {
     pub(crate) fn stamp(
         &self,
         owner: Incarnation,
-        (user, change): (&Channel, &UserChange),
+        user: &Channel,
+        change: &UserChange,
     ) -> Option<Stamp> {
         let stamps = self.0.get(&(user.clone(), change.clone()))?;
         let own = stamps.iter().filter(|stamp| stamp.epoch.owner == owner);
@@ -59,7 +60,8 @@ impl WriteStamps {
 pub(crate) fn publication<'a>(
     owner: &'a StateMachine,
     channels: &'a BTreeMap<Slot, Vec<Channel>>,
-    (slot, position): (Slot, Position),
+    slot: Slot,
+    position: Position,
 ) -> Option<AckedWrite<'a>> {
     let data = owner.ownership().slot_data(slot)?;
     channels.get(&slot)?.iter().find_map(|channel| {
@@ -80,7 +82,7 @@ pub(crate) fn check(
     let stamp = match write {
         AckedWrite::Publication(..) => None,
         AckedWrite::Change(user, change, known) => {
-            known.or_else(|| stamp(nodes, slot, (user, change)))
+            known.or_else(|| stamp(nodes, slot, user, change))
         }
     };
     let stores = |machine: &StateMachine| {
@@ -122,7 +124,8 @@ pub(crate) fn check_zones(cluster: &ClusterState, replicas: &[Incarnation]) -> a
 fn stamp(
     nodes: &[(Incarnation, &StateMachine)],
     slot: Slot,
-    (user, change): (&Channel, &UserChange),
+    user: &Channel,
+    change: &UserChange,
 ) -> Option<Stamp> {
     let field = matches!(change, UserChange::Set { .. }).then(|| change.field())?;
     let records =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use orbweb_api::ServingState;
 
-use crate::harness::conditions::Conditions;
+use crate::harness::conditions::{Conditions, DirectedLink};
 use crate::harness::event_log::RunEvent;
 use crate::harness::setup::node_name;
 
@@ -74,7 +74,8 @@ fn sides(conditions: &Conditions, machines: usize) -> Vec<usize> {
     let Conditions { blocked: cuts, stalled: still, paused: stopped, .. } = conditions;
     let is_stalled = |machine: &usize| still.contains(machine) || stopped.contains(machine);
     let is_connected = |one: usize, other: usize| {
-        let cut = cuts.contains(&(one, other)) || cuts.contains(&(other, one));
+        let is_cut = |from, to| cuts.contains(&DirectedLink { from, to });
+        let cut = is_cut(one, other) || is_cut(other, one);
         !cut && ![one, other].iter().any(is_stalled)
     };
     let mut sides: Vec<usize> = (0..machines).collect();

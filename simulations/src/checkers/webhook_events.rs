@@ -31,7 +31,8 @@ impl TrackedUser {
     /// subscribes to. In a `strict` run, no live node is declared dead.
     pub(crate) fn check_event(
         &mut self,
-        (id, present): (&str, bool),
+        id: &str,
+        present: bool,
         at: u64,
         now: u64,
         strict: bool,

@@ -102,7 +102,7 @@ impl<D: Endpoints> Client<D> {
         };
         let Ok(handshake) = handshake else { return "the handshake timed out".to_owned() };
         match handshake {
-            Ok(websocket) => Connection::new(self, websocket, (node, number)).run(severed).await,
+            Ok(websocket) => Connection::new(self, websocket, node, number).run(severed).await,
             Err(error) => format!("{error:#}"),
         }
     }

@@ -30,7 +30,18 @@ impl NetworkQuality {
 }
 
 /// One direction of a link: the numbers of the source and the destination machine.
-pub(crate) type DirectedLink = (usize, usize);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DirectedLink {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+}
+
+/// Traces list many links, so this is short.
+impl std::fmt::Debug for DirectedLink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "({}, {})", self.from, self.to)
+    }
+}
 
 /// The current state of the network.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -56,12 +67,13 @@ impl Conditions {
 
     /// Blocks the link between two nodes in both directions.
     pub(crate) fn block_link(&mut self, one: usize, other: usize) {
-        self.blocked.extend([(one, other), (other, one)]);
+        self.blocked
+            .extend([DirectedLink { from: one, to: other }, DirectedLink { from: other, to: one }]);
     }
 
     /// Adds latency to the link between two nodes in both directions.
     pub(crate) fn slow_link(&mut self, one: usize, other: usize, extra_ms: u64) {
-        for link in [(one, other), (other, one)] {
+        for link in [DirectedLink { from: one, to: other }, DirectedLink { from: other, to: one }] {
             let current = self.extra_latency_ms.entry(link).or_default();
             *current = extra_ms.max(*current);
         }
@@ -72,10 +84,10 @@ impl Conditions {
         for other in (0..machines).filter(|node| !side.contains(node)) {
             for inside in side.iter().copied() {
                 if !matches!(direction, Direction::Inbound) {
-                    self.blocked.insert((inside, other));
+                    self.blocked.insert(DirectedLink { from: inside, to: other });
                 }
                 if !matches!(direction, Direction::Outbound) {
-                    self.blocked.insert((other, inside));
+                    self.blocked.insert(DirectedLink { from: other, to: inside });
                 }
             }
         }
@@ -101,11 +113,17 @@ mod tests {
     fn a_partition_keeps_the_links_within_each_side() {
         let mut conditions = Conditions::default();
         conditions.partition(&[0, 2], 4, Direction::Both);
-        assert!(!conditions.blocked.contains(&(0, 2)) && !conditions.blocked.contains(&(1, 3)));
+        assert!(
+            !conditions.blocked.contains(&DirectedLink { from: 0, to: 2 })
+                && !conditions.blocked.contains(&DirectedLink { from: 1, to: 3 })
+        );
         assert_eq!(conditions.blocked.len(), 8);
         let mut inbound = Conditions::default();
         inbound.partition(&[1], 3, Direction::Inbound);
-        assert_eq!(Vec::from_iter(inbound.blocked), [(0, 1), (2, 1)]);
+        assert_eq!(
+            Vec::from_iter(inbound.blocked),
+            [0, 2].map(|from| DirectedLink { from, to: 1 })
+        );
     }
 
     #[test]

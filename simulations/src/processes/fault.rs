@@ -100,11 +100,19 @@ impl ConcurrentFault {
     }
 }
 
-/// The faults of a round: the main fault, and an optional concurrent one with its delay in milliseconds.
+/// A fault that is injected while the main one lasts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DelayedFault {
+    /// From the start of the main fault.
+    pub(super) delay_ms: u64,
+    pub(super) fault: ConcurrentFault,
+}
+
+/// The faults of a round: the main fault, and an optional concurrent one.
 #[derive(Clone, Debug)]
 pub(super) struct RoundFaults {
     pub(super) fault: Fault,
-    pub(super) concurrent: Option<(u64, ConcurrentFault)>,
+    pub(super) concurrent: Option<DelayedFault>,
 }
 
 impl RoundFaults {
@@ -120,7 +128,7 @@ impl RoundFaults {
     }
 
     fn kills_during_partition(&self) -> bool {
-        matches!(self.concurrent, Some((_, ConcurrentFault::Kill { .. })))
+        matches!(self.concurrent, Some(DelayedFault { fault: ConcurrentFault::Kill { .. }, .. }))
             && self.fault.may_break_links()
     }
 }

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::observer::{FaultObserver, now_us};
-use crate::harness::conditions::{Conditions, Direction};
+use crate::harness::conditions::{Conditions, DirectedLink, Direction};
 
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
@@ -105,7 +105,9 @@ impl Hosts {
         let others = (0..self.count).filter(|other| *other != node);
         let mut lines: Vec<String> = others
             .clone()
-            .filter(|other| self.conditions.blocked.contains(&(*other, node)))
+            .filter(|other| {
+                self.conditions.blocked.contains(&DirectedLink { from: *other, to: node })
+            })
             .map(|other| format!("ip saddr {} drop", address(other)))
             .collect();
         let loss = self.conditions.quality.loss;

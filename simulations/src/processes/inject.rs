@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::ProcessCluster;
-use super::fault::{ConcurrentFault, Fault, RoundFaults};
+use super::fault::{ConcurrentFault, DelayedFault, Fault, RoundFaults};
 use crate::harness::conditions::Direction;
 
 /// The period of a starved node's pause and resume cycle. The scheduler of an overloaded machine would switch more
@@ -45,7 +45,7 @@ impl ProcessCluster {
                 self.hosts.heal().await?;
             }
             Fault::Starvation { node, percent, duration_ms } => {
-                self.starve(*node, (*percent, *duration_ms), concurrent).await?
+                self.starve(*node, *percent, *duration_ms, concurrent).await?
             }
             Fault::FileExhaustion { node, duration_ms } => {
                 self.exhaust_file_descriptors(*node, *duration_ms, concurrent).await?
@@ -55,7 +55,7 @@ impl ProcessCluster {
         let cleared_at = Instant::now();
         self.wait_for_agreement(false).await?;
         let recovery_time = cleared_at.elapsed();
-        if let Some((_, ConcurrentFault::Kill { node })) = concurrent {
+        if let Some(DelayedFault { fault: ConcurrentFault::Kill { node }, .. }) = concurrent {
             self.start_node(node, true)?;
         }
         // Wait for the nodes that were down. Otherwise the next fault could hit a cluster that is smaller than it
@@ -89,8 +89,9 @@ impl ProcessCluster {
     async fn starve(
         &mut self,
         node: usize,
-        (percent, duration_ms): (u64, u64),
-        concurrent: Option<(u64, ConcurrentFault)>,
+        percent: u64,
+        duration_ms: u64,
+        concurrent: Option<DelayedFault>,
     ) -> anyhow::Result<()> {
         let (started_at, mut concurrent) = (Instant::now(), concurrent);
         let running_time = STARVATION_PERIOD * percent as u32 / 100;
@@ -99,15 +100,17 @@ impl ProcessCluster {
             sleep(STARVATION_PERIOD - running_time).await;
             self.node(node)?.resume()?;
             sleep(running_time).await;
-            let due = |(delay_ms, _): &mut (u64, ConcurrentFault)| {
+            let due = |DelayedFault { delay_ms, .. }: &mut DelayedFault| {
                 started_at.elapsed() >= Duration::from_millis(*delay_ms)
             };
-            if let Some((_, concurrent)) = concurrent.take_if(due) {
+            if let Some(DelayedFault { fault: concurrent, .. }) = concurrent.take_if(due) {
                 self.inject_concurrent(concurrent).await?;
             }
         }
         match concurrent {
-            Some((_, concurrent)) => self.inject_concurrent(concurrent).await,
+            Some(DelayedFault { fault: concurrent, .. }) => {
+                self.inject_concurrent(concurrent).await
+            }
             None => Ok(()),
         }
     }
@@ -117,7 +120,7 @@ impl ProcessCluster {
         &mut self,
         node: usize,
         duration_ms: u64,
-        concurrent: Option<(u64, ConcurrentFault)>,
+        concurrent: Option<DelayedFault>,
     ) -> anyhow::Result<()> {
         let previous_limit = self.node(node)?.exhaust_files()?;
         self.endpoints.sever_connections();
@@ -130,9 +133,9 @@ impl ProcessCluster {
     async fn hold_fault(
         &mut self,
         duration_ms: u64,
-        concurrent: Option<(u64, ConcurrentFault)>,
+        concurrent: Option<DelayedFault>,
     ) -> anyhow::Result<()> {
-        let Some((delay_ms, concurrent)) = concurrent else {
+        let Some(DelayedFault { delay_ms, fault: concurrent }) = concurrent else {
             sleep(Duration::from_millis(duration_ms)).await;
             return Ok(());
         };

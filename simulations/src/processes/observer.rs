@@ -9,7 +9,7 @@ use orbweb_config::Partition;
 use super::fault::TOLERATED_LOSS_PERCENT;
 use crate::checkers::linearizable::ValueHistory;
 use crate::harness::clock;
-use crate::harness::conditions::Conditions;
+use crate::harness::conditions::{Conditions, DirectedLink};
 use crate::harness::setup::Setup;
 
 /// Tracks the faults of a round. All times use the clock of the histories.
@@ -27,7 +27,7 @@ struct RoundState {
     killed: BTreeSet<usize>,
     paused: BTreeSet<usize>,
     /// The directed links that were blocked.
-    blocked: BTreeSet<(usize, usize)>,
+    blocked: BTreeSet<DirectedLink>,
     /// Whether packet loss was so high that any link may have failed.
     is_lossy: bool,
     /// The times at which all replicas of a slot may have lost their data.
@@ -101,7 +101,8 @@ impl FaultObserver {
 
     fn reaches(&self, node: usize, other: usize) -> bool {
         let RoundState { killed, paused, blocked, .. } = &self.round;
-        let is_blocked = blocked.contains(&(node, other)) || blocked.contains(&(other, node));
+        let is_blocked = blocked.contains(&DirectedLink { from: node, to: other })
+            || blocked.contains(&DirectedLink { from: other, to: node });
         let is_paused = paused.contains(&node) || paused.contains(&other);
         node == other || !(is_blocked || is_paused || killed.contains(&other))
     }

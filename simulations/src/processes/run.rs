@@ -11,7 +11,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::ProcessCluster;
-use super::fault::RoundFaults;
+use super::fault::{DelayedFault, RoundFaults};
 use super::options::Arguments;
 use super::schedule::{KillLimit, Round, Schedule};
 use super::summary::{self, Progress, Summary};
@@ -45,7 +45,7 @@ async fn run_and_report(arguments: &Arguments, seed: u64) -> anyhow::Result<Exit
         println!("{}{failure}", cluster.trace.timeline());
         println!("replay this schedule with: {}", arguments.replay_command(seed));
     }
-    let summary = Summary::new((seed, commit), &cluster, &progress, failure.as_deref());
+    let summary = Summary::new(seed, commit, &cluster, &progress, failure.as_deref());
     let text = serde_json::to_string_pretty(&summary)?;
     println!("{text}");
     if let Some(file) = &arguments.json {
@@ -77,7 +77,7 @@ async fn run_schedule(
     let copies = usize::from(setup.copies);
     let kills =
         if arguments.overkill { KillLimit::TooMany(copies) } else { KillLimit::FewerThan(copies) };
-    let mut schedule = Schedule::new(seed, &arguments.only, (setup.nodes, kills), offline_ms_max);
+    let mut schedule = Schedule::new(seed, &arguments.only, setup.nodes, kills, offline_ms_max);
     let deadline = Instant::now() + arguments.lasting;
     while Instant::now() < deadline {
         let round = schedule.next();
@@ -101,7 +101,7 @@ async fn run_round(
     cluster.trace.log(format_args!("{faults:?}"));
     let class = faults.fault.class();
     *progress.faults.entry(class).or_default() += 1;
-    if let Some((_, concurrent)) = faults.concurrent {
+    if let Some(DelayedFault { fault: concurrent, .. }) = faults.concurrent {
         *progress.concurrent.entry(concurrent.class()).or_default() += 1;
     }
     let recovery_time = cluster.inject(faults).await?;

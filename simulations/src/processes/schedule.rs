@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
 
-use super::fault::{ConcurrentFault, Fault, FaultClass, RoundFaults};
+use super::fault::{ConcurrentFault, DelayedFault, Fault, FaultClass, RoundFaults};
 use crate::harness::conditions::Direction;
 
 /// How long clients publish undisturbed before a fault.
@@ -55,7 +55,8 @@ impl Schedule {
     pub(super) fn new(
         seed: u64,
         only: &[FaultClass],
-        (nodes, kill_limit): (usize, KillLimit),
+        nodes: usize,
+        kill_limit: KillLimit,
         offline_ms_max: u64,
     ) -> Self {
         let classes = if only.is_empty() { FaultClass::value_variants() } else { only };
@@ -84,7 +85,7 @@ impl Schedule {
 
     /// May generate a concurrent fault from the enabled classes. It kills a node only if the number of killed nodes
     /// stays below the replication factor.
-    fn generate_concurrent(&mut self, fault: &Fault) -> Option<(u64, ConcurrentFault)> {
+    fn generate_concurrent(&mut self, fault: &Fault) -> Option<DelayedFault> {
         let duration_ms = fault.duration_ms()?;
         let targets = fault.nodes();
         let victim = self.shuffled_nodes().into_iter().find(|node| !targets.contains(node));
@@ -97,7 +98,7 @@ impl Schedule {
         let delay_ms = self.rng.random_range(0..duration_ms);
         let happens = self.rng.random_bool(CONCURRENT_FAULT_PROBABILITY);
         let concurrent = candidates.choose(&mut self.rng).filter(|_| happens)?;
-        Some((delay_ms, *concurrent))
+        Some(DelayedFault { delay_ms, fault: *concurrent })
     }
 
     fn generate_fault(&mut self, class: FaultClass) -> Fault {
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     fn rounds(seed: u64, count: usize) -> Vec<Round> {
-        let mut schedule = Schedule::new(seed, &[], (5, KillLimit::FewerThan(3)), 6_000);
+        let mut schedule = Schedule::new(seed, &[], 5, KillLimit::FewerThan(3), 6_000);
         (0..count).map(|_| schedule.next()).collect()
     }
 
@@ -189,7 +190,7 @@ mod tests {
     fn concurrent_faults_overlap_the_main_fault_hit_other_nodes_and_use_enabled_classes() {
         let mut kinds = BTreeSet::new();
         for Round { faults: RoundFaults { fault, concurrent }, .. } in rounds(4, 1_000) {
-            let Some((delay_ms, concurrent)) = concurrent else { continue };
+            let Some(DelayedFault { delay_ms, fault: concurrent }) = concurrent else { continue };
             assert!(
                 fault.duration_ms().is_some_and(|duration_ms| delay_ms < duration_ms),
                 "{fault:?}"
@@ -201,14 +202,14 @@ mod tests {
         }
         assert_eq!(kinds.len(), 2 * (FaultClass::value_variants().len() - 2));
         let only = [FaultClass::Pause, FaultClass::Reconnects];
-        let mut schedule = Schedule::new(4, &only, (5, KillLimit::FewerThan(3)), 6_000);
+        let mut schedule = Schedule::new(4, &only, 5, KillLimit::FewerThan(3), 6_000);
         let concurrent: Vec<_> =
             (0..100).filter_map(|_| schedule.next().faults.concurrent).collect();
         assert!(!concurrent.is_empty());
         assert!(
             concurrent
                 .iter()
-                .all(|(_, concurrent)| matches!(concurrent, ConcurrentFault::Reconnects))
+                .all(|concurrent| matches!(concurrent.fault, ConcurrentFault::Reconnects))
         );
     }
 }

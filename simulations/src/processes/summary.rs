@@ -89,7 +89,8 @@ impl RecoveryTimes {
 
 impl Summary {
     pub(super) fn new(
-        (seed, commit): (u64, String),
+        seed: u64,
+        commit: String,
         cluster: &ProcessCluster,
         progress: &Progress,
         failure: Option<&str>,

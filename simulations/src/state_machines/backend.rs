@@ -13,6 +13,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
 
 use super::{SimEvent, World};
+use crate::checkers::connection_events::Suspicions;
 use crate::checkers::online_status::TrackedUser;
 use crate::checkers::{durability, publication_events};
 
@@ -66,11 +67,11 @@ impl World {
                 EventKind::Online { user } => (user, true),
                 EventKind::Offline { user } => (user, false),
                 EventKind::Connected { user, client } => {
-                    self.check_connection_event((&user, client), (&event.id, true), at)?;
+                    self.check_connection_event(&user, client, &event.id, true, at)?;
                     continue;
                 }
                 EventKind::Disconnected { user, client } => {
-                    self.check_connection_event((&user, client), (&event.id, false), at)?;
+                    self.check_connection_event(&user, client, &event.id, false, at)?;
                     continue;
                 }
                 EventKind::Published { channel, message, .. } => {
@@ -99,7 +100,7 @@ impl World {
                 }
             };
             let now = self.now;
-            self.tracked_user(&subject)?.check_event((&event.id, present), at, now, strict)?;
+            self.tracked_user(&subject)?.check_event(&event.id, present, at, now, strict)?;
         }
         if self.quiet || !self.rng.random_bool(RESPONSE_LOSS) {
             let delay_ms = self.rng.random_range(RESPONSE_MS);
@@ -118,8 +119,10 @@ impl World {
 
     fn check_connection_event(
         &mut self,
-        (user, client): (&str, ClientId),
-        event: (&str, bool),
+        user: &str,
+        client: ClientId,
+        id: &str,
+        connected: bool,
         at: u64,
     ) -> anyhow::Result<()> {
         self.outcome.mark("connection event delivered", 1);
@@ -128,7 +131,13 @@ impl World {
         let dead = node.is_some_and(|(node, _)| !self.nodes.contains_key(&node));
         let tracked = self.tracked_user(user)?;
         let node_suspected = dead || tracked.was_paused(at);
-        tracked.connections.check_event(client, event, at, (node_suspected, strict))
+        tracked.connections.check_event(
+            client,
+            id,
+            connected,
+            at,
+            Suspicions { node_suspected, strict },
+        )
     }
 
     /// Publishes to a channel with publication webhooks.

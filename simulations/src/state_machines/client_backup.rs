@@ -76,6 +76,24 @@ enum PeerState {
     Dead,
 }
 
+/// The place of an event in the schedule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
+    /// The virtual time, in milliseconds.
+    at: u64,
+    /// Orders the events of one time.
+    number: u64,
+}
+
+/// The events of one queue happen in the order in which they were scheduled.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    /// The packets from one node to another. A node's queue to itself has its restart.
+    Packets { from: Incarnation, to: Incarnation },
+    /// What a node learns about a peer. A node's queue for itself has its exit.
+    Membership { at: Incarnation, peer: Incarnation },
+}
+
 /// A scheduled event.
 #[derive(Debug)]
 enum Event {
@@ -93,10 +111,9 @@ struct BackupWorld {
     now: u64,
     processes: BTreeMap<Incarnation, Process>,
     /// Ordered by time, then by insertion.
-    events: BTreeMap<(u64, u64), Event>,
-    /// The latest scheduled time for each pair of nodes, separately for packets (`false`) and membership changes
-    /// (`true`). It keeps both in FIFO order.
-    last_scheduled: BTreeMap<(Incarnation, Incarnation, bool), u64>,
+    events: BTreeMap<Due, Event>,
+    /// The time of the last event in each queue.
+    last_scheduled: BTreeMap<Queue, u64>,
     last_id: u64,
     checker: OnCloseChecker,
     outcome: Outcome,
@@ -141,7 +158,7 @@ impl BackupWorld {
         {
             self.inject_fault();
         }
-        while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= self.now)
+        while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().at <= self.now)
         {
             let key = *entry.key();
             let event = entry.remove();
@@ -163,14 +180,14 @@ impl BackupWorld {
     }
 
     /// Schedules an event, after all earlier events of the same queue.
-    fn schedule(&mut self, queue: (Incarnation, Incarnation, bool), at: u64, event: Event) {
+    fn schedule(&mut self, queue: Queue, at: u64, event: Event) {
         let last = self.last_scheduled.entry(queue).or_default();
         *last = at.max(*last);
         self.last_id += 1;
-        self.events.insert((*last, self.last_id), event);
+        self.events.insert(Due { at: *last, number: self.last_id }, event);
     }
 
-    fn handle(&mut self, event: Event, (when, number): (u64, u64)) {
+    fn handle(&mut self, event: Event, Due { at: when, number }: Due) {
         if let Event::Packet { to: at, .. } | Event::MembershipChange { at, .. } = &event
             && let Some(process) = self.processes.get(at)
         {
@@ -179,7 +196,7 @@ impl BackupWorld {
                 process.paused_until > 0 && matches!(event, Event::MembershipChange { .. });
             let ready = process.paused_until + if is_suspect { 300 } else { 0 };
             if ready > when {
-                self.events.insert((ready, number), event);
+                self.events.insert(Due { at: ready, number }, event);
                 return;
             }
         }
@@ -248,7 +265,7 @@ impl BackupWorld {
         let number = self.last_id;
         if self.rng.random_range(0..100) >= loss_percent {
             let packet = Event::Packet { from, to, number, message };
-            self.schedule((from, to, false), self.now + delay_ms, packet);
+            self.schedule(Queue::Packets { from, to }, self.now + delay_ms, packet);
         }
         number
     }

@@ -126,7 +126,8 @@ impl World {
     pub(super) fn handle_collection_reply(
         &mut self,
         node: Incarnation,
-        (group, call): (usize, CollectionCall),
+        group: usize,
+        call: CollectionCall,
         reply: Reply,
     ) -> anyhow::Result<()> {
         let (slot, now) = (self.slot_of_group(group), self.now);

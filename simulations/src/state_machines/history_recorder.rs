@@ -91,7 +91,8 @@ impl World {
     pub(super) fn record_reply(
         &mut self,
         node: Incarnation,
-        (history, call): (usize, usize),
+        history: usize,
+        call: usize,
         reply: Reply,
     ) -> anyhow::Result<()> {
         let committed = matches!(reply, Reply::Values(_));

@@ -55,12 +55,24 @@ pub(crate) fn leaving(members: &[MemberInfo]) -> Vec<NodeName> {
     members.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
 }
 
+/// What a node knows about itself when it decides whether to serve.
+pub(crate) struct NodeFacts {
+    /// It was configured with seeds.
+    pub(crate) seeded: bool,
+    /// It claims no slot, and none of its slots waits for a repair.
+    pub(crate) repaired: bool,
+    /// Its process was paused recently.
+    pub(crate) stalled: bool,
+    /// Its side of a partition is large enough to serve.
+    pub(crate) majority: bool,
+}
+
 /// Whether a node that sees these members may serve, according to the production [`ServingGate`].
 pub(crate) fn serving(
     gate: &mut ServingGate,
     members: &[MemberInfo],
-    (me, seeded): (&NodeId, bool),
-    (repaired, stalled, majority): (bool, bool, bool),
+    me: &NodeId,
+    NodeFacts { seeded, repaired, stalled, majority }: NodeFacts,
     now: Millis,
 ) -> Serving {
     let leaving = leaving(members);

@@ -158,7 +158,9 @@ impl Network {
     /// Sends a frame. Returns its arrivals: none if it is lost, two if it is duplicated.
     pub(crate) fn send(
         &mut self,
-        (from, to, lane): (Incarnation, Incarnation, Lane),
+        from: Incarnation,
+        to: Incarnation,
+        lane: Lane,
         frame: &PeerFrame,
         now: u64,
         rng: &mut StdRng,

@@ -21,7 +21,7 @@ use super::backend::event_filter;
 use super::clients::Disconnected;
 use super::faults::PAUSE_MS_MAX;
 use super::majority::MajorityState;
-use super::membership::{MemberInfo, State, cluster_state, node_id, serving};
+use super::membership::{MemberInfo, NodeFacts, State, cluster_state, node_id, serving};
 use super::network::is_large;
 use super::partitions::DETECTION_MS;
 use super::{SimEvent, World};
@@ -221,9 +221,8 @@ impl World {
         let Some(node) = self.nodes.get_mut(&node_id) else { return Ok(()) };
         let status = node.machine.status();
         let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
-        let me = (&node.id, node.seeded);
-        let serving =
-            serving(&mut node.gate, &members, me, (repaired, stalled, majority), Millis(self.now));
+        let facts = NodeFacts { seeded: node.seeded, repaired, stalled, majority };
+        let serving = serving(&mut node.gate, &members, &node.id, facts, Millis(self.now));
         let memberships = self.config.majority.then(|| node.majority.memberships());
         let current = node.machine.ownership().cluster_state();
         let is_current =
@@ -266,7 +265,7 @@ impl World {
             (after.claims_started > before.claims_started).then_some(target.serving).flatten();
         if self.checks_enabled {
             let ownership = target.machine.ownership();
-            self.promises.check((node, ownership), self.config.slots, claimed, self.now)?;
+            self.promises.check(node, ownership, self.config.slots, claimed, self.now)?;
         }
         if after.claims_started > before.claims_started {
             self.on_claim_started(node);
@@ -330,9 +329,9 @@ impl World {
             {
                 self.check_replica_count(owner, copies)?;
                 let machine = self.nodes.get(&owner).map(|node| &node.machine);
-                let location = (*slot, position);
+
                 let write = machine.and_then(|machine| {
-                    replication::publication(machine, &self.channels, location)
+                    replication::publication(machine, &self.channels, *slot, position)
                 });
                 write.map_or(Ok(()), |write| {
                     replication::check(
@@ -403,9 +402,7 @@ impl World {
         lane: Lane,
         frame: &PeerFrame,
     ) -> anyhow::Result<()> {
-        for (at, in_flight) in
-            self.network.send((from, to, lane), frame, self.now, &mut self.rng)?
-        {
+        for (at, in_flight) in self.network.send(from, to, lane, frame, self.now, &mut self.rng)? {
             self.traffic.frames += 1;
             self.traffic.bytes += in_flight.bytes().len() as u64;
             if is_large(lane, frame) {

@@ -27,7 +27,8 @@ impl World {
         channel: Channel,
         payload: u64,
         keyed: bool,
-        (position, copies): (Option<Position>, u8),
+        position: Option<Position>,
+        copies: u8,
         node: Incarnation,
     ) -> anyhow::Result<()> {
         if let Some(position) = position {
@@ -102,7 +103,7 @@ impl World {
                     .iter()
                     .map(|p| durability::parse_payload(&p.message.data))
                     .collect();
-                self.check_read(node, (&channel, acknowledged, at), &response?)?;
+                self.check_read(node, &channel, acknowledged, at, &response?)?;
             }
             _ => {}
         }
@@ -120,15 +121,15 @@ impl World {
                 self.handle_value_reply(node, pending, reply)?
             }
             (Some(PendingRequest::Collection(group, call)), reply) => {
-                self.handle_collection_reply(node, (group, call), reply)?
+                self.handle_collection_reply(node, group, call, reply)?
             }
             (Some(PendingRequest::Recorded { history, call }), reply) => {
-                self.record_reply(node, (history, call), reply)?
+                self.record_reply(node, history, call, reply)?
             }
             (
                 Some(PendingRequest::Publish { channel, payload, keyed }),
                 Reply::Published { position, copies },
-            ) => self.handle_published(channel, payload, keyed, (position, copies), node)?,
+            ) => self.handle_published(channel, payload, keyed, position, copies, node)?,
             (Some(PendingRequest::Publish { channel, payload, keyed: true }), _) => {
                 self.clients.failed += 1;
                 self.schedule(SimEvent::RetryPublish { channel, payload }, 300);
@@ -141,8 +142,7 @@ impl World {
                     copies > 0,
                     "I4: a change of {user} was acknowledged with no replica"
                 );
-                let stamp =
-                    self.write_stamps.stamp(self.responder.unwrap_or(node), (&user, &change));
+                let stamp = self.write_stamps.stamp(self.responder.unwrap_or(node), &user, &change);
                 self.check_client_ack(node, AckedWrite::Change(&user, &change, stamp), copies)?;
                 self.outcome.mark("user changed", 1);
                 self.clients.writes.acknowledge(&user, change.field(), number, self.now);
@@ -204,7 +204,7 @@ impl World {
                     Reply::Subscribed(Subscribed { user, .. }) => Some(user),
                     _ => None,
                 };
-                self.handle_watch_reply((user_index, client), user)?;
+                self.handle_watch_reply(user_index, client, user)?;
             }
             (Some(pending), Reply::Read(response)) => {
                 self.check_query_response(node, pending, &response)?
@@ -218,7 +218,9 @@ impl World {
     fn check_read(
         &mut self,
         node: Incarnation,
-        (channel, acknowledged, requested_at): (&Channel, usize, u64),
+        channel: &Channel,
+        acknowledged: usize,
+        requested_at: u64,
         response: &[u64],
     ) -> anyhow::Result<()> {
         let Some(missing) =
@@ -228,7 +230,7 @@ impl World {
         };
         let owner = self.responder.unwrap_or(node);
         if !self.config.scenario.is_strict()
-            && self.may_be_stale(owner, (channel, missing), requested_at)
+            && self.may_be_stale(owner, channel, missing, requested_at)
         {
             self.outcome.mark("stale read during a partition", 1);
             return Ok(());
@@ -244,7 +246,8 @@ impl World {
     fn may_be_stale(
         &self,
         owner: Incarnation,
-        (channel, missing): (&Channel, u64),
+        channel: &Channel,
+        missing: u64,
         requested_at: u64,
     ) -> bool {
         let slot = channel.slot(self.config.slots);
@@ -271,7 +274,7 @@ impl World {
         let others = alive.chain(dead.map(|(_, node, _)| *node)).filter(|node| *node != owner);
         reads::may_be_stale(
             &self.promises,
-            (slot, own_epoch, acknowledged_epoch),
+            reads::StaleRead { slot, own_epoch, acknowledged_epoch },
             others,
             requested_at,
         )
@@ -331,11 +334,17 @@ impl World {
             // The last moment before a blackout may be on no disk.
             if self.config.scenario != Scenario::Chaos && !maybe_unsynced {
                 let machines = self.nodes.values().map(|node| &node.machine);
-                lost_positions::check_known(machines, (&subscriber.channel, before, slot))?;
+                lost_positions::check_known(machines, &subscriber.channel, before, slot)?;
             }
             if let Some(local) = self.nodes.get(&node) {
-                let position = (&subscriber.channel, before, slot);
-                lost_positions::check(node, &local.machine, position, self.now)?;
+                lost_positions::check(
+                    node,
+                    &local.machine,
+                    &subscriber.channel,
+                    before,
+                    slot,
+                    self.now,
+                )?;
             }
             self.log(format_args!(
                 "{client:?} on {node:?} isn't recovered from {before:?}, is at {position:?}"

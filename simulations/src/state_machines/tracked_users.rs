@@ -154,7 +154,8 @@ impl World {
 
     pub(super) fn handle_watch_reply(
         &mut self,
-        (user_index, client): (usize, ClientId),
+        user_index: usize,
+        client: ClientId,
         user: Option<UserState>,
     ) -> anyhow::Result<()> {
         let watcher = &mut self.clients.tracked_users[user_index].watcher;

@@ -18,6 +18,13 @@ use crate::disk::{Disk, Fault};
 /// The duration of a sync, in milliseconds.
 const SYNC_MS: RangeInclusive<u64> = 1..=10;
 
+/// The one disk that a power loss damages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct DamagedDisk {
+    pub(crate) node: usize,
+    pub(crate) damage: DiskDamage,
+}
+
 /// Damage to a disk while its machine is off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DiskDamage {

@@ -12,6 +12,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, KILL_TIMEOUT};
+use crate::harness::conditions::DirectedLink;
 use crate::harness::setup::mesh_address;
 
 /// How long the cluster may take to reject a misconfigured node.
@@ -99,8 +100,10 @@ impl Cluster {
     pub(crate) fn clusters_exchanged_datagrams(&self) -> bool {
         let exchanged = |foreign_node: usize| {
             let mut nodes = 0..self.setup.nodes;
-            let sent = |node| self.network.has_delivered((foreign_node, node));
-            let received = |node| self.network.has_delivered((node, foreign_node));
+            let sent =
+                |node| self.network.has_delivered(DirectedLink { from: foreign_node, to: node });
+            let received =
+                |node| self.network.has_delivered(DirectedLink { from: node, to: foreign_node });
             nodes.clone().any(sent) && nodes.any(received)
         };
         self.setup.foreign_machines().all(exchanged)

@@ -224,7 +224,7 @@ impl State {
         let hosts = (host(from), host(to));
         self.trace.record_datagram(hosts.0.to_bits(), hosts.1.to_bits(), bytes.len());
         let link = link_between(from, to);
-        if self.conditions.stalled.contains(&link.0) {
+        if self.conditions.stalled.contains(&link.from) {
             if self.stalled_sends.len() < STALLED_SENDS_MAX {
                 self.stalled_sends.push(Datagram { from, to, bytes: bytes.into() });
             }
@@ -311,7 +311,7 @@ fn host(address: SocketAddr) -> Ipv4Addr {
 }
 
 fn link_between(from: SocketAddr, to: SocketAddr) -> DirectedLink {
-    (node_of(host(from)), node_of(host(to)))
+    DirectedLink { from: node_of(host(from)), to: node_of(host(to)) }
 }
 
 #[cfg(test)]

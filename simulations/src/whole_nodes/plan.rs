@@ -87,7 +87,7 @@ pub(crate) fn may_partition(round: &[&Step], nodes: usize) -> bool {
     let others = nodes.saturating_sub(1 + faults().filter(|fault| fault.loses_node()).count());
     let blocked_links = |node: usize| {
         let links: BTreeSet<_> = faults().filter_map(PlannedFault::flapping_link).collect();
-        links.into_iter().filter(|(one, other)| *one == node || *other == node).count()
+        links.into_iter().filter(|link| link.from == node || link.to == node).count()
     };
     faults().any(PlannedFault::isolates_nodes)
         || (0..nodes).any(|node| 2 * blocked_links(node) > others)

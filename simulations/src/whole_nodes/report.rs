@@ -12,12 +12,14 @@ use super::run_spec::RunSpec;
 use crate::harness::clock;
 use crate::harness::event_log::RunEvent;
 use canvas::{Canvas, escape};
+use span::TimeRange;
 
 const STYLE: &str = include_str!("report/style.css");
 
 /// Renders the report of a finished run, with the error if the run failed.
 pub(super) fn render(
-    (spec, disabled_rule): (&RunSpec, Option<&str>),
+    spec: &RunSpec,
+    disabled_rule: Option<&str>,
     cluster: &Cluster,
     failure: Option<&anyhow::Error>,
 ) -> String {
@@ -28,7 +30,7 @@ pub(super) fn render(
     draw_faults(&events, &mut canvas);
     nodes::draw(&events, &cluster.setup, &mut canvas);
     let failure_text = failure.map(|reason| format!("{reason:#}")).unwrap_or_default();
-    owners::draw(&events, &history, (&cluster.setup, &failure_text), &mut canvas);
+    owners::draw(&events, &history, &cluster.setup, &failure_text, &mut canvas);
     charts::draw(&history, &mut canvas);
     canvas.axis();
     draw_markers(&events, failure.is_some(), &mut canvas);
@@ -86,10 +88,10 @@ fn draw_faults(events: &[(u64, RunEvent)], canvas: &mut Canvas) {
             RunEvent::StepFinished(other) if *other == step => Some(*at),
             _ => None,
         });
-        let to = finished_at.unwrap_or(canvas.end_ms());
+        let time = TimeRange { from_ms: from, to_ms: finished_at.unwrap_or(canvas.end_ms()) };
         canvas.row(&step.to_string(), canvas::THIN_ROW_HEIGHT, |canvas, y, height| {
-            canvas.bar("fault", (from, to), (y, height), label);
-            canvas.label_beside((from, to), y + height, label);
+            canvas.bar("fault", time, canvas::Band { y, height }, label);
+            canvas.label_beside(time, y + height, label);
         });
     }
 }

@@ -54,13 +54,13 @@ fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> 
             clock::elapsed();
             let mut cluster = Cluster::new(spec.seed, spec.setup(), trace.clone());
             let mut decision =
-                scenarios::run_and_check((spec.scenario, &spec.plan()), &mut cluster).await;
+                scenarios::run_and_check(spec.scenario, &spec.plan(), &mut cluster).await;
             if decision.is_ok() && PANICKED.load(Ordering::SeqCst) {
                 decision = Err(anyhow::anyhow!("a task panicked"));
             }
             if let Some(path) = &arguments.report {
                 let disabled_rule = arguments.without.as_deref();
-                let html = report::render((spec, disabled_rule), &cluster, decision.as_ref().err());
+                let html = report::render(spec, disabled_rule, &cluster, decision.as_ref().err());
                 std::fs::write(path, html).context("failed to write the report")?;
             }
             decision.with_context(|| {

@@ -50,11 +50,12 @@ use crate::scenario::Scenario;
 
 /// Runs a scenario and checks the guarantees. The error lists all violations.
 pub(super) async fn run_and_check(
-    (scenario, plan): (Scenario, &Plan),
+    scenario: Scenario,
+    plan: &Plan,
     cluster: &mut Cluster,
 ) -> anyhow::Result<()> {
     cluster.start().await?;
-    let mut results = vec![dispatch((scenario, plan), cluster).await];
+    let mut results = vec![dispatch(scenario, plan, cluster).await];
     let may_partition = scenario.may_partition() || plan.may_partition(cluster.setup.nodes);
     let history = cluster.history.borrow();
     results.push(positions::check_all(&history));
@@ -72,10 +73,7 @@ pub(super) async fn run_and_check(
     Ok(())
 }
 
-async fn dispatch(
-    (scenario, plan): (Scenario, &Plan),
-    cluster: &mut Cluster,
-) -> anyhow::Result<()> {
+async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()> {
     match scenario {
         Scenario::Smoke => smoke::run(cluster).await,
         Scenario::KillOwner => kill_owner::run(cluster).await,

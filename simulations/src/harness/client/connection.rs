@@ -57,7 +57,8 @@ impl<'a, D: Endpoints> Connection<'a, D> {
     pub(super) fn new(
         client: &'a mut Client<D>,
         websocket: WebSocketClient<D::Socket>,
-        (node, number): (usize, u32),
+        node: usize,
+        number: u32,
     ) -> Self {
         let (pending, publish_at) = (BTreeMap::new(), Instant::now());
         let (subscribed, resubscribe) = (Vec::new(), Vec::new());

@@ -6,7 +6,7 @@ use orbweb_protocol::ids::Incarnation;
 use rand::Rng;
 
 use super::process::Process;
-use super::{BackupWorld, Event, PeerState};
+use super::{BackupWorld, Event, PeerState, Queue};
 
 /// Other nodes mark a node as missing if it pauses for longer than this.
 const MISSING_AFTER_MS: u64 = 900;
@@ -23,7 +23,11 @@ impl BackupWorld {
         when: u64,
         state: PeerState,
     ) {
-        self.schedule((at, peer, true), when, Event::MembershipChange { at, peer, state });
+        self.schedule(
+            Queue::Membership { at, peer },
+            when,
+            Event::MembershipChange { at, peer, state },
+        );
     }
 
     /// Schedules a membership change about a node on all nodes.
@@ -70,7 +74,7 @@ impl BackupWorld {
         let state = if self.rng.random_bool(0.8) { PeerState::Dead } else { PeerState::Missing };
         self.broadcast_peer_state(id, self.now + 300, 600, state);
         let back_at = self.now + self.rng.random_range(200..4_000);
-        self.schedule((id, id, false), back_at, Event::Start(process.address));
+        self.schedule(Queue::Packets { from: id, to: id }, back_at, Event::Start(process.address));
     }
 
     pub(super) fn inject_fault(&mut self) {
@@ -119,6 +123,6 @@ impl BackupWorld {
         self.broadcast_peer_state(id, self.now, 300, PeerState::Up(node));
         // It may also exit before it has closed all of its clients.
         let exit_at = self.now + self.rng.random_range(100..4_000);
-        self.schedule((id, id, true), exit_at, Event::Exit(id));
+        self.schedule(Queue::Membership { at: id, peer: id }, exit_at, Event::Exit(id));
     }
 }

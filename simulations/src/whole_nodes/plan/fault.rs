@@ -4,7 +4,7 @@ use std::fmt;
 use crate::disk::Fault;
 use crate::harness::conditions::{Conditions, DirectedLink, Direction, NetworkQuality};
 use crate::harness::setup::node_name;
-use crate::whole_nodes::disks::DiskDamage;
+use crate::whole_nodes::disks::DamagedDisk;
 
 /// The fault that a step injects.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,7 +16,7 @@ pub(crate) enum PlannedFault {
     /// An extra node joins, and drains at the end of the step.
     Join(usize),
     /// All machines lose power, and one disk may be damaged. The nodes restart at the end of the step.
-    PowerLoss { damaged: Option<(usize, DiskDamage)> },
+    PowerLoss { damaged: Option<DamagedDisk> },
     /// The disk of a machine has a fault.
     Disk(usize, Fault),
     /// Some nodes are partitioned from all others.
@@ -103,7 +103,9 @@ impl PlannedFault {
     /// The link that flaps, if any.
     pub(crate) fn flapping_link(&self) -> Option<DirectedLink> {
         match self {
-            Self::Flap { one, other, .. } => Some((*one.min(other), *one.max(other))),
+            Self::Flap { one, other, .. } => {
+                Some(DirectedLink { from: *one.min(other), to: *one.max(other) })
+            }
             _ => None,
         }
     }
@@ -124,7 +126,7 @@ impl PlannedFault {
                 *one < nodes && *other < nodes
             }
             Self::PowerLoss { damaged } => {
-                *damaged = damaged.filter(|(node, _)| *node < nodes);
+                *damaged = damaged.filter(|disk| disk.node < nodes);
                 true
             }
             Self::Join(_) | Self::BadNetwork(_) | Self::SeverClients { .. } => true,
@@ -166,7 +168,7 @@ impl fmt::Display for PlannedFault {
             Self::Drain(node) => write!(f, "drain {}", node_name(*node)),
             Self::Join(node) => write!(f, "join {}", node_name(*node)),
             Self::PowerLoss { damaged: None } => write!(f, "power loss of all nodes"),
-            Self::PowerLoss { damaged: Some((node, damage)) } => {
+            Self::PowerLoss { damaged: Some(DamagedDisk { node, damage }) } => {
                 write!(f, "power loss of all nodes, and {} {damage}", node_name(*node))
             }
             Self::Disk(node, fault) => write!(f, "the disk of {}: {fault:?}", node_name(*node)),

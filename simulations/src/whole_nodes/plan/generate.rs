@@ -7,7 +7,7 @@ use super::{FaultClass, PlannedFault, Step};
 use crate::disk::Fault;
 use crate::harness::conditions::{Direction, NetworkQuality};
 use crate::harness::setup::Setup;
-use crate::whole_nodes::disks::DiskDamage;
+use crate::whole_nodes::disks::{DamagedDisk, DiskDamage};
 
 /// The classes to pick from. A cluster-wide power loss and disk faults are added separately.
 const CLASSES: [FaultClass; 13] = [
@@ -95,7 +95,8 @@ fn power_loss(seed: u64, rounds: usize, setup: &Setup, steps: &[Step]) -> Option
     let may_damage = node_losses.count() + 1 < usize::from(setup.copies) && rng.random_bool(0.5);
     let damaged = may_damage.then(|| {
         let node = rng.random_range(0..setup.nodes);
-        (node, *DiskDamage::ALL.choose(&mut rng).expect("the list is not empty"))
+        let damage = *DiskDamage::ALL.choose(&mut rng).expect("the list is not empty");
+        DamagedDisk { node, damage }
     });
     Some(Step { number: 0, round, at_ms, duration_ms, fault: PlannedFault::PowerLoss { damaged } })
 }

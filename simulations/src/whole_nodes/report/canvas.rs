@@ -17,6 +17,14 @@ const CHAR_WIDTH: f64 = 6.2;
 const TICK_SPACING_MIN: f64 = 60.0;
 const TICK_INTERVALS_MS: [u64; 7] = [500, 1_000, 2_000, 5_000, 10_000, 20_000, 60_000];
 
+/// The vertical extent of a shape, in pixels.
+#[derive(Clone, Copy)]
+pub(super) struct Band {
+    /// The top edge.
+    pub(super) y: f64,
+    pub(super) height: f64,
+}
+
 pub(super) struct Canvas {
     end_ms: u64,
     y: f64,
@@ -87,12 +95,12 @@ impl Canvas {
         &mut self,
         class: &str,
         time: TimeRange,
-        (y, height): (f64, f64),
+        Band { y, height }: Band,
         label: &str,
     ) {
-        let (x, to) = (self.x(time.0), self.x(time.1));
+        let (x, to) = (self.x(time.from_ms), self.x(time.to_ms));
         let width = (to - x).max(1.0);
-        let (from, to, label) = (time.0, time.1, escape(label));
+        let (from, to, label) = (time.from_ms, time.to_ms, escape(label));
         self.push(&format!(
             "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" \
              height=\"{height:.1}\"><title>{label}, {from} to {to} ms</title></rect>"
@@ -101,7 +109,7 @@ impl Canvas {
 
     /// Draws text inside a bar, if it fits.
     pub(super) fn label_inside(&mut self, time: TimeRange, y: f64, text: &str) {
-        let (x, to) = (self.x(time.0), self.x(time.1));
+        let (x, to) = (self.x(time.from_ms), self.x(time.to_ms));
         if text.chars().count() as f64 * CHAR_WIDTH < to - x - 4.0 {
             let (x, y, text) = (x + 4.0, y - 4.0, escape(text));
             self.push(&format!("<text class=\"within\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>"));
@@ -110,7 +118,7 @@ impl Canvas {
 
     /// Draws text after a bar, or before the bar if it doesn't fit there.
     pub(super) fn label_beside(&mut self, time: TimeRange, y: f64, text: &str) {
-        let (x, to) = (self.x(time.0), self.x(time.1));
+        let (x, to) = (self.x(time.from_ms), self.x(time.to_ms));
         let fits_after = text.chars().count() as f64 * CHAR_WIDTH + 8.0 < WIDTH - MARGIN_RIGHT - to;
         let (x, anchor) = if fits_after { (to + 5.0, "start") } else { (x - 5.0, "end") };
         let (y, text) = (y - 4.0, escape(text));
@@ -148,9 +156,10 @@ impl Canvas {
     pub(super) fn curve(
         &mut self,
         class: &str,
-        (interval_ms, values): (u64, &[f64]),
+        interval_ms: u64,
+        values: &[f64],
         max: f64,
-        (y, height): (f64, f64),
+        Band { y, height }: Band,
     ) {
         let bottom = y + height;
         let mut path = format!("M{:.1} {bottom:.1}", self.x(0));

@@ -1,5 +1,6 @@
 //! Time series charts of client traffic.
-use super::canvas::Canvas;
+use super::canvas::{Band, Canvas};
+use super::span::TimeRange;
 use crate::harness::history::{BUCKET_MS, Bucket, History};
 
 /// The height of a chart.
@@ -61,9 +62,14 @@ pub(super) fn draw(history: &History, canvas: &mut Canvas) {
         let max = curves.iter().flat_map(|(_, values)| values).fold(1.0, |a: f64, b| a.max(*b));
         canvas.title(title, &format!("{subtitle}; up to {max:.0}"));
         canvas.row("", HEIGHT, |canvas, y, height| {
-            canvas.bar("ground", (0, canvas.end_ms()), (y, height), title);
+            canvas.bar(
+                "ground",
+                TimeRange { from_ms: 0, to_ms: canvas.end_ms() },
+                Band { y, height },
+                title,
+            );
             for (class, values) in &curves {
-                canvas.curve(class, (interval_ms, values), max, (y, height));
+                canvas.curve(class, interval_ms, values, max, Band { y, height });
             }
         });
     }

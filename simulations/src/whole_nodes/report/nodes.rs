@@ -3,9 +3,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb_api::{NodeState, ServingState};
 
-use super::canvas::{Canvas, ROW_HEIGHT};
+use super::canvas::{Band, Canvas, ROW_HEIGHT};
 use super::span::Track;
-use crate::harness::conditions::Conditions;
+use crate::harness::conditions::{Conditions, DirectedLink};
 use crate::harness::event_log::{Health, RunEvent};
 use crate::harness::setup::{Setup, node_name};
 
@@ -46,18 +46,28 @@ pub(super) fn draw(events: &[(u64, RunEvent)], setup: &Setup, canvas: &mut Canva
         canvas.row(&node_name(node), ROW_HEIGHT, |canvas, y, height| {
             let end = canvas.end_ms();
             let draw =
-                |canvas: &mut Canvas, track: Track<Appearance>, (y, height), with_label: bool| {
+                |canvas: &mut Canvas, track: Track<Appearance>, band: Band, with_label: bool| {
                     for (time, (class, label)) in track.finish(end) {
-                        canvas.bar(class, time, (y, height), &label);
+                        canvas.bar(class, time, band, &label);
                         if with_label {
-                            canvas.label_inside(time, y + height + 2.0, &label);
+                            canvas.label_inside(time, band.y + band.height + 2.0, &label);
                         }
                     }
                 };
-            draw(canvas, row.health, (y, height), false);
-            draw(canvas, row.network, (y, NETWORK_HEIGHT + 3.0), true);
-            draw(canvas, row.claims, (y + height - 2.0 * SLOTS_HEIGHT, SLOTS_HEIGHT), false);
-            draw(canvas, row.under_replicated, (y + height - SLOTS_HEIGHT, SLOTS_HEIGHT), false);
+            draw(canvas, row.health, Band { y, height }, false);
+            draw(canvas, row.network, Band { y, height: NETWORK_HEIGHT + 3.0 }, true);
+            draw(
+                canvas,
+                row.claims,
+                Band { y: y + height - 2.0 * SLOTS_HEIGHT, height: SLOTS_HEIGHT },
+                false,
+            );
+            draw(
+                canvas,
+                row.under_replicated,
+                Band { y: y + height - SLOTS_HEIGHT, height: SLOTS_HEIGHT },
+                false,
+            );
             for (at_ms, symbol, label) in row.symbols {
                 canvas.symbol("sign", at_ms, y + height - 6.0, symbol, label);
             }
@@ -139,8 +149,10 @@ fn network_fault(
     setup: &Setup,
 ) -> Option<Appearance> {
     let others: Vec<usize> = all.iter().copied().filter(|other| *other != node).collect();
-    let receives_from = |other: &usize| !conditions.blocked.contains(&(*other, node));
-    let reaches = |other: &usize| !conditions.blocked.contains(&(node, *other));
+    let receives_from =
+        |other: &usize| !conditions.blocked.contains(&DirectedLink { from: *other, to: node });
+    let reaches =
+        |other: &usize| !conditions.blocked.contains(&DirectedLink { from: node, to: *other });
     let format_names =
         |nodes: Vec<usize>| nodes.into_iter().map(node_name).collect::<Vec<_>>().join(" ");
     let (inbound, outbound) = (
@@ -152,7 +164,9 @@ fn network_fault(
     let slow: Vec<usize> = others
         .iter()
         .copied()
-        .filter(|other| conditions.extra_latency_ms.contains_key(&(node, *other)))
+        .filter(|other| {
+            conditions.extra_latency_ms.contains_key(&DirectedLink { from: node, to: *other })
+        })
         .collect();
     Some(match (inbound, outbound) {
         _ if conditions.paused.contains(&node) => ("cut", "paused".to_owned()),

@@ -5,7 +5,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::SlotRange;
 
-use super::canvas::{Canvas, ROW_HEIGHT};
+use super::canvas::{Band, Canvas, ROW_HEIGHT};
 use super::span::{TimeRange, Track};
 use crate::checkers::delivery::Acknowledged;
 use crate::harness::event_log::RunEvent;
@@ -22,7 +22,8 @@ const COLOURS: usize = 8;
 pub(super) fn draw(
     events: &[(u64, RunEvent)],
     history: &History,
-    (setup, failure): (&Setup, &str),
+    setup: &Setup,
+    failure: &str,
     canvas: &mut Canvas,
 ) {
     canvas.title(
@@ -34,7 +35,7 @@ pub(super) fn draw(
         let slot = channel.slot(setup.slots);
         canvas.row(channel.as_str(), ROW_HEIGHT, |canvas, y, height| {
             for (time, owners) in owners(events, slot).finish(canvas.end_ms()) {
-                draw_owners(canvas, (time, &owners), (y, height), slot);
+                draw_owners(canvas, time, &owners, Band { y, height }, slot);
             }
             let missed = missed_publications(history, &channel).into_iter().take(MISSED_MAX);
             for (at_ms, label) in missed.filter(|_| !failure.is_empty()) {
@@ -46,21 +47,27 @@ pub(super) fn draw(
 
 fn draw_owners(
     canvas: &mut Canvas,
-    (time, owners): (TimeRange, &[usize]),
-    (y, height): (f64, f64),
+    time: TimeRange,
+    owners: &[usize],
+    Band { y, height }: Band,
     slot: Slot,
 ) {
     let bar_height = height / owners.len().max(1) as f64;
     for (index, node) in owners.iter().enumerate() {
         let y = y + index as f64 * bar_height;
         let class = format!("owner o{}", node % COLOURS);
-        canvas.bar(&class, time, (y, bar_height), &format!("{} owns {slot:?}", node_name(*node)));
+        canvas.bar(
+            &class,
+            time,
+            Band { y, height: bar_height },
+            &format!("{} owns {slot:?}", node_name(*node)),
+        );
         canvas.label_inside(time, y + bar_height / 2.0 + 8.0, &node_name(*node));
     }
     match owners.len() {
-        0 => canvas.bar("nobody", time, (y, height), "no owner"),
+        0 => canvas.bar("nobody", time, Band { y, height }, "no owner"),
         1 => {}
-        _ => canvas.bar("several", time, (y, height), "multiple owners"),
+        _ => canvas.bar("several", time, Band { y, height }, "multiple owners"),
     }
 }
 
@@ -69,11 +76,10 @@ fn draw_owners(
 fn missed_publications(history: &History, channel: &Channel) -> BTreeMap<u64, String> {
     let acknowledged = Acknowledged::from_history(history);
     let mut missed = BTreeMap::new();
-    for subscription in history.expected.iter().filter(|(_, subscribed)| subscribed == channel) {
-        for number in acknowledged.missed(history, subscription) {
+    for (client, _) in history.expected.iter().filter(|(_, subscribed)| subscribed == channel) {
+        for number in acknowledged.missed(history, *client, channel) {
             let sent = &history.sent[number as usize];
-            let label =
-                format!("{number}, from client {}, missed by {}", sent.client, subscription.0);
+            let label = format!("{number}, from client {}, missed by {}", sent.client, client);
             missed.entry(sent.at_ms).or_insert(label);
         }
     }
@@ -153,6 +159,8 @@ mod tests {
             ((50, 60), vec![0]),
             ((60, 70), vec![]),
         ];
+        let expected =
+            expected.map(|((from_ms, to_ms), nodes)| (TimeRange { from_ms, to_ms }, nodes));
         assert_eq!(spans, expected);
     }
 

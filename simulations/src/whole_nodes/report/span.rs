@@ -1,7 +1,11 @@
 //! Values that are constant over spans of time.
 
 /// A start and an end time, in milliseconds.
-pub(super) type TimeRange = (u64, u64);
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct TimeRange {
+    pub(super) from_ms: u64,
+    pub(super) to_ms: u64,
+}
 
 /// An optional value that changes over time.
 pub(super) struct Track<T> {
@@ -22,7 +26,7 @@ impl<T: PartialEq> Track<T> {
             return;
         }
         if let Some((from_ms, previous)) = self.current.take() {
-            self.spans.push(((from_ms, at_ms), previous));
+            self.spans.push((TimeRange { from_ms, to_ms: at_ms }, previous));
         }
         self.current = value.map(|value| (at_ms, value));
     }
@@ -49,6 +53,7 @@ mod tests {
         for (at_ms, value) in [(1, Some('a')), (2, Some('a')), (5, None), (7, Some('b'))] {
             track.set(at_ms, value);
         }
-        assert_eq!(track.finish(9), [((1, 5), 'a'), ((7, 9), 'b')]);
+        let range = |from_ms, to_ms| TimeRange { from_ms, to_ms };
+        assert_eq!(track.finish(9), [(range(1, 5), 'a'), (range(7, 9), 'b')]);
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::harness::conditions::Conditions;
 use crate::harness::event_log::RunEvent;
-use crate::whole_nodes::disks::DiskDamage;
+use crate::whole_nodes::disks::DamagedDisk;
 use crate::whole_nodes::plan::{self, FaultClass, Plan, PlannedFault, Step};
 use crate::whole_nodes::{Cluster, DrainingNode, STABLE_AFTER};
 
@@ -184,11 +184,7 @@ impl Round<'_> {
 
     /// Cuts the power of all machines until the given time. Then all nodes restart, even those that were about to
     /// leave, because their disks may have data that the others are missing.
-    fn lose_power(
-        &mut self,
-        damaged: Option<(usize, DiskDamage)>,
-        until: Instant,
-    ) -> anyhow::Result<()> {
+    fn lose_power(&mut self, damaged: Option<DamagedDisk>, until: Instant) -> anyhow::Result<()> {
         for down in &mut self.down {
             if let Some(draining) = down.draining.take() {
                 self.cluster.kill_draining(&draining);
@@ -200,7 +196,9 @@ impl Round<'_> {
             let delay = Duration::from_millis(self.cluster.rng.random_range(0..=STAGGER_MS_MAX));
             self.down.push(DownNode { node, draining: None, restart_at: Some(until + delay) });
         }
-        damaged.into_iter().for_each(|(node, damage)| self.cluster.damage_disk(node, damage));
+        if let Some(DamagedDisk { node, damage }) = damaged {
+            self.cluster.damage_disk(node, damage);
+        }
         Ok(())
     }
 
