@@ -1,25 +1,18 @@
 //! Fuzzes the frames between nodes. Three state machines receive them while they serve clients. An input is a sequence
 //! of steps in MessagePack: frames that no correct node sends, mixed with client requests and clock ticks.
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use orbweb_delivery::event::{
-    Action, Event, HistoryQuery, OutgoingFrame, Recover, Request, RequestId, RequestKind, ShardId,
-    TICK_MS,
-};
+use orbweb_delivery::event::{Event, HistoryQuery, Recover, RequestKind, TICK_MS};
+use orbweb_delivery::mesh::{Mesh, MeshConfig, SentFrame};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
-use orbweb_ownership::placement::Placement;
 use orbweb_ownership::presence::SessionTimeouts;
-use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::validate::check;
-use orbweb_ownership::view::{Member, View};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
-use orbweb_protocol::ids::{ClientId, Incarnation, NodeId};
+use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::peer::{OperationBody, PeerFrame, Query};
-use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +25,9 @@ const SETTINGS: Settings = Settings {
     copies: 2,
     sessions: SessionTimeouts { offline_after_ms: 500, ttl_ms: 2_000 },
 };
+const OPTIONS: ChannelOptions =
+    ChannelOptions { history_size: 10, history_ttl_ms: 2_000, presence: true, join_leave: true };
+const CONFIG: MeshConfig = MeshConfig { settings: SETTINGS, options: OPTIONS, tick_ms: TICK_MS };
 /// The maximum number of steps that run per input.
 const STEPS_MAX: usize = 64;
 /// The maximum number of frames that one step may cause. Three nodes exchange their whole state of 16 slots in far
@@ -69,8 +65,8 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     let sizes = cluster.sizes();
     outcome((
         size_bucket(steps),
-        size_bucket(cluster.replies),
-        cluster.delivered.min(3),
+        size_bucket(cluster.mesh.replies.len()),
+        cluster.mesh.deliveries.min(3),
         cluster.valid,
         sizes,
     ))
@@ -81,58 +77,21 @@ static CLUSTER_STATES: LazyLock<[Arc<ClusterState>; 8]> = LazyLock::new(|| {
     std::array::from_fn(|bits| {
         let nodes: Vec<_> =
             NODES.into_iter().filter(|node| bits >> (node.0 - 1) & 1 == 1).collect();
-        Arc::new(cluster_state(&nodes))
+        Arc::new(Mesh::start(&[], CONFIG).cluster_state(&nodes, &[]))
     })
 });
 
-fn cluster_state(nodes: &[Incarnation]) -> ClusterState {
-    let member = |node: &Incarnation| {
-        let name = format!("n{}", { node.0 }).parse().expect("a name");
-        Member { id: NodeId { name, incarnation: *node }, weight: 1 }
-    };
-    let view = View::new(nodes.iter().map(member));
-    let placement = Arc::new(Placement::compute(&view, SLOTS));
-    ClusterState {
-        names: nodes.iter().map(|node| (*node, member(node).id.name)).collect(),
-        dead: vec![],
-        zones: Default::default(),
-        memberships: None,
-        absent: vec![],
-        view,
-        planned: placement.clone(),
-        placement,
-        joining: vec![],
-        copies: SETTINGS.copies,
-        serving: Serving::Full,
-        live: nodes.iter().copied().collect(),
-    }
-}
-
 struct Cluster {
-    machines: BTreeMap<Incarnation, StateMachine>,
-    now: u64,
-    last_request: u64,
-    replies: usize,
-    delivered: usize,
+    mesh: Mesh,
     /// The kinds of the input frames that passed validation.
     valid: Vec<std::mem::Discriminant<PeerFrame>>,
-    /// A few frames of each kind that the state machines sent to each other; `None` unless recording.
-    recorded: Option<Vec<Step>>,
 }
 
 impl Cluster {
     /// Three nodes that own and follow their slots.
     fn new() -> Self {
-        let machine = |node: Incarnation| (node, StateMachine::new(node, SETTINGS, node.0 as u64));
-        let mut cluster = Self {
-            machines: NODES.map(machine).into(),
-            now: 1,
-            last_request: 0,
-            replies: 0,
-            delivered: 0,
-            valid: vec![],
-            recorded: None,
-        };
+        let mut cluster = Self { mesh: Mesh::start(&NODES, CONFIG), valid: vec![] };
+        cluster.mesh.events_max = FRAMES_MAX;
         cluster.set_view(&NODES);
         cluster.advance(4);
         cluster
@@ -147,7 +106,7 @@ impl Cluster {
                 }
                 // The maximum value stands for an unknown node.
                 let from = if from == u8::MAX { Incarnation(9) } else { node(from) };
-                self.dispatch(node(to), Event::Frames { from, frames: vec![*frame] });
+                self.mesh.inject(node(to), Event::Frames { from, frames: vec![*frame] });
             }
             Step::Request { node: at, channel, what: selector } => {
                 self.request(node(at), channel, selector)
@@ -161,59 +120,17 @@ impl Cluster {
     }
 
     fn advance(&mut self, ticks: u8) {
-        for _ in 0..ticks {
-            self.now += TICK_MS;
-            NODES.iter().for_each(|node| self.dispatch(*node, Event::Tick));
-        }
+        self.mesh.run(u64::from(ticks) * TICK_MS);
     }
 
     fn set_view(&mut self, nodes: &[Incarnation]) {
         let bits = nodes.iter().fold(0, |bits, node| bits | 1 << (node.0 - 1));
-        let state = &CLUSTER_STATES[bits];
-        nodes.iter().for_each(|node| self.dispatch(*node, Event::ClusterState(state.clone())));
-    }
-
-    /// Dispatches an event to a node, then delivers the resulting frames until no node sends any more.
-    fn dispatch(&mut self, node: Incarnation, event: Event) {
-        let mut queue = VecDeque::from([(node, event)]);
-        let (mut handled, mut actions) = (0, Vec::new());
-        while let Some((node, event)) = queue.pop_front() {
-            handled += 1;
-            assert!(handled < FRAMES_MAX, "the nodes never stop sending frames");
-            let Some(machine) = self.machines.get_mut(&node) else { continue };
-            machine.handle(event, Millis(self.now), &mut actions);
-            for action in actions.drain(..) {
-                match action {
-                    Action::Send(OutgoingFrame { to, frame, .. }) => {
-                        self.record(node, to[0], &frame);
-                        queue.extend(to.into_iter().map(|to| {
-                            (to, Event::Frames { from: node, frames: vec![frame.clone()] })
-                        }));
-                    }
-                    Action::Reply { .. } => self.replies += 1,
-                    Action::Deliver { .. } => self.delivered += 1,
-                    _ => {}
-                }
-            }
-        }
-    }
-
-    fn record(&mut self, from: Incarnation, to: Incarnation, frame: &PeerFrame) {
-        let Some(recorded) = &mut self.recorded else { return };
-        let kind = std::mem::discriminant(frame);
-        let same_kind = |step: &&Step| match step {
-            Step::Frame { frame, .. } => std::mem::discriminant(&**frame) == kind,
-            _ => false,
-        };
-        if recorded.iter().filter(same_kind).count() < SEEDS_PER_KIND {
-            let number = |node: Incarnation| node.0 as u8 - 1;
-            let frame = Box::new(frame.clone());
-            recorded.push(Step::Frame { from: number(from), to: number(to), frame });
+        for node in nodes {
+            self.mesh.inject(*node, Event::ClusterState(CLUSTER_STATES[bits].clone()));
         }
     }
 
     fn request(&mut self, node: Incarnation, channel: u8, selector: u8) {
-        self.last_request += 1;
         let names = ["chat", "#alice", "@alice", "dm:x#a,b"];
         let channel = Channel::parse(names[usize::from(channel) % names.len()]).expect("a name");
         let client = ClientId(u128::from(selector >> 6) + 1);
@@ -256,14 +173,7 @@ impl Cluster {
         if matches!(kind, RequestKind::Read(Query::User)) && channel.status_user().is_none() {
             return;
         }
-        let options = ChannelOptions {
-            history_size: 10,
-            history_ttl_ms: 2_000,
-            presence: true,
-            join_leave: true,
-        };
-        let id = RequestId { shard: ShardId(0), number: self.last_request };
-        self.dispatch(node, Event::Request(Request { id, channel, options, kind }));
+        self.mesh.start_request(node, channel, kind);
     }
 
     /// The bucketed size of each state machine's state.
@@ -273,7 +183,7 @@ impl Cluster {
             [status.streams, status.parked, status.pending, status.channels]
                 .map(|number| size_bucket(number as usize))
         };
-        self.machines.values().map(sizes_of).collect()
+        self.mesh.machines.values().map(sizes_of).collect()
     }
 }
 
@@ -281,9 +191,10 @@ impl Cluster {
 /// rejoins.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new();
-    let owned: u32 = cluster.machines.values().map(|machine| machine.status().slots_owned).sum();
+    let owned: u32 =
+        cluster.mesh.machines.values().map(|machine| machine.status().slots_owned).sum();
     assert_eq!(owned, u32::from(SLOTS), "every slot must have an owner");
-    cluster.recorded = Some(vec![]);
+    cluster.mesh.sent = Some(vec![]);
     let requests = |channel: u8| {
         (0..11).map(move |selector| Step::Request { node: selector, channel, what: selector })
     };
@@ -294,7 +205,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 
     let encode = |step: &Step| rmp_serde::to_vec(step).expect("a step is serializable");
     let prefix: Vec<u8> = serve().flat_map(|step| encode(&step)).collect();
-    let frames = cluster.recorded.take().unwrap_or_default();
+    let frames = first_of_each_kind(cluster.mesh.sent.take().unwrap_or_default());
     let golden = golden(include_str!("../../fixtures/golden/frames-1.txt"), &[]);
     let golden = golden.iter().filter_map(|bytes| rmp_serde::from_slice(bytes).ok());
     let golden = golden.map(|frame| Step::Frame { from: 0, to: 1, frame });
@@ -304,4 +215,19 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         single_frames.iter().take(frames.len()).map(|frame| [&prefix[..], frame].concat());
     let all: Vec<u8> = scenario().flat_map(|step| encode(&step)).collect();
     prefixed.chain([all]).chain(single_frames.iter().cloned()).collect()
+}
+
+/// The first few frames of each kind, as steps. A frame with several receivers counts once.
+fn first_of_each_kind(mut frames: Vec<SentFrame>) -> Vec<Step> {
+    frames.dedup_by(|one, other| one.from == other.from && one.frame == other.frame);
+    let (mut kinds, mut steps) = (Vec::new(), Vec::new());
+    for SentFrame { from, to, frame } in frames {
+        let kind = std::mem::discriminant(&frame);
+        if kinds.iter().filter(|known| **known == kind).count() < SEEDS_PER_KIND {
+            kinds.push(kind);
+            let [from, to] = [from, to].map(|node| node.0 as u8 - 1);
+            steps.push(Step::Frame { from, to, frame: Box::new(frame) });
+        }
+    }
+    steps
 }

@@ -1,4 +1,4 @@
-//! A test harness that connects the state machines of a few nodes in memory. Tests can drop frames between them.
+//! Tests of the state machines of three nodes in a [`Mesh`]. This file has the requests that many of them make.
 mod absence;
 mod await_applied;
 mod backup;
@@ -35,20 +35,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::event::{
-    DeliveryBody, OutgoingFrame, Recover, Reply, Request, RequestId, RequestKind, ShardId,
-};
+use crate::event::{OutgoingFrame, Recover, Reply, Request, RequestId, RequestKind, ShardId};
+use crate::mesh::{Mesh, MeshConfig, RESTART_OFFSET, name, view};
 use crate::operations::{OPERATION_TIMEOUT_MS, SLOT_OPERATIONS_MAX};
 use crate::router::{QUERIES_MAX, QUERY_BYTES_MAX};
-use orbweb_ownership::placement::{Placement, Ring};
+use orbweb_ownership::placement::Placement;
 use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
-use orbweb_ownership::view::{Member, NameHash, View};
-use orbweb_ownership::zones::Zones;
+use orbweb_ownership::view::NameHash;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::{ClientId, NodeId, NodeName, Position};
+use orbweb_protocol::ids::{ClientId, Position};
 use orbweb_protocol::message::{ClientInfo, HistoryQuery, Message};
 use orbweb_protocol::peer::{
     ChannelInterest, ConnectionAction, InterestSpan, OperationBody, Query, Response, SlotInterest,
@@ -59,8 +57,6 @@ use orbweb_protocol::user::{
 };
 
 const SLOTS: u16 = 16;
-/// Incarnations that differ by this offset belong to the same node name.
-const RESTART_OFFSET: u128 = 1_000;
 const SESSIONS: SessionTimeouts = SessionTimeouts { offline_after_ms: 10_000, ttl_ms: 120_000 };
 const SETTINGS: Settings = Settings { slots: SLOTS, copies: 2, sessions: SESSIONS };
 const OPTIONS: ChannelOptions =
@@ -75,50 +71,6 @@ fn into_response(reply: Reply) -> Result<Response, ErrorCode> {
     }
 }
 
-/// An in-memory test cluster: one state machine per node, a simulated clock, and a log of the machines' actions.
-struct Mesh {
-    machines: BTreeMap<Incarnation, StateMachine>,
-    /// The simulated time, in milliseconds.
-    now: u64,
-    last_request_number: u64,
-    /// Selects the frames to drop.
-    drop_if: fn(&PeerFrame) -> bool,
-    /// The dropped frames, with their senders.
-    dropped: Vec<(Incarnation, OutgoingFrame)>,
-    replies: BTreeMap<u64, Reply>,
-    /// Users' subscriptions, as delivered to shards.
-    subscription_updates: Vec<(Incarnation, Vec<Channel>)>,
-    /// Revoked tokens, as delivered to shards.
-    revoked: Vec<(Incarnation, Vec<TokenRevocation>)>,
-    /// Control actions that shards have executed.
-    executed: Vec<(Incarnation, ConnectionAction)>,
-    /// Messages delivered to shards, such as status changes: the time, the node and the payload.
-    delivered: Vec<(u64, Incarnation, String)>,
-    /// The positions to which shards advanced without a delivery.
-    advanced_positions: Vec<Position>,
-    /// How many publications announced a new epoch.
-    new_epochs: usize,
-    /// Webhook events for the backend, with the nodes that dispatched them.
-    webhook_batches: Vec<(Incarnation, EventBatch)>,
-    /// The scripts that nodes must run.
-    scripts: Vec<(Incarnation, orbweb_protocol::value::ScriptJob)>,
-    /// Nodes that may exit.
-    drained: Vec<Incarnation>,
-    /// Nodes to which owners sent publications.
-    delivery_targets: Vec<Incarnation>,
-    /// Nodes that were notified of a new owner.
-    announced_to: Vec<Incarnation>,
-    /// The replication factor.
-    copies: u8,
-    /// One side of a network partition: these nodes reach only each other.
-    partitioned: Vec<Incarnation>,
-    /// The stable membership, with `partition = "majority"`.
-    stable_membership: Option<Vec<Incarnation>>,
-    /// The seeds of all nodes.
-    seeds: Vec<Incarnation>,
-    zones: Zones,
-}
-
 impl Mesh {
     /// Three nodes that own and follow their slots.
     fn new() -> Self {
@@ -127,193 +79,10 @@ impl Mesh {
 
     fn with_copies(copies: u8) -> Self {
         let (nodes, settings) = ([1, 2, 3].map(Incarnation), Settings { copies, ..SETTINGS });
-        let machines = nodes.map(|node| (node, StateMachine::new(node, settings, node.0 as u64)));
-        let drop_if: fn(&PeerFrame) -> bool = |_| false;
-        let mut mesh = Self {
-            machines: machines.into(),
-            now: 1,
-            last_request_number: 0,
-            drop_if,
-            dropped: vec![],
-            replies: BTreeMap::new(),
-            subscription_updates: vec![],
-            revoked: vec![],
-            executed: vec![],
-            delivered: vec![],
-            advanced_positions: vec![],
-            new_epochs: 0,
-            webhook_batches: vec![],
-            scripts: vec![],
-            drained: vec![],
-            delivery_targets: vec![],
-            announced_to: vec![],
-            copies,
-            partitioned: vec![],
-            stable_membership: None,
-            seeds: vec![],
-            zones: Zones::default(),
-        };
+        let mut mesh = Self::start(&nodes, MeshConfig { settings, options: OPTIONS, tick_ms: 20 });
         mesh.set_view(&nodes);
         mesh.run(500);
         mesh
-    }
-
-    /// Sets the view of these nodes to exactly these nodes.
-    fn set_view(&mut self, nodes: &[Incarnation]) {
-        self.set_view_on(nodes, nodes, &[]);
-    }
-
-    /// Gives the nodes in `to` a cluster state with `nodes` in the view and `joining` as joining nodes.
-    fn set_view_on(&mut self, to: &[Incarnation], nodes: &[Incarnation], joining: &[Incarnation]) {
-        let place = |view: View| Arc::new(Ring::new(&view, SLOTS).placement(&view, &self.zones));
-        let (placement, planned) = (place(view(nodes)), place(view(&[nodes, joining].concat())));
-        let joining = view(joining).members().to_vec();
-        let (view, serving) = (view(nodes), Serving::Full);
-        let others =
-            joining.iter().map(|member| member.id.incarnation).chain(nodes.iter().copied());
-        let live: BTreeSet<_> = others.collect();
-        let absent = self.seeds.iter().filter(|seed| !nodes.contains(seed));
-        let copies = self.copies;
-        let cluster_state = ClusterState {
-            absent: absent.map(|seed| name(*seed).to_string()).collect(),
-            view,
-            placement,
-            planned,
-            joining,
-            live,
-            copies,
-            serving,
-            zones: self.zones.clone(),
-            memberships: self.stable_membership.as_ref().map(|stable| {
-                [stable.iter().map(|node| NameHash::of(&name(*node))).collect()].into()
-            }),
-            ..ClusterState::default()
-        };
-        for node in to {
-            let mut cluster_state = cluster_state.clone();
-            cluster_state.live.insert(*node);
-            cluster_state.names =
-                cluster_state.live.iter().map(|node| (*node, name(*node))).collect();
-            self.inject(*node, Event::ClusterState(Arc::new(cluster_state)));
-        }
-    }
-
-    /// Passes an event to a node, and delivers all resulting frames until none is left.
-    fn inject(&mut self, node: Incarnation, event: Event) {
-        let mut queue = VecDeque::from([(node, event)]);
-        while let Some((node, event)) = queue.pop_front() {
-            let Some(machine) = self.machines.get_mut(&node) else { continue };
-            let mut actions = Vec::new();
-            machine.handle(event, Millis(self.now), &mut actions);
-            for action in actions {
-                match action {
-                    Action::Send(OutgoingFrame { to, frame, .. }) if !(self.drop_if)(&frame) => {
-                        match frame {
-                            PeerFrame::Deliver { .. } => self.delivery_targets.extend(&to),
-                            PeerFrame::Owned { .. } => self.announced_to.extend(&to),
-                            _ => {}
-                        }
-                        let same_side = |to: &_| {
-                            self.partitioned.contains(to) == self.partitioned.contains(&node)
-                        };
-                        queue.extend(to.into_iter().filter(same_side).map(|to| {
-                            (to, Event::Frames { from: node, frames: vec![frame.clone()] })
-                        }));
-                    }
-                    Action::Send(outgoing) => self.dropped.push((node, outgoing)),
-                    Action::Reply { to, reply } => drop(self.replies.insert(to.number, reply)),
-                    Action::Deliver { delivery, .. } => match &delivery.body {
-                        DeliveryBody::Subscriptions(channels) => {
-                            self.subscription_updates.push((node, channels.clone()));
-                        }
-                        DeliveryBody::Revoked(revoked) => {
-                            self.revoked.push((node, revoked.clone()));
-                        }
-                        DeliveryBody::Control { remote_id, action, .. } => {
-                            self.executed.push((node, action.clone()));
-                            let connections = vec![Bytes::from(format!("{node}"))];
-                            let kind =
-                                RequestKind::ControlDone { remote_id: *remote_id, connections };
-                            let id = RequestId { shard: ShardId(0), number: 0 };
-                            let (channel, options) = (alice(), ChannelOptions::default());
-                            let done = Request { id, channel, options, kind };
-                            queue.push_back((node, Event::Request(done)));
-                        }
-                        DeliveryBody::PositionAdvanced(position) => {
-                            self.advanced_positions.push(*position)
-                        }
-                        DeliveryBody::Publication {
-                            message,
-                            new_epoch_after,
-                            include_epoch,
-                            ..
-                        } => {
-                            self.new_epochs +=
-                                usize::from(new_epoch_after.is_some() || *include_epoch);
-                            let text = String::from_utf8_lossy(&message.data).into_owned();
-                            self.delivered.push((self.now, node, text));
-                        }
-                        _ => {}
-                    },
-                    Action::Barrier { shard, inbox: channel, remote_id } => {
-                        let (id, kind) =
-                            (RequestId { shard, number: 0 }, RequestKind::Barrier { remote_id });
-                        let options = ChannelOptions::default();
-                        let barrier = Request { id, channel, options, kind };
-                        queue.push_back((node, Event::Request(barrier)));
-                    }
-                    Action::DispatchWebhooks(batch) => self.webhook_batches.push((node, batch)),
-                    Action::RunScript(job) => self.scripts.push((node, job)),
-                    Action::Drained => self.drained.push(node),
-                    _ => {}
-                }
-            }
-        }
-    }
-
-    /// Stops dropping frames, and delivers those that were dropped.
-    fn deliver_dropped(&mut self) {
-        self.drop_if = |_| false;
-        for (from, OutgoingFrame { to, frame, .. }) in std::mem::take(&mut self.dropped) {
-            for node in to {
-                self.inject(node, Event::Frames { from, frames: vec![frame.clone()] });
-            }
-        }
-    }
-
-    /// Passes a frame from one node to another, and returns the frames that the receiver sends.
-    fn inject_frame(
-        &mut self,
-        to: Incarnation,
-        from: Incarnation,
-        frame: PeerFrame,
-    ) -> Vec<PeerFrame> {
-        let machine = self.machines.get_mut(&to).expect("a node");
-        let mut actions = Vec::new();
-        machine.handle(Event::Frames { from, frames: vec![frame] }, Millis(self.now), &mut actions);
-        let frames = actions.into_iter().filter_map(|action| match action {
-            Action::Send(OutgoingFrame { frame, .. }) => Some(frame),
-            _ => None,
-        });
-        frames.collect()
-    }
-
-    /// Advances the clock by `ms`, and ticks all nodes every 20 ms.
-    fn run(&mut self, ms: u64) {
-        for _ in 0..ms / 20 {
-            self.now += 20;
-            for node in self.machines.keys().copied().collect::<Vec<_>>() {
-                self.inject(node, Event::Tick);
-            }
-        }
-    }
-
-    /// Starts a request on a channel, and returns its number.
-    fn start_request(&mut self, node: Incarnation, channel: Channel, kind: RequestKind) -> u64 {
-        self.last_request_number += 1;
-        let id = RequestId { shard: ShardId(0), number: self.last_request_number };
-        self.inject(node, Event::Request(Request { id, channel, options: OPTIONS, kind }));
-        self.last_request_number
     }
 
     /// Makes a request on alice's inbox, and returns the reply.
@@ -427,15 +196,6 @@ impl Mesh {
             machine.ownership().cluster_state().placement.preference_list(alice().slot(SLOTS));
         preference.collect::<Vec<_>>().try_into().expect("three nodes")
     }
-}
-
-fn name(node: Incarnation) -> NodeName {
-    format!("n{}", node.0 % RESTART_OFFSET).parse().expect("a valid name")
-}
-
-fn view(nodes: &[Incarnation]) -> View {
-    let id = |node: &Incarnation| NodeId { name: name(*node), incarnation: *node };
-    View::new(nodes.iter().map(|node| Member { id: id(node), weight: 1 }))
 }
 
 fn link_up(node: Incarnation) -> Event {
