@@ -70,7 +70,9 @@ impl Disk {
     /// Completes the last sync.
     pub(crate) fn complete_sync(&self) {
         let mut state = self.state();
-        state.files.values_mut().for_each(|file| file.synced_before = file.synced);
+        for file in state.files.values_mut() {
+            file.synced_before = file.synced;
+        }
         state.sync_completed = true;
     }
 

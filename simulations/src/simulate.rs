@@ -20,7 +20,9 @@ use crate::whole_nodes::{runner, shrink};
 pub fn main() -> ExitCode {
     let args = Arguments::parse();
     if args.rules {
-        orbweb_protocol::mutant::Rule::ALL.iter().for_each(|(_, name)| println!("{name}"));
+        for (_, name) in orbweb_protocol::mutant::Rule::ALL.iter() {
+            println!("{name}");
+        }
         return ExitCode::SUCCESS;
     }
     let scenarios = match args.scenario {

@@ -287,7 +287,9 @@ impl World {
             0 => vec![SimEvent::Publish, SimEvent::ChangeUser, SimEvent::RemovalStep],
             _ => vec![SimEvent::ValueStep, SimEvent::StartWorkers],
         };
-        workload.into_iter().for_each(|event| self.schedule(event, 400));
+        for event in workload {
+            self.schedule(event, 400);
+        }
         if self.config.value_interval_ms > 0 || self.config.partitions {
             self.schedule(SimEvent::CollectionStep, 400);
         }

@@ -82,7 +82,9 @@ impl MessageChecker {
     pub(crate) fn kill(&mut self, node: Incarnation, now: u64) {
         self.nodes.insert(node, Some(now));
         let keys: Vec<SubscriberKey> = self.subscribers_at(node).map(|(key, _)| key).collect();
-        keys.into_iter().for_each(|key| _ = self.unsubscribe(key, now));
+        for key in keys {
+            self.unsubscribe(key, now);
+        }
     }
 
     /// The nodes that were alive at some time after `since`.
@@ -124,7 +126,9 @@ impl MessageChecker {
     pub(crate) fn confirm(&mut self, key: SubscriberKey, reached: BTreeSet<Incarnation>) {
         if let Some(subscriber) = self.subscribers.get_mut(&key) {
             subscriber.is_confirmed = true;
-            reached.into_iter().for_each(|node| _ = subscriber.expected.entry(node).or_default());
+            for node in reached {
+                subscriber.expected.entry(node).or_default();
+            }
         }
     }
 

@@ -91,9 +91,9 @@ mod tests {
                 Observation::Started { position: at(4), at_ms: 0, gap: false },
             );
             history.checkpoint(partitioned);
-            offsets.iter().for_each(|offset| {
+            for offset in offsets.iter() {
                 history.observe(0, &channel, Observation::Publication(at(*offset), 1))
-            });
+            }
             let first = check(&history, false).is_ok();
             history.checkpoint(false);
             history.observe(0, &channel, Observation::Publication(at(99), 1));

@@ -68,13 +68,12 @@ impl TrackedUser {
     /// Records that the connection is established.
     pub(crate) fn mark_connected(&mut self, now: u64) {
         self.connected = true;
-        self.connection
-            .into_iter()
-            .for_each(|(_, client)| self.connections.record_established(client, now));
-        self.disconnected_intervals
-            .last_mut()
-            .into_iter()
-            .for_each(|(_, until)| *until = until.or(Some(now)));
+        if let Some((_, client)) = self.connection {
+            self.connections.record_established(client, now);
+        }
+        if let Some((_, until)) = self.disconnected_intervals.last_mut() {
+            until.get_or_insert(now);
+        }
     }
 
     /// Records whether the connection's node is paused.
@@ -94,12 +93,13 @@ impl TrackedUser {
 
     /// Records that the connection has closed, or that the attempt has failed.
     pub(crate) fn mark_disconnected(&mut self, now: u64, reconnect_at: u64) {
-        self.connection
-            .take()
-            .into_iter()
-            .for_each(|(_, client)| self.connections.record_close(client, now));
+        if let Some((_, client)) = self.connection.take() {
+            self.connections.record_close(client, now);
+        }
         self.reconnect_at = Some(reconnect_at);
-        self.connected_intervals.last_mut().into_iter().for_each(|(_, until)| *until = Some(now));
+        if let Some((_, until)) = self.connected_intervals.last_mut() {
+            *until = Some(now);
+        }
         let since = self.current_pause.take().map_or(now, |(since, _)| since);
         if std::mem::take(&mut self.connected) || self.disconnected_intervals.is_empty() {
             self.disconnected_intervals.push((since, None));

@@ -14,7 +14,9 @@ pub(crate) fn check(history: &History, setup: &Setup) -> anyhow::Result<()> {
     for (client, channel) in subscriptions() {
         expected.entry(channel).or_default().push(setup.user(*client).unwrap_or_default());
     }
-    expected.values_mut().for_each(|users| users.sort_unstable());
+    for users in expected.values_mut() {
+        users.sort_unstable();
+    }
     for subscription in subscriptions() {
         let (client, channel) = subscription;
         let listed = history.presence.get(subscription);

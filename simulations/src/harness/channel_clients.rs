@@ -128,7 +128,11 @@ impl ChannelClients {
         let is_unsynced =
             |payload: &u64| self.acknowledged_at.get(payload).is_some_and(|it| *it >= at);
         let lists = self.acknowledged.values_mut().chain(self.acknowledged_capped.values_mut());
-        lists.for_each(|payloads| payloads.retain(|payload| !is_unsynced(payload)));
-        self.subscribers.values_mut().for_each(|it| it.maybe_unsynced |= it.reached_at >= at);
+        for payloads in lists {
+            payloads.retain(|payload| !is_unsynced(payload));
+        }
+        for it in self.subscribers.values_mut() {
+            it.maybe_unsynced |= it.reached_at >= at;
+        }
     }
 }

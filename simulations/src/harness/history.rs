@@ -210,7 +210,9 @@ impl History {
     /// Clears the results of presence and attribute queries.
     pub(crate) fn clear_query_results(&mut self) {
         self.presence.clear();
-        self.attributes.values_mut().for_each(|attribute| attribute.last_read = None);
+        for attribute in self.attributes.values_mut() {
+            attribute.last_read = None;
+        }
     }
 
     /// How many duplicate publications arrived since the last checkpoint.

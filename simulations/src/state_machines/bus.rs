@@ -106,7 +106,9 @@ pub(crate) fn run(seed: u64, timeline: Timeline) -> anyhow::Result<Outcome> {
         checker: MessageChecker::default(),
         outcome: Outcome { runs: 1, ..Outcome::default() },
     };
-    (0..config.nodes).for_each(|_| world.join());
+    for _ in 0..config.nodes {
+        world.join();
+    }
     while world.now < world.busy_until + SETTLE_MS {
         world.now += STEP_MS;
         world.step()?;

@@ -150,7 +150,9 @@ impl Clients {
         self.persistent_values.acknowledged.retain(|_, acknowledged| *acknowledged < at);
         self.jobs.acknowledged.retain(|_, acknowledged| *acknowledged < at);
         let members = self.collections.values_mut().flat_map(|it| [&mut it.jobs, &mut it.users]);
-        members.for_each(|checker| checker.unacknowledge_since(at));
+        for checker in members {
+            checker.unacknowledge_since(at);
+        }
     }
 
     /// Closes all connections of a node that is gone. Its subscribers must reconnect to another node, and the results

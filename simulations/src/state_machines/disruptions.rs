@@ -43,7 +43,9 @@ impl World {
             self.resume_all()?;
         }
         self.outcome.mark("pause", paused.len() as u64);
-        paused.into_iter().for_each(|node| self.pause_until_resumed(node));
+        for node in paused {
+            self.pause_until_resumed(node);
+        }
         if delay_ms == LONG_FAULT_MS {
             self.outcome.mark("minutes-long fault", 1);
             self.schedule(SimEvent::SetTickInterval(SLOW_TICK_MS), SLOW_TICKS_AFTER_MS);

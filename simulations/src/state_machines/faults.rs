@@ -283,8 +283,9 @@ impl World {
         let slow: Vec<(u64, u64)> =
             self.events.iter().filter(|scheduled| slow(*scheduled)).map(|(key, _)| *key).collect();
         for key in slow {
-            let arrival = self.events.remove(&key);
-            arrival.into_iter().for_each(|event| self.schedule_at(event, deadline));
+            if let Some(arrival) = self.events.remove(&key) {
+                self.schedule_at(arrival, deadline);
+            }
         }
     }
 

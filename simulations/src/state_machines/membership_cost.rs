@@ -113,7 +113,9 @@ impl MeasuredCluster {
             }
             self.now = self.now + TICK_MS;
             let started_at = Instant::now();
-            self.nodes.iter_mut().for_each(|measured| measured.tick(&self.linked, self.now));
+            for measured in &mut self.nodes {
+                measured.tick(&self.linked, self.now);
+            }
             elapsed += started_at.elapsed();
         }
         let nodes = self.nodes.len();

@@ -151,7 +151,9 @@ impl Network {
         self.healed = true;
         let deadline = now + self.config.latency_ms.max(1);
         let bulk = self.last_arrival.iter_mut().filter(|((.., lane), _)| *lane == Lane::Bulk);
-        bulk.for_each(|(_, last)| *last = deadline.min(*last));
+        for (_, last) in bulk {
+            *last = deadline.min(*last);
+        }
         deadline
     }
 

@@ -194,7 +194,9 @@ impl World {
         if self.config.partitions && member.state != State::Dead {
             // Membership has one incarnation per name, and the quorum relies on that.
             let earlier = node.members.values_mut().filter(|it| it.id.name == member.id.name);
-            earlier.for_each(|it| it.state = State::Dead);
+            for it in earlier {
+                it.state = State::Dead;
+            }
         }
         node.members.insert(member.id.incarnation, member);
         self.refresh_cluster_state(observer, true)

@@ -44,7 +44,9 @@ impl SlotObservation {
     /// Checks that a history is linearizable for as long as that is guaranteed.
     pub(crate) fn check(&self, history: &ValueHistory) -> anyhow::Result<()> {
         let mut history = history.before(self.weak_since.unwrap_or(u64::MAX));
-        self.losses.iter().for_each(|at| history.lose_all(*at));
+        for at in &self.losses {
+            history.lose_all(*at);
+        }
         history.check()
     }
 }

@@ -31,7 +31,9 @@ impl PauseSwitch {
         state.paused = false;
         let wakers = std::mem::take(&mut state.wakers);
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// A pausable spawner for the node's tasks.

@@ -28,7 +28,9 @@ static PANICKED: AtomicBool = AtomicBool::new(false);
 /// timeline. Writes an HTML report if the command line requests one.
 pub(crate) fn in_process(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> {
     println!("{}, seed {}: {:?}", spec.scenario, spec.seed, spec.setup());
-    spec.plan().steps.iter().for_each(|step| println!("  step {step}"));
+    for step in spec.plan().steps.iter() {
+        println!("  step {step}");
+    }
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         PANICKED.store(true, Ordering::SeqCst);

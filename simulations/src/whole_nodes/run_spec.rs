@@ -80,8 +80,12 @@ impl RunSpec {
         let mut arguments = vec!["--scenario".to_owned(), self.scenario.to_string()];
         let mut add = |option: &str, value: String| arguments.extend([option.to_owned(), value]);
         add("--seed", self.seed.to_string());
-        self.nodes.iter().for_each(|nodes| add("--nodes", nodes.to_string()));
-        self.clients.iter().for_each(|clients| add("--clients", clients.to_string()));
+        if let Some(nodes) = self.nodes {
+            add("--nodes", nodes.to_string());
+        }
+        if let Some(clients) = self.clients {
+            add("--clients", clients.to_string());
+        }
         if !self.skipped_steps.is_empty() {
             let numbers: Vec<String> = self.skipped_steps.iter().map(usize::to_string).collect();
             add("--leave-out", numbers.join(","));

@@ -169,7 +169,9 @@ impl Search<'_> {
         );
         let failed = first.context("the smallest run passes")?;
         println!("\nthe smallest run after {}\n{failed}", self.sizes());
-        self.smallest.plan().steps.iter().for_each(|step| println!("  step {step}"));
+        for step in self.smallest.plan().steps.iter() {
+            println!("  step {step}");
+        }
         println!("{}", self.smallest.replay_command(self.without));
         Ok(())
     }

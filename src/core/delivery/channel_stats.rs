@@ -82,7 +82,9 @@ impl PublicationCounter {
     /// The channels with the most publications.
     pub fn top(&self) -> TopChannels {
         let mut top = TopChannels::default();
-        self.0.iter().for_each(|(channel, count)| top.record(*count, channel, 0));
+        for (channel, count) in &self.0 {
+            top.record(*count, channel, 0);
+        }
         top
     }
 }

@@ -469,7 +469,9 @@ mod tests {
         let mut operations = Operations::default();
         push(&mut operations, Millis(0));
         push(&mut operations, Millis(1));
-        (0..OPERATION_TIMEOUT_MS).for_each(|ms| drop(operations.due_retries(Millis(ms))));
+        for ms in 0..OPERATION_TIMEOUT_MS {
+            operations.due_retries(Millis(ms));
+        }
         assert_eq!(operations.expire(Millis(OPERATION_TIMEOUT_MS)).len(), 1);
         assert_eq!(sent(&mut operations, 0), [(2, 2)]);
         let retries = operations.due_retries(Millis(OPERATION_TIMEOUT_MS + INITIAL_BACKOFF_MS));

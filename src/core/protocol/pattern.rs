@@ -143,7 +143,9 @@ fn compile(text: &str) -> Result<Vec<Instruction>, PatternError> {
             }
             ('}', Some(group)) => {
                 let end = Instruction::Jump(program.len());
-                group.jumps.iter().for_each(|jump| program[*jump] = end.clone());
+                for jump in &group.jumps {
+                    program[*jump] = end.clone();
+                }
                 groups.pop();
                 last_group_end = Some(program.len());
                 continue;

@@ -49,7 +49,9 @@ mod tests {
         pool.provide(&mut in_use);
         assert_eq!(in_use, [7]);
         let mut new = [VecDeque::new(), VecDeque::new()];
-        new.iter_mut().for_each(|queue| pool.provide(queue));
+        for queue in new.iter_mut() {
+            pool.provide(queue);
+        }
         assert_eq!(new.map(|queue| queue.capacity()), [CAPACITY_MAX, 1]);
     }
 }

@@ -200,7 +200,9 @@ impl<K: Ord, V, const INLINE: usize> SmallMap<K, V, INLINE> {
             Entries::Vector(vector) => {
                 let start = vector.partition_point(|(key, _)| *key < keys.start);
                 let len = vector[start..].partition_point(|(key, _)| *key < keys.end);
-                vector.drain(start..start + len).for_each(|(_, value)| removed(value));
+                for (_, value) in vector.drain(start..start + len) {
+                    removed(value);
+                }
             }
             Entries::Tree(tree) => {
                 tree.extract_if(keys, |_, _| true).for_each(|(_, value)| removed(value));
@@ -430,8 +432,8 @@ mod tests {
                         prop_assert_eq!(removed, expected.collect::<Vec<_>>());
                     }
                 }
-                small.values_mut().for_each(|value| *value += 1);
-                tree.values_mut().for_each(|value| *value += 1);
+                for value in small.values_mut() { *value += 1; }
+                for value in tree.values_mut() { *value += 1; }
                 prop_assert_eq!(small.len(), tree.len());
                 prop_assert!(small.iter().eq(tree.iter()), "{small:?}, {tree:?}");
                 prop_assert_eq!(small.iter().size_hint(), tree.iter().size_hint());

@@ -90,7 +90,9 @@ fn a_partition_allows_lost_writes_only_in_serve_mode_and_if_a_side_may_fork() {
 fn values_may_be_lost_only_when_kills_reach_the_replication_factor() {
     let after_kills = |killed: &[usize]| {
         let mut observer = observer(Partition::Majority);
-        killed.iter().for_each(|node| observer.observe_kill(*node, FAULT_AT));
+        for node in killed.iter() {
+            observer.observe_kill(*node, FAULT_AT);
+        }
         observer
     };
     assert!(!allows_a_lost_write(after_kills(&[3])));

@@ -60,7 +60,9 @@ pub(super) fn steps(seed: u64, setup: &Setup) -> Vec<Step> {
         all.extend(disk_fault(seed, rounds, setup));
     }
     all.sort_by_key(|step| (step.round, step.at_ms));
-    all.iter_mut().enumerate().for_each(|(index, step)| step.number = index);
+    for (index, step) in all.iter_mut().enumerate() {
+        step.number = index;
+    }
     all
 }
 

@@ -68,7 +68,9 @@ async fn fail_temporarily(cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.set_disk_fault(*node, fault);
     }
     run_traffic(cluster).await;
-    faulty.iter().for_each(|node| cluster.set_disk_fault(*node, None));
+    for node in faulty.iter() {
+        cluster.set_disk_fault(*node, None);
+    }
     cluster.wait_until_ready().await
 }
 
@@ -112,7 +114,9 @@ async fn fail_after_a_power_loss(cluster: &mut Cluster) -> anyhow::Result<()> {
         now.0 > acknowledged && now.1 == refused,
         "I14: (acknowledged, refused) is {now:?}, and was ({acknowledged}, {refused})"
     );
-    faulty.iter().for_each(|node| cluster.set_disk_fault(*node, None));
+    for node in faulty.iter() {
+        cluster.set_disk_fault(*node, None);
+    }
     cluster.wait_until_ready().await
 }
 

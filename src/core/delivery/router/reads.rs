@@ -196,7 +196,9 @@ impl Reads {
         let cost = cost(&response);
         if let Purpose::Read(requests) = pending.purpose {
             let reply = Reply::from(response);
-            requests.into_iter().for_each(|request| context.reply(request, reply.clone()));
+            for request in requests {
+                context.reply(request, reply.clone());
+            }
         }
         let Destination { channel, options, .. } = pending.to;
         self.finish(&channel, &ReadKey { options, query: pending.query }, number, cost);

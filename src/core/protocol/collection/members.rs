@@ -297,7 +297,9 @@ fn remove_range(
         Some(selection) => editor.continue_with(MemberOp::RemoveRange { selection, in_steps }),
         None => {}
     }
-    members.iter().for_each(|member| editor.remove(member.name_bytes(), member.value));
+    for member in members.iter() {
+        editor.remove(member.name_bytes(), member.value);
+    }
     Ok(())
 }
 

@@ -14,7 +14,9 @@ fn stamp(term: u64, index: u64) -> MemberStamp {
 
 fn run(collection: &mut Collection, op: &CollectionOp, at: MemberStamp) -> Evaluation {
     let evaluation = op.run(collection, at, PAGE_BYTES).expect("within the budget");
-    evaluation.edits.changes.iter().for_each(|change| collection.apply(change, at));
+    for change in &evaluation.edits.changes {
+        collection.apply(change, at);
+    }
     assert_eq!(evaluation.edits.len, collection.len(), "{op:?}");
     evaluation
 }
@@ -102,7 +104,9 @@ fn a_large_removal_runs_in_steps_or_not_at_all() {
 #[test]
 fn trimming_a_list_takes_two_changes() {
     let mut list = Collection::new(List);
-    (0..1_000).for_each(|it| drop(run(&mut list, &push(End::Back, it.to_string()), stamp(1, 1))));
+    for it in 0..1_000 {
+        run(&mut list, &push(End::Back, it.to_string()), stamp(1, 1));
+    }
     let trimmed = run(&mut list, &CollectionOp::List(ListOp::Trim(500, -500)), stamp(1, 2));
     assert_eq!((trimmed.edits.changes.len(), elements(&list)), (2, vec!["500".into()]));
 }
@@ -112,7 +116,9 @@ fn the_parts_of_a_sorted_set_add_up_to_it() {
     let set = ranking(2_000);
     let mut parts = set.split(4_000).into_iter();
     let mut rebuilt = parts.next().expect("a part");
-    parts.for_each(|part| rebuilt.append_part(&part));
+    for part in parts {
+        rebuilt.append_part(&part);
+    }
     assert_eq!(rebuilt, set);
 }
 

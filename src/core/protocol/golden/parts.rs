@@ -221,7 +221,9 @@ pub(super) fn removal() -> Removal {
 /// A slot snapshot from a node of protocol version 2.
 pub(super) fn slot_snapshot_v2() -> SlotSnapshot {
     let mut snapshot = slot_snapshot();
-    snapshot.keys.iter_mut().for_each(|key| key.position = Some(POSITION));
+    for key in &mut snapshot.keys {
+        key.position = Some(POSITION);
+    }
     snapshot
 }
 

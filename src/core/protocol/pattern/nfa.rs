@@ -38,7 +38,9 @@ impl Nfa {
             let mut states = StateSet::default();
             let found =
                 program.iter().enumerate().filter(|(_, instruction)| predicate(instruction));
-            found.for_each(|(index, _)| states.insert(index));
+            for (index, _) in found {
+                states.insert(index);
+            }
             states
         };
         let classes = class_boundaries(program).into_iter();
@@ -51,7 +53,9 @@ impl Nfa {
         }
         let epsilons = epsilon_transitions(program);
         let mut epsilon_sources = StateSet::default();
-        epsilons.iter().for_each(|epsilon| epsilon_sources.union_with(&epsilon.from));
+        for epsilon in epsilons.iter() {
+            epsilon_sources.union_with(&epsilon.from);
+        }
         let mut accept = StateSet::default();
         accept.insert(program.len());
         Self {
@@ -198,7 +202,9 @@ impl StateSet {
     }
 
     fn union_with(&mut self, others: &Self) {
-        self.0.iter_mut().zip(&others.0).for_each(|(word, other)| *word |= other);
+        for (word, other) in self.0.iter_mut().zip(&others.0) {
+            *word |= other;
+        }
     }
 
     /// Whether the sets share a state within their first `words` words.

@@ -107,7 +107,9 @@ impl ValueHistory {
         let epochs = self.epochs.iter().flat_map(|it| [it.term, it.owner, it.last]);
         let (term, owner) = epoch.compact();
         let all = origins.chain(epochs).chain([term, owner]).chain(self.merge_id.map(u64::from));
-        all.for_each(|it| hash.update(&it.to_le_bytes()));
+        for it in all {
+            hash.update(&it.to_le_bytes());
+        }
         hash.digest()
     }
 
@@ -135,7 +137,9 @@ impl ValueHistory {
         }
         if self.epochs.len() > HISTORY_EPOCHS_MAX {
             let horizon = self.epochs.remove(0).term + 1;
-            self.origins.iter_mut().for_each(|it| it.horizon = it.horizon.max(horizon));
+            for it in &mut self.origins {
+                it.horizon = it.horizon.max(horizon);
+            }
         }
     }
 
@@ -162,7 +166,11 @@ impl ValueHistory {
 
     /// Adds all changes of another history.
     pub fn add_all(&mut self, other: &Self) {
-        other.origins.iter().for_each(|origin| self.add_origin(*origin));
-        other.epochs.iter().for_each(|changes| self.add_changes(*changes));
+        for origin in &other.origins {
+            self.add_origin(*origin);
+        }
+        for changes in &other.epochs {
+            self.add_changes(*changes);
+        }
     }
 }

@@ -324,7 +324,9 @@ fn run_on_collection(op: &CollectionOp, value: &mut Option<StoredValue>) -> Step
         let collection = &mut value.get_or_insert_default().collection;
         let collection =
             Arc::make_mut(collection.get_or_insert_with(|| Collection::new(op.kind()).into()));
-        edits.changes.iter().for_each(|change| collection.apply(change, stamp));
+        for change in &edits.changes {
+            collection.apply(change, stamp);
+        }
         value.take_if(|_| edits.len == 0);
     }
     outcome
@@ -367,7 +369,9 @@ impl ValueEdit {
             | (Self::Collection(_) | Self::CopyCollection(_), _) => return StepStatus::Skipped,
             (Self::Delete, Some(_)) => (Bytes::new(), Ttl::Ms(0), 0),
             (Self::SetTtl(ttl), Some(_)) => {
-                value.iter_mut().for_each(|value| value.ttl_ms = ttl.resolve(ttl_ms));
+                if let Some(value) = value {
+                    value.ttl_ms = ttl.resolve(ttl_ms);
+                }
                 return StepStatus::Done(0);
             }
             (Self::Set(bytes, ttl), _) => (bytes.clone(), *ttl, 0),

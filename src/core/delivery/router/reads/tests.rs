@@ -117,7 +117,7 @@ proptest! {
             model.advance(60_000);
             let next = model.sent.keys().next().copied();
             prop_assert!(next.is_some(), "{:?} are never sent", model.queued);
-            next.into_iter().for_each(|number| model.respond(number, 0));
+            if let Some(number) = next { model.respond(number, 0); }
         }
         model.advance(60_000);
         prop_assert!(model.reads.channels.is_empty(), "an idle channel leaves no state behind");

@@ -118,7 +118,9 @@ fn a_large_slot_is_exported_in_bounded_pages_even_if_its_owner_dies() {
 fn a_page_reports_whether_the_values_have_changed_since_the_previous_one() {
     let mut mesh = Mesh::new();
     let [.., node] = mesh.roles();
-    ["a", "b"].into_iter().for_each(|name| drop(mesh.request(node, set(name, PAGE_BYTES))));
+    for name in ["a", "b"] {
+        mesh.request(node, set(name, PAGE_BYTES));
+    }
     let from = mesh.page(node, Cursor::Start, false).next.expect("a second page");
     assert!(!mesh.page(node, from.clone(), false).values_changed);
     mesh.request(node, set("c", 1));
@@ -199,7 +201,9 @@ fn a_restored_publication_triggers_no_webhook_event() {
     let [.., node] = mesh.roles();
     let publications = Some(Arc::new(BTreeSet::from([String::new()])));
     let filter = EventFilter { publications, ..EventFilter::default() };
-    mesh.machines.values_mut().for_each(|machine| machine.set_webhook_filter(filter.clone()));
+    for machine in mesh.machines.values_mut() {
+        machine.set_webhook_filter(filter.clone());
+    }
     let reply = mesh.request_on(node, news(), restore_publication(&["1"], 1));
     assert!(matches!(reply, Reply::Published { .. }) && mesh.webhook_batches.is_empty());
     mesh.request_on(node, news(), publication("2"));

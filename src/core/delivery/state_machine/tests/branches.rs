@@ -8,7 +8,9 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         let mut mesh = Mesh::with_copies(1);
         let [owner, follower, requester] = mesh.roles();
         mesh.connect(requester, 1);
-        ["1", "2", "3"].into_iter().for_each(|data| mesh.publish(owner, data));
+        for data in ["1", "2", "3"] {
+            mesh.publish(owner, data);
+        }
         // The next owner doesn't know these publications, and restarts the stream. The requester either queries it for
         // missed publications, or doesn't reach it before the first owner returns.
         let mut offline = vec![owner];

@@ -65,7 +65,9 @@ fn a_change_of_a_large_list_is_replicated_in_a_small_frame() {
 fn a_new_follower_gets_a_list_that_needs_many_snapshot_parts() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
-    (0..10).for_each(|_| mesh.write(owner, push((0..3_000).map(|n| format!("{n:100}")))));
+    for _ in 0..10 {
+        mesh.write(owner, push((0..3_000).map(|n| format!("{n:100}"))));
+    }
     run_without(&mut mesh, &[owner], 3_000);
     assert_eq!(mesh.elements(third).len(), 30_000);
     assert_eq!(mesh.elements(third), mesh.elements(follower));
@@ -80,8 +82,12 @@ fn after_a_partition_a_list_has_the_pushes_of_both_sides_and_no_popped_element()
     mesh.copies = 1;
     mesh.set_view_on(&[owner], &[owner], &[]);
     mesh.run(2_000);
-    [push(["alone"]), pop(), pop()].into_iter().for_each(|step| mesh.write(owner, step));
-    [push(["rest"]), pop()].into_iter().for_each(|step| mesh.write(follower, step));
+    for step in [push(["alone"]), pop(), pop()] {
+        mesh.write(owner, step);
+    }
+    for step in [push(["rest"]), pop()] {
+        mesh.write(follower, step);
+    }
     mesh.copies = SETTINGS.copies;
     heal(&mut mesh);
     let mut elements = mesh.elements(owner);

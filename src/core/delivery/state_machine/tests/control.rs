@@ -216,7 +216,9 @@ fn a_node_that_dies_during_a_cluster_wide_query_is_reported() {
 fn a_command_for_anonymous_clients_goes_to_all_shards_of_all_nodes() {
     let mut mesh = Mesh::new();
     let [.., requester] = mesh.roles();
-    mesh.machines.values_mut().for_each(|machine| machine.set_shards(1));
+    for machine in mesh.machines.values_mut() {
+        machine.set_shards(1);
+    }
     let (user, selection) = (Channel::anonymous(), ConnectionSelector::default());
     let command = RequestKind::Control(
         ControlCommand::Connections { user, selector: selection, action: close() }.into(),

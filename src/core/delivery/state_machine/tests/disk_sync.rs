@@ -28,7 +28,9 @@ impl Mesh {
     }
 
     fn sync_disks(&mut self, nodes: [Incarnation; 2]) {
-        nodes.into_iter().for_each(|node| self.sync_disk(node));
+        for node in nodes {
+            self.sync_disk(node);
+        }
     }
 
     /// The number of a node's next journal batch, if something waits for it.

@@ -77,7 +77,9 @@ fn read(file: &[u8]) -> RecoveredState {
     let (mut on_disk, segment) =
         (RecoveredState::default(), SegmentReader::open(file).expect("a valid header"));
     on_disk.add(Record::Header(segment.header.clone()));
-    segment.for_each(|record| on_disk.add(record.expect("no record is corrupt")));
+    for record in segment {
+        on_disk.add(record.expect("no record is corrupt"));
+    }
     on_disk
 }
 
@@ -92,7 +94,9 @@ impl Mesh {
         let (mut mesh, nodes) = (Self::new(), [4, 5, 6].map(Incarnation));
         mesh.machines =
             nodes.map(|node| (node, StateMachine::new(node, SETTINGS, node.0 as u64))).into();
-        mesh.machines.values_mut().for_each(|it| it.set_webhook_filter(filter.clone()));
+        for it in mesh.machines.values_mut() {
+            it.set_webhook_filter(filter.clone());
+        }
         let machine = mesh.machines.get_mut(&nodes[0]).expect("it has just started");
         for (slot, recovered) in recovered.into_slots() {
             machine.disk().restore(slot, recovered, Millis(mesh.now));
@@ -109,7 +113,9 @@ fn undelivered_webhook_events_of_publications_and_connections_survive_a_restart(
     let filter = EventFilter { publications, connections: true, ..EventFilter::default() };
     for channel in [news(), alice()] {
         let mut mesh = Mesh::new();
-        mesh.machines.values_mut().for_each(|it| it.set_webhook_filter(filter.clone()));
+        for it in mesh.machines.values_mut() {
+            it.set_webhook_filter(filter.clone());
+        }
         let mut disks = Disks::attach(&mut mesh);
         let [requester, ..] = mesh.roles();
         if channel == news() {

@@ -19,7 +19,9 @@ impl Mesh {
     /// Three nodes with little memory. Fills channels until a publication is refused, and returns how many were filled.
     fn full() -> (Self, usize) {
         let mut mesh = Self::new();
-        mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(MEMORY_LIMIT));
+        for machine in mesh.machines.values_mut() {
+            machine.set_memory_limit(MEMORY_LIMIT);
+        }
         let accepted = (0..1_000).take_while(|number| mesh.fill(*number).is_ok()).count();
         assert!((30..100).contains(&accepted), "{accepted} of 10 kB, each on two of three nodes");
         (mesh, accepted)
@@ -95,7 +97,9 @@ fn reads_and_deletes_work_on_full_nodes() {
     let mut mesh = Mesh::new();
     let [owner, _, requester] = mesh.roles();
     mesh.set_attribute(requester, "k", "1");
-    mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(200));
+    for machine in mesh.machines.values_mut() {
+        machine.set_memory_limit(200);
+    }
     mesh.run(200);
     assert_eq!(mesh.set_attribute(requester, "other", "1"), Reply::Failed(ErrorCode::NoMemory));
     assert_eq!(mesh.attributes(owner), single_attribute("k", "1"));
@@ -107,7 +111,9 @@ fn reads_and_deletes_work_on_full_nodes() {
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
     let reply = mesh.request_on(requester, channel(1), subscribe);
     assert_eq!(reply, Reply::Failed(ErrorCode::NoMemory), "it would create a stream");
-    mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(MEMORY_LIMIT));
+    for machine in mesh.machines.values_mut() {
+        machine.set_memory_limit(MEMORY_LIMIT);
+    }
     mesh.run(200);
     assert!(matches!(mesh.set_attribute(requester, "other", "1"), Reply::Changed { .. }));
 }
@@ -125,7 +131,9 @@ fn presence_counts_toward_the_memory_limit() {
     assert!(matches!(mesh.request_on(requester, channel(1), join(1)), Reply::Subscribed(_)));
     mesh.run(1_000);
     assert!(mesh.machines.values().any(|machine| machine.usage().stored_bytes > 10_000));
-    mesh.machines.values_mut().for_each(|machine| machine.set_memory_limit(5_000));
+    for machine in mesh.machines.values_mut() {
+        machine.set_memory_limit(5_000);
+    }
     mesh.run(1_000);
     assert_eq!(mesh.request_on(requester, channel(1), join(2)), Reply::Failed(ErrorCode::NoMemory));
 }
@@ -190,7 +198,9 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
     mesh.publish(requester, "0");
     let first = position(mesh.request(requester, idempotent.clone()));
     assert_eq!(first.offset, 2);
-    (0..2 * OPTIONS.history_size).for_each(|_| mesh.publish(requester, "later"));
+    for _ in 0..2 * OPTIONS.history_size {
+        mesh.publish(requester, "later");
+    }
     assert_eq!(position(mesh.request(requester, idempotent.clone())), first);
     assert_eq!(position(mesh.request(owner, idempotent.clone())), first, "on any requester");
     mesh.kill(owner);

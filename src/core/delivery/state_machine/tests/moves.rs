@@ -22,7 +22,9 @@ fn four_nodes(mesh: &mut Mesh) -> [Incarnation; 4] {
 fn narrow_links() -> (SlowLinks, [Incarnation; 4]) {
     let mut mesh = Mesh::new();
     let nodes = four_nodes(&mut mesh);
-    (0..5).for_each(|_| drop(mesh.request(nodes[0], large_publication(200_000))));
+    for _ in 0..5 {
+        mesh.request(nodes[0], large_publication(200_000));
+    }
     (SlowLinks::new(mesh, 100, 10), nodes)
 }
 
@@ -33,7 +35,9 @@ fn is_published(reply: &Reply) -> bool {
 #[test]
 fn a_leaving_owner_serves_a_slot_until_its_successor_has_a_replica() {
     let (mut links, nodes @ [owner, follower, successor, other]) = narrow_links();
-    [owner, follower].into_iter().for_each(|node| links.inject(node, Event::Leave));
+    for node in [owner, follower] {
+        links.inject(node, Event::Leave);
+    }
     for node in nodes {
         links.inject(
             node,
@@ -87,7 +91,9 @@ fn the_last_registered_replicas_stay_until_there_is_a_new_set() {
     let nodes @ [owner, follower, successor, other] = four_nodes(&mut mesh);
     assert!(matches!(mesh.request(owner, set_large_value()), Reply::Values(_)));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. });
-    [owner, follower].into_iter().for_each(|node| mesh.inject(node, Event::Leave));
+    for node in [owner, follower] {
+        mesh.inject(node, Event::Leave);
+    }
     let staying = view(&[successor, other]);
     let placement = Arc::new(Placement::compute(&staying, SLOTS));
     let cluster = Arc::new(ClusterState {
@@ -97,7 +103,9 @@ fn the_last_registered_replicas_stay_until_there_is_a_new_set() {
         placement,
         ..mesh.machines[&owner].ownership().cluster_state().clone()
     });
-    nodes.into_iter().for_each(|node| mesh.inject(node, Event::ClusterState(cluster.clone())));
+    for node in nodes {
+        mesh.inject(node, Event::ClusterState(cluster.clone()));
+    }
     mesh.run(5_000);
     assert_eq!(mesh.drained, []);
     mesh.drop_if = |_| false;

@@ -94,7 +94,9 @@ fn a_duplicate_idempotent_publication_is_acknowledged_once_two_nodes_store_it() 
     let mut mesh = Mesh::new();
     let [owner, _, requester] = mesh.roles();
     let size = OPTIONS.history_size;
-    (0..=size).for_each(|_| mesh.publish(owner, "0"));
+    for _ in 0..=size {
+        mesh.publish(owner, "0");
+    }
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
     let message = Arc::new(Message { data: "1".into(), ..Message::default() });
     let publish = RequestKind::Operation(OperationBody::Publish { message, key: Some("k".into()) });

@@ -99,7 +99,9 @@ fn a_new_node_learns_which_nodes_failed_before_it_joined() {
     let mut mesh = Mesh::new();
     let [dead, dead_too, one] = mesh.roles();
     let newcomer = Incarnation(4);
-    [dead, dead_too].iter().for_each(|node| drop(mesh.machines.remove(node)));
+    for node in [dead, dead_too].iter() {
+        mesh.machines.remove(node);
+    }
     mesh.machines.insert(newcomer, StateMachine::new(newcomer, SETTINGS, 4));
     let channel = channel_owned_by(newcomer, &[one, newcomer]);
     let failed_at = mesh.now;
@@ -270,7 +272,9 @@ fn a_follower_drops_publications_that_the_owner_has_reappended_and_evicted() {
     mesh.set_view(&[owner, follower, third]);
     mesh.run(2_000);
     assert_eq!(mesh.history_len(owner), Ok(6));
-    (0..OPTIONS.history_size).for_each(|_| mesh.publish(owner, "later"));
+    for _ in 0..OPTIONS.history_size {
+        mesh.publish(owner, "later");
+    }
     let slot_data = |mesh: &Mesh, node| {
         mesh.machines[&node].ownership().slot_data(slot).expect("a replica").clone()
     };

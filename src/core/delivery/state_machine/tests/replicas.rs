@@ -112,7 +112,9 @@ fn no_slot_waits_in_a_cluster_that_never_had_values() {
 fn an_operator_can_abandon_the_values_of_missing_replicas() {
     let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
     run_without(&mut mesh, &[owner, follower], 2_000);
-    rest.into_iter().for_each(|node| mesh.inject(node, Event::AbandonValues));
+    for node in rest {
+        mesh.inject(node, Event::AbandonValues);
+    }
     assert_eq!(is_granted(mesh.request(rest[0], lock("b"))), Ok(true));
     assert_eq!(missing_values(&mesh), MissingValues::default());
     heal(&mut mesh);

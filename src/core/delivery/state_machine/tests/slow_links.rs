@@ -58,7 +58,9 @@ impl SlowLinks {
             }
             if (now / STEP_MS).is_multiple_of(crate::event::TICK_MS / STEP_MS) {
                 let nodes: Vec<Incarnation> = self.mesh.machines.keys().copied().collect();
-                nodes.into_iter().for_each(|node| self.inject(node, Event::Tick));
+                for node in nodes {
+                    self.inject(node, Event::Tick);
+                }
             }
         }
     }

@@ -75,7 +75,9 @@ impl Mesh {
             caches: caches.into_iter().collect(),
             reports_expiry: false,
         };
-        self.machines.values_mut().for_each(|it| it.set_value_settings(settings.clone()));
+        for it in self.machines.values_mut() {
+            it.set_value_settings(settings.clone());
+        }
         self.run(100);
     }
 }

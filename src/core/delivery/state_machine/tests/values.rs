@@ -36,7 +36,9 @@ fn batched_writes_reach_each_follower_in_one_frame() {
     let mut mesh = Mesh::new();
     let ([owner, ..], keys) = (mesh.roles(), keys(&mesh).take(50).collect::<Vec<_>>());
     // The first write to a slot waits for its replicas.
-    keys.iter().for_each(|key| drop(mesh.request(owner, set(key.clone()))));
+    for key in keys.iter() {
+        mesh.request(owner, set(key.clone()));
+    }
     let (machine, now) = (mesh.machines.get_mut(&owner).expect("a node"), Millis(mesh.now));
     let mut actions = Vec::new();
     for (number, key) in (0..).zip(keys) {

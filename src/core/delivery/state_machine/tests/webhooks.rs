@@ -11,7 +11,9 @@ fn mesh() -> Mesh {
 
 fn mesh_with_webhooks(filter: &EventFilter) -> Mesh {
     let mut mesh = Mesh::new();
-    mesh.machines.values_mut().for_each(|machine| machine.set_webhook_filter(filter.clone()));
+    for machine in mesh.machines.values_mut() {
+        machine.set_webhook_filter(filter.clone());
+    }
     mesh
 }
 

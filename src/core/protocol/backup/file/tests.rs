@@ -77,7 +77,9 @@ fn blocks() -> Vec<Block> {
 fn write(blocks: Vec<Block>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = Writer::new(&mut bytes, header()).expect("memory");
-    blocks.into_iter().for_each(|block| writer.write(block).expect("memory"));
+    for block in blocks {
+        writer.write(block).expect("memory");
+    }
     writer.finish().expect("memory");
     bytes
 }

@@ -45,7 +45,9 @@ impl Page {
         write_varint(key.len() as u64, &mut lengths);
         write_varint(value_len as u64, &mut lengths);
         let mut bytes = Vec::with_capacity(lengths.len() + key.len() + value_len);
-        [&lengths[..], key].iter().chain(value).for_each(|part| bytes.extend_from_slice(part));
+        for part in [&lengths[..], key].iter().chain(value) {
+            bytes.extend_from_slice(part);
+        }
         Self::new(bytes.into(), 1)
     }
 

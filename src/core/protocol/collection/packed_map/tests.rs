@@ -21,7 +21,9 @@ fn filled() -> (PackedMap, Model) {
     let model: Model =
         (0..3_000_u16).map(|n| ((n * 2).to_be_bytes().into(), vec![7; 400])).collect();
     let mut map = PackedMap::default();
-    model.iter().for_each(|(key, value)| put(&mut map, key, value));
+    for (key, value) in model.iter() {
+        put(&mut map, key, value);
+    }
     (map, model)
 }
 
@@ -81,7 +83,9 @@ fn pages_stay_full_in_any_order_of_insertions_and_removals() {
     let orders: [fn(u32) -> u32; 3] = [|n| n, |n| !n, |n| n.wrapping_mul(2_654_435_761)];
     for order in orders {
         let mut map = PackedMap::default();
-        (0..10_000).for_each(|n| put(&mut map, &order(n).to_be_bytes(), &[0; 26]));
+        for n in 0..10_000 {
+            put(&mut map, &order(n).to_be_bytes(), &[0; 26]);
+        }
         assert!(map.bytes() < 10_000 * 42, "{}", map.bytes());
         (0..10_000).filter(|n| n % 50 > 0).for_each(|n| map.remove(&order(n).to_be_bytes()));
         assert!(map.bytes() < 200 * 48, "{}", map.bytes());
