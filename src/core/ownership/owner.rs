@@ -235,7 +235,7 @@ impl Ownership {
                 self.handle_lease_grant(from, number, slots, now, out);
             }
             PeerFrame::OrphanAck { slots } => {
-                for AckedOrphan { slot, digest, is_complete: is_full_replica } in slots {
+                for AckedOrphan { slot, digest, is_full_replica } in slots {
                     let state = self.slots.get_mut(slot).filter(|it| it.promised().owner == from);
                     let node = &mut self.node;
                     state

@@ -24,7 +24,7 @@ use crate::ids::{Epoch, NodeName, Slot};
 use crate::peer::{Change, SlotSnapshot};
 pub use segment::{SegmentReader, append};
 
-/// The format that this version writes. Format 2 adds the version vector of values (`ValueHistory`) to format 1.
+/// The format that this version writes. Format 2 adds the version vector of values to format 1.
 pub const FORMAT: u8 = 2;
 
 /// One record of a segment.

@@ -12,7 +12,7 @@ mod replicas;
 mod slots;
 mod snapshot;
 mod value;
-mod value_history;
+mod version_vector;
 
 use std::sync::Arc;
 
@@ -48,9 +48,9 @@ pub use snapshot::{
 };
 pub use value::{
     ChangeLink, EpochChanges, HistoryOrigin, MemberBase, PurgedKey, ReplySnapshot, TablePart,
-    TableVersion, ValueDelta, ValueHistory, ValueSnapshot, ValuesSnapshot,
+    TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot, VersionVector,
 };
-pub use value_history::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
+pub use version_vector::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 
 /// Maximum size of a frame: a response full of publications of the maximum size.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;

@@ -45,7 +45,7 @@ pub struct Stream {
     payload_bytes: usize,
     last_offset: u64,
     /// Publications up to this offset are no longer retained.
-    dropped_upto: u64,
+    dropped_up_to: u64,
     /// Publications up to this offset are committed.
     committed: u64,
     /// When the stream last had a publication or interest.
@@ -63,8 +63,8 @@ impl PartialEq for Stream {
     fn eq(&self, other: &Self) -> bool {
         (&self.options, &self.epoch_history, &self.entries)
             == (&other.options, &other.epoch_history, &other.entries)
-            && (self.last_offset, self.dropped_upto, self.committed)
-                == (other.last_offset, other.dropped_upto, other.committed)
+            && (self.last_offset, self.dropped_up_to, self.committed)
+                == (other.last_offset, other.dropped_up_to, other.committed)
             && (&self.forks, self.min_resume_offset) == (&other.forks, other.min_resume_offset)
     }
 }
@@ -78,7 +78,7 @@ impl Stream {
             entries: VecDeque::new(),
             payload_bytes: 0,
             last_offset: 0,
-            dropped_upto: 0,
+            dropped_up_to: 0,
             committed: 0,
             touched_at: now,
             needs_new_epoch: false,
@@ -274,8 +274,8 @@ impl Stream {
     fn drop_oldest(&mut self) {
         if let Some(entry) = self.entries.pop_front() {
             self.payload_bytes -= entry.payload_bytes();
-            self.dropped_upto = self.dropped_upto.max(entry.publication.offset);
-            self.committed = self.committed.max(self.dropped_upto);
+            self.dropped_up_to = self.dropped_up_to.max(entry.publication.offset);
+            self.committed = self.committed.max(self.dropped_up_to);
         }
     }
 
@@ -343,7 +343,7 @@ impl Stream {
 
     /// Whether the stream has dropped publications because of its limits.
     pub fn has_dropped(&self) -> bool {
-        self.dropped_upto > 0
+        self.dropped_up_to > 0
     }
 
     /// The position of an operation's publication, if it is still retained.

@@ -28,7 +28,7 @@ pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
 use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{TableVersion, ValueHistory, ValueSnapshot, ValuesSnapshot};
+use orbweb_protocol::peer::{TableVersion, ValueSnapshot, ValuesSnapshot, VersionVector};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -56,7 +56,7 @@ pub struct ValueTable {
     /// The epoch of the last owner that operated on the table.
     epoch: Epoch,
     /// Which changes the table has applied, like a version vector. Unrelated to the history of a channel.
-    history: Option<ValueHistory>,
+    history: Option<VersionVector>,
     /// Changes up to this stamp are known to be committed.
     committed: Stamp,
     buffered: Option<Box<BufferedChanges>>,
@@ -137,7 +137,7 @@ impl ValueTable {
     /// Approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let buffered = self.buffered.as_deref().map_or(0, BufferedChanges::bytes);
-        let history = self.history.as_ref().map_or(0, ValueHistory::bytes);
+        let history = self.history.as_ref().map_or(0, VersionVector::bytes);
         match self.is_empty() {
             true => buffered,
             false => size_of::<Self>() + self.bytes + self.replies.bytes() + history + buffered,

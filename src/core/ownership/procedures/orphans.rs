@@ -194,7 +194,7 @@ impl Ownership {
                 Some(true) => {
                     let log = self.slots.get(slot).and_then(SlotState::log);
                     let is_full_replica = log.is_some_and(|log| log.is_full_replica(from));
-                    replicated.push(AckedOrphan { slot, digest, is_complete: is_full_replica });
+                    replicated.push(AckedOrphan { slot, digest, is_full_replica });
                 }
                 // The orphan is needed until enough other nodes have its data.
                 Some(false) => {}

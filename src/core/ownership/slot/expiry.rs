@@ -81,13 +81,13 @@ impl SlotState {
                 data.remove_stream(&channel, position);
             }
         }
-        for (user, upto) in tombstones {
+        for (user, up_to) in tombstones {
             if let Some(mut owned) = self.owned() {
                 if owned.state.can_append(cx.node) {
-                    owned.apply_change(Change::PurgeUserTombstones { user, up_to: upto }, None, cx);
+                    owned.apply_change(Change::PurgeUserTombstones { user, up_to }, None, cx);
                 }
             } else if let Some(data) = self.data_mut() {
-                data.purge_user_tombstones(&user, upto);
+                data.purge_user_tombstones(&user, up_to);
             }
         }
         if let Some(mut owned) = self.owned() {

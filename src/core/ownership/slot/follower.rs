@@ -146,13 +146,13 @@ impl FollowerState {
     }
 
     /// Early delivery: delivers new publications to this node's clients without waiting for the owner, if they are
-    /// committed as soon as this node stores them (`commits_on_receipt`). It also responds to publishers among its
+    /// committed as soon as this node stores them (`commit_on_receipt`). It also responds to publishers among its
     /// clients. The frames are those that the owner would send, and the owner then omits them. If this node can't
     /// deliver all of the publications, it delivers none, and the owner delivers them.
     fn deliver_early(
         &mut self,
         (slot, data): (Slot, &mut SlotData),
-        commits_on_receipt: bool,
+        commit_on_receipt: bool,
         awaits_position: &impl Fn(Slot, &Channel) -> bool,
         (me, out): (Incarnation, &mut Output),
     ) {
@@ -178,7 +178,7 @@ impl FollowerState {
             }
             true
         };
-        let can_deliver = commits_on_receipt && index > committed;
+        let can_deliver = commit_on_receipt && index > committed;
         if !(can_deliver && targets.clone().all(is_deliverable) && targets.all(&mut deliver)) {
             out.frames.truncate(before);
             self.delivered_after = index;
@@ -200,15 +200,7 @@ impl SlotState {
         awaits_position: &impl Fn(Slot, &Channel) -> bool,
         cx: &mut SlotContext<'_>,
     ) {
-        let SlotTail {
-            slot,
-            term,
-            from,
-            after,
-            changes,
-            committed,
-            commit_on_receipt: commits_on_receipt,
-        } = tail;
+        let SlotTail { slot, term, from, after, changes, committed, commit_on_receipt } = tail;
         let owner = self.promised().owner;
         if !changes.is_empty() {
             self.record_source(owner, self.has_data(), cx.now, cx.node);
@@ -228,15 +220,15 @@ impl SlotState {
             self.apply_changes(changes.get(duplicates..).unwrap_or_default(), cx);
         }
         let waits_for_disk = cx.node.journal.unsynced.is_enabled();
-        let commits_on_receipt =
-            commits_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
+        let commit_on_receipt =
+            commit_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
         let Some((follower, data)) = self.follower_mut() else { return };
         follower.committed = follower.committed.max(committed);
         if let Some(data) = data {
             follower.commit(data);
             follower.deliver_early(
                 (slot, data),
-                commits_on_receipt,
+                commit_on_receipt,
                 awaits_position,
                 (cx.node.me, cx.out),
             );

@@ -56,7 +56,7 @@ pub(crate) struct Log {
     pub(crate) maybe_delivered: u64,
     /// Until this index is committed, only the owner delivers new publications. It must first deliver an earlier
     /// publication that isn't in the log, and that followers therefore don't know.
-    pub(crate) owner_delivers_upto: u64,
+    pub(crate) owner_delivers_up_to: u64,
     pub(crate) followers: SmallMap<Incarnation, FollowerProgress, 1>,
     /// For each requester, the first and the last number of a contiguous range of operations. This owner knows the
     /// outcome of each. Some changed nothing, so they aren't in the log.
@@ -84,7 +84,7 @@ impl Log {
             has_lagging_follower: false,
             uncommitted: VecDeque::new(),
             maybe_delivered: 0,
-            owner_delivers_upto: 0,
+            owner_delivers_up_to: 0,
             followers: SmallMap::default(),
             decided: SmallMap::default(),
             refused: BTreeMap::new(),
@@ -133,7 +133,7 @@ impl Log {
 
     /// Whether followers may deliver new publications by themselves: all earlier ones are delivered.
     pub(crate) fn allows_early_delivery(&self) -> bool {
-        self.has_committed_inherited() && self.committed >= self.owner_delivers_upto
+        self.has_committed_inherited() && self.committed >= self.owner_delivers_up_to
     }
 
     /// The number of uncommitted changes.

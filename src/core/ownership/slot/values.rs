@@ -60,7 +60,7 @@ impl OwnedValues<'_, '_> {
         accepts
     }
 
-    /// Whether an operation can be served at once. A slot's first operation starts the version vector (`ValueHistory`)
+    /// Whether an operation can be served at once. A slot's first operation starts the version vector
     /// of its values.
     pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
         if !self.0.state.may_miss_values(cx.now) {

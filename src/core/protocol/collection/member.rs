@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::packed_map::{Entry, read_varint, write_varint};
 use super::{Pair, Score};
-use crate::peer::ValueHistory;
+use crate::peer::VersionVector;
 use crate::user::Stamp;
 
 /// The [`Stamp`] of a member's last change, in about nine bytes.
@@ -25,8 +25,8 @@ impl From<Stamp> for MemberStamp {
 }
 
 impl MemberStamp {
-    /// Like [`ValueHistory::contains`].
-    pub fn is_in(self, history: &ValueHistory, horizon: u64) -> bool {
+    /// Like [`VersionVector::contains`].
+    pub fn is_in(self, history: &VersionVector, horizon: u64) -> bool {
         let mut epochs = history.epochs.iter();
         self.term < horizon
             || epochs.any(|it| {

@@ -215,7 +215,9 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         },
         PeerFrame::PulledAck { pull: 6, number: 1 },
         PeerFrame::OrphanReport { slots: vec![digest] },
-        PeerFrame::OrphanAck { slots: vec![AckedOrphan { slot, digest: 99, is_complete: true }] },
+        PeerFrame::OrphanAck {
+            slots: vec![AckedOrphan { slot, digest: 99, is_full_replica: true }],
+        },
         PeerFrame::Replicate { tails: vec![tail] },
         PeerFrame::Replicate { tails: vec![tail_2] },
         PeerFrame::Replicate { tails: vec![tail_3] },

@@ -104,7 +104,7 @@ fn value_frames() -> Vec<PeerFrame> {
 
 pub(super) fn frames() -> Vec<PeerFrame> {
     let (slot, slots) = (SLOT, SlotRange { first: Slot(3), last: SLOT });
-    let history = ValueHistory {
+    let history = VersionVector {
         origins: vec![HistoryOrigin { id: 77, horizon: 2 }],
         epochs: vec![EpochChanges { term: 7, owner: 5, last: 10 }],
         merge_id: None,

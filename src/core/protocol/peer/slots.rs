@@ -81,7 +81,7 @@ pub struct AckedOrphan {
     /// The fingerprint of the replica, as the node reported it.
     pub digest: u64,
     /// Whether the node has a full replica of the slot. It may be missing the latest changes.
-    pub is_complete: bool,
+    pub is_full_replica: bool,
 }
 
 /// Acknowledges that a follower has the full replica that the slot's owner requested.

@@ -159,7 +159,7 @@ impl ValuesSnapshot {
     }
 }
 
-/// An old tombstone to purge from a value table without a [`ValueHistory`].
+/// An old tombstone to purge from a value table without a [`VersionVector`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct PurgedKey {
     /// The key whose value was deleted or has expired.
@@ -168,9 +168,9 @@ pub struct PurgedKey {
     pub stamp: Stamp,
 }
 
-/// A version vector: it describes which changes a *value table*, all values of one slot, includes.
+/// Describes which changes a *value table*, all values of one slot, includes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ValueHistory {
+pub struct VersionVector {
     /// The origins of the table, sorted by id. A table has several after it was merged with another one.
     pub origins: Vec<HistoryOrigin>,
     /// The latest epochs in which the table was changed, in order.
@@ -208,7 +208,7 @@ pub struct ChangeLink {
     pub previous: u64,
     /// The index of this change.
     pub index: u64,
-    /// The [`ValueHistory::merge_id`] of the table that the owner applied the change to.
+    /// The [`VersionVector::merge_id`] of the table that the owner applied the change to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge_id: Option<NonZeroU64>,
 }
@@ -217,7 +217,7 @@ pub struct ChangeLink {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableVersion {
     /// The changes that the table includes.
-    pub history: ValueHistory,
+    pub history: VersionVector,
     /// Changes up to this stamp are known to be committed.
     pub committed: Stamp,
 }

@@ -329,8 +329,9 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
     let snapshots = SlotData::default().snapshot_parts(slot, &[], Millis(600));
     let pulled = PeerFrame::Pulled { claim: 0, pull, number: 1, snapshots, last: true };
     assert_eq!(inject(pulled), (None, Some(1)), "it was acknowledged as stored");
-    let kept =
-        PeerFrame::OrphanAck { slots: vec![AckedOrphan { slot, digest: 0, is_complete: true }] };
+    let kept = PeerFrame::OrphanAck {
+        slots: vec![AckedOrphan { slot, digest: 0, is_full_replica: true }],
+    };
     assert_eq!(inject(kept), (None, Some(1)));
 }
 

@@ -55,14 +55,12 @@ impl SlotData {
                 self.record_range(*range, now);
                 self.update_user(user, *ttl_ms, *operation, stamped.clone(), now);
             }
-            Change::PurgeUserTombstones { user, up_to: upto } => {
-                self.purge_user_tombstones(user, *upto)
-            }
+            Change::PurgeUserTombstones { user, up_to } => self.purge_user_tombstones(user, *up_to),
             Change::Remove { channel, removal, operation } => {
                 self.remove(channel, removal, *operation, now);
                 self.drop_removed(channel, false);
             }
-            Change::EventsDelivered { watermarks: past, .. } => self.acknowledge_events(past),
+            Change::EventsDelivered { watermarks, .. } => self.acknowledge_events(watermarks),
             Change::IdempotencyKey { channel, key, operation, range } => {
                 self.record_range(*range, now);
                 self.record_key_only(channel, key.clone(), *operation, now);

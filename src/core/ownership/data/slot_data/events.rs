@@ -93,14 +93,14 @@ impl EventQueue {
 
     /// Advances the delivery progress, and drops the events that no longer need delivery.
     fn advance(&mut self, progress: &[EventWatermark]) {
-        for EventWatermark { epoch, up_to: upto, dropped, reported } in progress.iter().copied() {
+        for EventWatermark { epoch, up_to, dropped, reported } in progress.iter().copied() {
             let known = self.progress_of(epoch);
-            known.up_to = upto.max(known.up_to);
+            known.up_to = up_to.max(known.up_to);
             known.dropped = dropped.max(known.dropped);
             known.reported = reported.max(known.reported);
-            let upto = Stamp { epoch, index: known.up_to };
+            let up_to = Stamp { epoch, index: known.up_to };
             while let Some((&stamp, _)) =
-                self.pending.range(Stamp { epoch, index: 0 }..=upto).next()
+                self.pending.range(Stamp { epoch, index: 0 }..=up_to).next()
                 && let Some(stored) = self.pending.remove(&stamp)
             {
                 self.bytes -= stored.bytes();

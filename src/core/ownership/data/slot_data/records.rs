@@ -105,14 +105,14 @@ impl SlotData {
     pub fn purgeable_user_tombstones(&self, now: Millis) -> Vec<(Channel, Stamp)> {
         let records = self.users.iter();
         records
-            .filter_map(|(user, record)| Some((user.clone(), record.purgeable_upto(now)?)))
+            .filter_map(|(user, record)| Some((user.clone(), record.purgeable_up_to(now)?)))
             .collect()
     }
 
     /// Purges a record's tombstones up to a stamp, and removes the record if it is then empty.
-    pub fn purge_user_tombstones(&mut self, user: &Channel, upto: Stamp) {
+    pub fn purge_user_tombstones(&mut self, user: &Channel, up_to: Stamp) {
         let Some(mut record) = self.users.get_mut(user) else { return };
-        record.purge_tombstones(upto);
+        record.purge_tombstones(up_to);
         let is_empty = record.is_empty();
         drop(record);
         if is_empty {

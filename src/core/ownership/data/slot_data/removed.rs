@@ -31,7 +31,7 @@ struct RemovedOffsets {
 
 impl RemovedOffsets {
     fn contains(&self, position: Position) -> bool {
-        self.epochs.get(&position.epoch).is_some_and(|upto| position.offset <= *upto)
+        self.epochs.get(&position.epoch).is_some_and(|up_to| position.offset <= *up_to)
     }
 
     /// The last removed position of each epoch.
@@ -51,7 +51,7 @@ impl HasEmpty for Removals {
 impl Removals {
     /// Whether the publication at this position was removed.
     pub(super) fn contains(&self, channel: &Channel, position: Position) -> bool {
-        self.0.get(channel).is_some_and(|upto| upto.contains(position))
+        self.0.get(channel).is_some_and(|up_to| up_to.contains(position))
     }
 
     /// The last removed position of each channel and epoch.

@@ -233,8 +233,8 @@ mod tests {
                     for (channel, position) in slot_data.idle_streams(self.now) {
                         slot_data.remove_stream(&channel, position);
                     }
-                    for (user, upto) in slot_data.purgeable_user_tombstones(self.now) {
-                        slot_data.purge_user_tombstones(&user, upto);
+                    for (user, up_to) in slot_data.purgeable_user_tombstones(self.now) {
+                        slot_data.purge_user_tombstones(&user, up_to);
                     }
                 }
                 Step::Pull => {

@@ -68,7 +68,7 @@ impl BranchState {
 /// The publications that a client at a position has seen.
 pub(super) struct Seen {
     /// Everything on this branch up to this offset.
-    pub(super) upto: u64,
+    pub(super) up_to: u64,
     /// Also the publications of these operations, wherever they are on this branch.
     pub(super) operations: HashSet<OperationId>,
     /// Whether the client may have missed publications that were dropped.
@@ -105,7 +105,7 @@ impl Forks {
         let positions =
             positions.iter().map(|(&position, &operation)| ForkPosition { position, operation });
         let gaps = gaps.iter().map(|(&last, &gap_end)| ForkGap { last, gap_offset: gap_end });
-        let merged = merged.iter().map(|(&epoch, &upto)| MergedEpoch { epoch, up_to: upto });
+        let merged = merged.iter().map(|(&epoch, &up_to)| MergedEpoch { epoch, up_to });
         ForksSnapshot {
             epochs: epochs.collect(),
             positions: positions.collect(),
@@ -148,7 +148,7 @@ impl Forks {
         if branch.merged.is_empty() {
             return;
         }
-        merge_max(&mut self.merged, branch.merged.iter().map(|(epoch, upto)| (*epoch, *upto)));
+        merge_max(&mut self.merged, branch.merged.iter().map(|(epoch, up_to)| (*epoch, *up_to)));
         self.enforce_limits();
     }
 
@@ -250,7 +250,7 @@ impl Stream {
     /// Returns the publications that a client at a position has seen, or `None` if the position's epoch is unknown.
     pub(super) fn seen(&self, position: Position) -> Option<Seen> {
         let (mut operations, mut passed) = (HashSet::new(), Vec::new());
-        let upto = self.trace_back(position, |epoch, offsets| {
+        let up_to = self.trace_back(position, |epoch, offsets| {
             if !self.forks.gaps.is_empty() {
                 passed.push(Position { epoch, offset: *offsets.end() });
             }
@@ -259,9 +259,9 @@ impl Stream {
         let has_passed = |gap: &Position| {
             passed.iter().any(|reached| reached.epoch == gap.epoch && reached.offset >= gap.offset)
         };
-        let mut gap = self.forks.gaps.iter().filter(|(_, gap_end)| upto < **gap_end);
-        let has_gap = upto < self.min_resume_offset || gap.any(|(gap, _)| !has_passed(gap));
-        Some(Seen { upto, operations, has_gap })
+        let mut gap = self.forks.gaps.iter().filter(|(_, gap_end)| up_to < **gap_end);
+        let has_gap = up_to < self.min_resume_offset || gap.any(|(gap, _)| !has_passed(gap));
+        Some(Seen { up_to, operations, has_gap })
     }
 
     /// Traces a position's branch back to where it diverged from this one, and returns that offset. Calls `visit`
@@ -280,9 +280,9 @@ impl Stream {
             if let Some(index) = self.index_of(epoch) {
                 // Beyond the end of its epoch on this branch, the position is on a fork. If a position on that fork is
                 // unknown, its publication is delivered again: a duplicate is better than a loss.
-                let upto = offset.min(self.epoch_end(index));
-                visit(epoch, upto + 1..=offset);
-                return Some(upto);
+                let up_to = offset.min(self.epoch_end(index));
+                visit(epoch, up_to + 1..=offset);
+                return Some(up_to);
             }
             let fork = self.forks.epochs.get(&epoch)?;
             visit(epoch, fork.first..=offset);
@@ -309,9 +309,9 @@ impl Stream {
             return;
         }
         let mut fork = Forks::default();
-        let upto = entries.back().map_or(dropped, |last| last.publication.offset);
+        let up_to = entries.back().map_or(dropped, |last| last.publication.offset);
         for (index, start) in epoch_history.iter().enumerate() {
-            let end = epoch_history.get(index + 1).map_or(upto, |next| upto.min(next.first - 1));
+            let end = epoch_history.get(index + 1).map_or(up_to, |next| up_to.min(next.first - 1));
             if end >= start.first
                 && !self.is_on_branch(Position { epoch: start.epoch, offset: end })
             {
@@ -466,19 +466,19 @@ impl Stream {
         let ends: HashMap<StreamEpoch, u64> = ends.collect();
         let old_lens = (epochs.len(), positions.len(), merged.len());
         let diverged_at = self.forks.divergence_offsets(&ends);
-        let dropped_upto = self.dropped_upto;
+        let dropped_up_to = self.dropped_up_to;
         let ForkTable { epochs, positions, merged, .. } = &mut *self.forks;
-        merged.retain(|epoch, upto| ends.get(epoch).is_none_or(|end| *upto > *end));
+        merged.retain(|epoch, up_to| ends.get(epoch).is_none_or(|end| *up_to > *end));
         epochs.retain(|epoch, _| {
             let kept = diverged_at
                 .get(epoch)
                 .copied()
                 .flatten()
-                .is_some_and(|diverged_at| diverged_at >= dropped_upto);
+                .is_some_and(|diverged_at| diverged_at >= dropped_up_to);
             !ends.contains_key(epoch) && kept
         });
         positions.retain(|position, _| match ends.get(&position.epoch) {
-            Some(end) => position.offset > *end && *end >= dropped_upto,
+            Some(end) => position.offset > *end && *end >= dropped_up_to,
             None => epochs.contains_key(&position.epoch),
         });
         old_lens != (epochs.len(), positions.len(), merged.len())
@@ -495,5 +495,5 @@ fn merge_max<K: Ord>(map: &mut BTreeMap<K, u64>, entries: impl IntoIterator<Item
 
 /// Whether a position is at or before the offset that the map has for its epoch.
 fn covers(merged: &BTreeMap<StreamEpoch, u64>, position: Position) -> bool {
-    merged.get(&position.epoch).is_some_and(|upto| *upto >= position.offset)
+    merged.get(&position.epoch).is_some_and(|up_to| *up_to >= position.offset)
 }

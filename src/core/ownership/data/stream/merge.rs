@@ -34,7 +34,7 @@ impl Stream {
             options: self.options,
             epoch_history: self.epoch_history.clone(),
             last_offset: self.last_offset,
-            low: self.dropped_upto,
+            low: self.dropped_up_to,
             committed: self.committed,
             idle_ms: now.since(self.touched_at),
             after: after.min(self.last_offset),
@@ -84,14 +84,14 @@ impl Stream {
             payload_bytes: 0,
             last_offset: snapshot.last_offset,
             // Entries that expired in transit are missing from the front of the snapshot.
-            dropped_upto: first.map_or(snapshot.last_offset, |first| first.saturating_sub(1)),
+            dropped_up_to: first.map_or(snapshot.last_offset, |first| first.saturating_sub(1)),
             committed: 0,
             touched_at: now,
             needs_new_epoch: true,
             forks: Forks::from_snapshot(snapshot.forks),
             min_resume_offset: snapshot.gap,
         };
-        stream.committed = snapshot.committed.max(stream.dropped_upto).min(stream.last_offset);
+        stream.committed = snapshot.committed.max(stream.dropped_up_to).min(stream.last_offset);
         for entry in snapshot.entries {
             stream.push(Entry::from_snapshot(entry, now), now);
         }
@@ -118,7 +118,7 @@ impl Stream {
             (last_offset @ 1.., 0) => (last_offset, false),
             (last_offset, _) => (last_offset, last >= Some(self.epoch())),
         };
-        let dropped = if theirs_wins { self.dropped_upto } else { snapshot.low };
+        let dropped = if theirs_wins { self.dropped_up_to } else { snapshot.low };
         self.forks.union(theirs);
         // Only publications merged into the winning branch count here. It may be missing those that were merged into
         // the losing one.
@@ -220,15 +220,15 @@ impl Stream {
             if offset != self.last_offset + 1 {
                 // The publications in between have expired on the sender.
                 self.clear();
-                self.dropped_upto = offset - 1;
-                self.committed = self.committed.max(self.dropped_upto);
+                self.dropped_up_to = offset - 1;
+                self.committed = self.committed.max(self.dropped_up_to);
             }
             self.last_offset = offset;
             self.push(Entry::from_snapshot(entry, now), now);
         }
         if self.last_offset < snapshot.last_offset {
             self.clear();
-            (self.last_offset, self.dropped_upto) = (snapshot.last_offset, snapshot.last_offset);
+            (self.last_offset, self.dropped_up_to) = (snapshot.last_offset, snapshot.last_offset);
             self.committed = snapshot.last_offset;
         }
         MergeOutcome::Extended
@@ -240,24 +240,24 @@ impl Stream {
         let mut idle_ms = snapshot.idle_ms;
         let theirs_wins =
             snapshot.epoch_history.last().is_some_and(|start| start.epoch > self.epoch());
-        let (theirs, dropped_upto, entries) = if theirs_wins {
+        let (theirs, dropped_up_to, entries) = if theirs_wins {
             let Some(branch) = Self::from_snapshot(snapshot, now) else {
                 return MergeOutcome::Incomplete;
             };
-            let Self { epoch_history, dropped_upto, entries, forks, touched_at: touched, .. } =
+            let Self { epoch_history, dropped_up_to, entries, forks, touched_at: touched, .. } =
                 std::mem::replace(self, branch);
             self.forks = forks;
             idle_ms = now.since(touched);
-            (epoch_history, dropped_upto, entries)
+            (epoch_history, dropped_up_to, entries)
         } else {
-            let (epoch_history, dropped_upto) = (snapshot.epoch_history, snapshot.low);
+            let (epoch_history, dropped_up_to) = (snapshot.epoch_history, snapshot.low);
             let entries =
                 snapshot.entries.into_iter().map(|entry| Entry::from_snapshot(entry, now));
-            (epoch_history, dropped_upto, entries.collect::<VecDeque<_>>())
+            (epoch_history, dropped_up_to, entries.collect::<VecDeque<_>>())
         };
         // After the TTL, the publications that the other branch dropped would have expired anyway, so they are no gap.
         let within_ttl = idle_ms < self.options.history_ttl_ms;
-        self.record_fork(&theirs, &entries, (dropped_upto, within_ttl));
+        self.record_fork(&theirs, &entries, (dropped_up_to, within_ttl));
         let positions = self.positions_by_operation();
         let missing = entries.into_iter().filter(|entry| {
             !positions.contains_key(&entry.operation) && !is_disabled(Rule::MergeBothBranches)

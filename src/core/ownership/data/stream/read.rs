@@ -36,10 +36,10 @@ pub enum Resume {
 impl Stream {
     /// Returns the publications after a position, if all of them are retained and there are at most `max`.
     pub fn resume(&self, from: Position, max: usize) -> Resume {
-        let Some(Seen { upto: from, operations: seen, has_gap: gap }) = self.seen(from) else {
+        let Some(Seen { up_to: from, operations: seen, has_gap: gap }) = self.seen(from) else {
             return Resume::UnknownEpoch;
         };
-        if gap || from < self.dropped_upto {
+        if gap || from < self.dropped_up_to {
             return Resume::Unrecoverable;
         }
         if from > self.committed {
@@ -96,7 +96,7 @@ impl Stream {
     /// Whether the branch had a publication at this position and dropped it because of its limits. A node that still
     /// stores it has nothing new.
     pub fn has_evicted(&self, position: Position) -> bool {
-        position.offset <= self.dropped_upto
+        position.offset <= self.dropped_up_to
             && self.is_on_branch(position)
             && !is_disabled(Rule::EvictedStaysEvicted)
     }

@@ -30,7 +30,7 @@ impl UserRecord {
 
     /// The stamp up to which tombstones can be purged: they were kept for twice the time that a node with older data
     /// may take to come back.
-    pub fn purgeable_upto(&self, now: Millis) -> Option<Stamp> {
+    pub fn purgeable_up_to(&self, now: Millis) -> Option<Stamp> {
         let tombstones = self.fields.iter().filter(|state| state.last.change.is_tombstone());
         let is_old = |state: &&FieldState| now.since(state.updated_at) >= 2 * self.ttl_ms;
         let recent = tombstones.clone().filter(|state| !is_old(state));
@@ -45,8 +45,8 @@ impl UserRecord {
     }
 
     /// Purges tombstones up to a stamp.
-    pub fn purge_tombstones(&mut self, upto: Stamp) {
-        self.retain(|last| !last.change.is_tombstone() || last.stamp > upto);
+    pub fn purge_tombstones(&mut self, up_to: Stamp) {
+        self.retain(|last| !last.change.is_tombstone() || last.stamp > up_to);
     }
 
     /// Keeps only the fields whose last change satisfies the predicate.

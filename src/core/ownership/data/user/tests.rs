@@ -94,11 +94,11 @@ fn a_tombstone_is_kept_while_older_data_may_come_back() {
     let old = record(&[set("k", "1")]);
     let mut new = record(&[set("k", "1"), delete("k")]);
     let late = NOW + 2 * TTL_MS;
-    assert_eq!(new.purgeable_upto(late - 1), None);
+    assert_eq!(new.purgeable_up_to(late - 1), None);
     let same = merged(new.clone(), &old);
     assert_eq!((same == new, visible_attributes(&same)), (true, vec![]));
-    let upto = new.purgeable_upto(late).expect("the tombstone is old enough");
-    new.purge_tombstones(upto);
+    let up_to = new.purgeable_up_to(late).expect("the tombstone is old enough");
+    new.purge_tombstones(up_to);
     assert!(new.is_empty());
 }
 
@@ -106,9 +106,9 @@ fn a_tombstone_is_kept_while_older_data_may_come_back() {
 fn a_live_field_is_never_purged() {
     let mut one = record(&[set("a", "1"), delete("b")]);
     let late = NOW + 9 * TTL_MS;
-    let upto = one.purgeable_upto(late).expect("one tombstone");
-    one.purge_tombstones(upto);
-    assert_eq!((visible_attributes(&one).len(), one.purgeable_upto(late)), (1, None));
+    let up_to = one.purgeable_up_to(late).expect("one tombstone");
+    one.purge_tombstones(up_to);
+    assert_eq!((visible_attributes(&one).len(), one.purgeable_up_to(late)), (1, None));
 }
 
 #[test]
@@ -231,8 +231,8 @@ proptest! {
         };
         let mut left = one.clone();
         left.commit_all();
-        if let Some(upto) = left.purgeable_upto(NOW + 2 * TTL_MS) {
-            left.purge_tombstones(upto);
+        if let Some(up_to) = left.purgeable_up_to(NOW + 2 * TTL_MS) {
+            left.purge_tombstones(up_to);
             prop_assert!(left.changes().all(|stamped| !stamped.change.is_tombstone()));
         }
         prop_assert_eq!(alive(&left), alive(&one));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{LastChange, ValueTable};
 use orbweb_protocol::collection::{Collection, CollectionKind, MemberChange, MemberStamp};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{MemberBase, ValueDelta, ValueHistory};
+use orbweb_protocol::peer::{MemberBase, ValueDelta, VersionVector};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{ValueCounts, ValueKey};
@@ -170,7 +170,8 @@ impl ValueTable {
     /// Returns a predicate for whether `other` has applied the change of one of this table's members.
     fn member_known_to(&self, other: &Self) -> impl Fn(MemberStamp) -> bool + use<> {
         let histories = self.history.as_ref().zip(other.history.as_ref());
-        let horizon = histories.map_or(0, |(ours, theirs)| ValueHistory::horizon_for(theirs, ours));
+        let horizon =
+            histories.map_or(0, |(ours, theirs)| VersionVector::horizon_for(theirs, ours));
         let theirs = other.history.clone().unwrap_or_default();
         move |stamp| stamp.is_in(&theirs, horizon)
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::{LastChange, ValueTable};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValueHistory, ValuesSnapshot};
+use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValuesSnapshot, VersionVector};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
 
@@ -48,7 +48,7 @@ impl ValueTable {
         } else {
             // With a history, the owner's table will show when it includes this one.
             if self.history.is_none() {
-                self.history = Some(ValueHistory::default());
+                self.history = Some(VersionVector::default());
                 self.record_unversioned_keys();
             }
             return false;
@@ -118,7 +118,8 @@ impl ValueTable {
     /// Returns a predicate for whether `other` has applied a change of this table.
     fn is_known_to<'a>(&self, other: &'a Self) -> impl Fn(&LastChange) -> bool + use<'a> {
         let histories = self.history.as_ref().zip(other.history.as_ref());
-        let horizon = histories.map_or(0, |(ours, theirs)| ValueHistory::horizon_for(theirs, ours));
+        let horizon =
+            histories.map_or(0, |(ours, theirs)| VersionVector::horizon_for(theirs, ours));
         move |last| {
             other.history.as_ref().is_some_and(|theirs| theirs.contains(last.stamp, horizon))
         }

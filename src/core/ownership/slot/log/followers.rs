@@ -133,16 +133,16 @@ impl Log {
         let (first, last) = (self.first, self.last());
         let Some(follower) = self.followers.get_mut(&node) else { return (0, Changes::new()) };
         let after = follower.sent;
-        let upto =
+        let up_to =
             last.min(follower.acked + if follower.retry_ms > 0 { RETRY_WINDOW } else { WINDOW });
-        if upto <= after {
+        if up_to <= after {
             return (after, Changes::new());
         }
         if follower.sent == follower.acked && follower.retry_ms == 0 {
             follower.ack_timer = ResponseTimer::start(now);
         }
-        follower.sent = upto;
-        let range = (after + 1 - first) as usize..(upto + 1 - first) as usize;
+        follower.sent = up_to;
+        let range = (after + 1 - first) as usize..(up_to + 1 - first) as usize;
         (after, self.changes.range(range).cloned().collect())
     }
 

@@ -110,7 +110,7 @@ impl Log {
             return Some(request);
         };
         if matches!(&request.frame, PeerFrame::Query { query, .. } if query.is_at_most_once()) {
-            self.owner_delivers_upto = self.owner_delivers_upto.max(waiting.index);
+            self.owner_delivers_up_to = self.owner_delivers_up_to.max(waiting.index);
         }
         if waiting.accepts_queries() {
             waiting.queries.push(request);

@@ -258,21 +258,13 @@ impl Log {
             if changes.is_empty() {
                 continue;
             }
-            let commits_on_receipt =
+            let commit_on_receipt =
                 commits_alone(node) && allows_early_delivery && follower.is_full_replica();
-            if commits_on_receipt {
+            if commit_on_receipt {
                 self.maybe_delivered = self.maybe_delivered.max(follower.sent);
             }
             let from = follower.from;
-            let tail = SlotTail {
-                slot,
-                term,
-                from,
-                after,
-                changes,
-                committed,
-                commit_on_receipt: commits_on_receipt,
-            };
+            let tail = SlotTail { slot, term, from, after, changes, committed, commit_on_receipt };
             send(node, tail);
         }
     }
@@ -285,17 +277,8 @@ impl Log {
     ) {
         for (node, follower) in self.followers.iter().filter(|(_, f)| f.retry_ms == 0) {
             let (from, after) = (follower.from, follower.sent);
-            let (changes, committed, commits_on_receipt) =
-                (Changes::new(), self.committed(), false);
-            let tail = SlotTail {
-                slot,
-                term,
-                from,
-                after,
-                changes,
-                committed,
-                commit_on_receipt: commits_on_receipt,
-            };
+            let (changes, committed, commit_on_receipt) = (Changes::new(), self.committed(), false);
+            let tail = SlotTail { slot, term, from, after, changes, committed, commit_on_receipt };
             tails.entry(*node).or_default().push(tail);
         }
     }

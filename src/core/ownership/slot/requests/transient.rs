@@ -74,7 +74,7 @@ impl OwnedSlot<'_> {
         let index = self.apply_change(change, Some(ChangeTarget::KeyOnly(channel, message)), cx);
         self.add_waiter_to_last(id);
         if let Some(log) = self.log_mut() {
-            log.owner_delivers_upto = index;
+            log.owner_delivers_up_to = index;
         }
         None
     }

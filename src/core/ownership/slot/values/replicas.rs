@@ -137,7 +137,7 @@ impl OwnedValues<'_, '_> {
         }
     }
 
-    /// Starts or continues the version vector (`ValueHistory`) of the values under this owner's epoch, unless that is
+    /// Starts or continues the version vector of the values under this owner's epoch, unless that is
     /// already done.
     pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
         let (epoch, _) = self.0.state.peek_index(self.0.epoch);

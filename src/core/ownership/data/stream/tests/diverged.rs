@@ -142,7 +142,7 @@ fn publications_dropped_by_another_branch_are_reported_as_a_gap() {
         let (previous, _) = ours.entry(position.offset).expect("the last one");
         assert_eq!(ours.previous_for_clients(previous) != previous, expects_gap);
     }
-    let dropped = theirs.dropped_upto;
+    let dropped = theirs.dropped_up_to;
     for position in
         [saved, Position { offset: 4, epoch: saved.epoch }, theirs.position_at(dropped - 1)]
     {
@@ -157,7 +157,7 @@ fn publications_dropped_by_another_branch_are_reported_as_a_gap() {
     assert_eq!(gaps(&ours), reported);
     let mut expired = theirs.clone();
     expired.expire(Millis(u64::MAX), false);
-    assert!(expired.dropped_upto > dropped);
+    assert!(expired.dropped_up_to > dropped);
     ours.merge(snapshot(&expired, 0), NOW);
     assert_eq!(gaps(&ours), reported);
     // A follower adopts the gap and reports none of its own.
@@ -247,8 +247,9 @@ fn a_gap_that_a_branch_has_trimmed_past_is_not_reported_again_on_another() {
     let gap = branch.gaps().max().expect("a gap");
     branch.options.history_size = 4;
     (31..=40).for_each(|number| _ = publish(&mut branch, 3, number));
-    let (too_old, last_position) = (branch.position_at(branch.dropped_upto - 1), branch.position());
-    assert!(branch.dropped_upto > gap);
+    let (too_old, last_position) =
+        (branch.position_at(branch.dropped_up_to - 1), branch.position());
+    assert!(branch.dropped_up_to > gap);
     // Another node recreated the channel without knowing this branch.
     let mut other = Stream::new(options(100), StreamEpoch { epoch: epoch(9), index: 0 }, NOW);
     (41..=42).for_each(|number| _ = publish(&mut other, 9, number));
@@ -302,7 +303,7 @@ fn the_merged_offsets_of_a_losing_branch_do_not_apply_to_the_winner() {
     let mut other = common;
     (21..=22).for_each(|number| _ = publish(&mut other, 9, number));
     publish(&mut branch, 5, 16);
-    assert!(branch.dropped_upto > 3 && branch.dropped_upto < 9, "{}", branch.dropped_upto);
+    assert!(branch.dropped_up_to > 3 && branch.dropped_up_to < 9, "{}", branch.dropped_up_to);
     for (mut one, two) in [(other.clone(), branch.clone()), (branch, other.clone())] {
         one.merge(snapshot(&two, 0), NOW);
         assert_eq!(one.epoch(), other.epoch());

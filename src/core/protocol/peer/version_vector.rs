@@ -1,13 +1,13 @@
-//! The history of a value table records which changes the table has applied. It is a version vector with one entry per
-//! epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones don't have to
-//! wait for unreachable nodes.
+//! The version vector of a value table, also called its *history*, records which changes the table has applied. It has
+//! one entry per epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones
+//! don't have to wait for unreachable nodes.
 use std::num::NonZeroU64;
 
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::ids::Epoch;
 use crate::mutant::{Rule, is_disabled};
-use crate::peer::{EpochChanges, HistoryOrigin, ValueHistory};
+use crate::peer::{EpochChanges, HistoryOrigin, VersionVector};
 use crate::user::Stamp;
 
 /// Maximum number of epochs in a history. A history counts as having all changes of earlier epochs. So if a slot
@@ -38,7 +38,7 @@ impl HistoryOrigin {
 }
 
 // Queries.
-impl ValueHistory {
+impl VersionVector {
     /// The index of the last change of an epoch, or 0 if there is none.
     pub fn last(&self, epoch: Epoch) -> u64 {
         let (term, owner) = epoch.compact();
@@ -120,7 +120,7 @@ impl ValueHistory {
 }
 
 // Mutations.
-impl ValueHistory {
+impl VersionVector {
     /// Adds a change, with all earlier ones of its epoch.
     pub fn add(&mut self, Stamp { epoch, index }: Stamp) {
         let (term, owner) = epoch.compact();
