@@ -241,6 +241,8 @@ rules! {
     ReplicateRemovals = "replicate-removals",
     /// While a script runs, other writes to the values of its slot wait.
     ScriptLocksSlot = "script-locks-slot",
+    /// An owner doesn't append a publication after a later one of the same requester.
+    NoLateAppend = "no-late-append",
 }
 
 /// Whether a rule is disabled.

@@ -207,15 +207,11 @@ impl Stream {
         self.needs_new_epoch = true;
     }
 
-    /// Makes the next publication start a new epoch if the current epoch has a later operation from the same requester.
-    /// This keeps each sender's publications in order within an epoch.
-    pub fn preserve_sender_order(&mut self, next: OperationId) {
-        let epoch = self.epoch();
-        let current = self.entries.iter().rev().take_while(|it| it.publication.epoch == epoch);
-        let mut others = current.map(|entry| entry.operation);
-        if others.any(|other| other.requester == next.requester && other.number > next.number) {
-            self.force_new_epoch();
-        }
+    /// Whether the stream has a publication that the same requester sent after this operation.
+    pub fn has_later_operation(&self, operation: OperationId) -> bool {
+        let mut others = self.entries.iter().rev().map(|entry| entry.operation);
+        others
+            .any(|other| other.requester == operation.requester && other.number > operation.number)
     }
 
     fn add_epoch(&mut self, start: EpochStart) {

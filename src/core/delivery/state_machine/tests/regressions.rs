@@ -153,7 +153,7 @@ fn a_late_retry_of_a_refused_publication_does_not_break_the_senders_order() {
     );
     // The requester receives no response, and the others consider it dead for a while.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
-    mesh.start_request(requester, alice(), publication("1"));
+    let refused = mesh.start_request(requester, alice(), publication("1"));
     mesh.inject(owner, Event::Headroom(BTreeMap::new()));
     mesh.start_request(requester, alice(), publication("2"));
     mesh.set_view_on(&[owner, follower], &[owner, follower], &[]);
@@ -161,10 +161,32 @@ fn a_late_retry_of_a_refused_publication_does_not_break_the_senders_order() {
     mesh.drop_if = |_| false;
     mesh.set_view(&[owner, follower, requester]);
     mesh.run(1_000);
+    assert_eq!(mesh.replies[&refused], Reply::Failed(ErrorCode::Internal));
+    assert_eq!(history_data(&mut mesh, owner), ["2"]);
+}
+
+#[test]
+fn a_publication_that_timed_out_is_not_appended_after_later_ones() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, requester] = mesh.roles();
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Operation(_));
+    let late = mesh.start_request(requester, alice(), publication("1"));
+    let (_, held) = mesh.dropped.pop().expect("the operation");
+    mesh.run(OPERATION_TIMEOUT_MS + 100);
+    assert_eq!(mesh.replies[&late], Reply::Failed(ErrorCode::Internal));
+    mesh.drop_if = |_| false;
+    mesh.publish(requester, "2");
+    // A claimant may have parked the first one, and serves it when it has won the slot.
+    mesh.kill(owner);
+    mesh.inject(follower, Event::Frames { from: requester, frames: vec![held.frame] });
+    mesh.publish(requester, "3");
+    assert_eq!(history_data(&mut mesh, follower), ["2", "3"]);
+}
+
+/// The payloads in the history of alice's inbox.
+fn history_data(mesh: &mut Mesh, node: Incarnation) -> Vec<Bytes> {
     let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
-    let read = into_response(mesh.request(owner, RequestKind::Read(Query::History(history))));
+    let read = into_response(mesh.request(node, RequestKind::Read(Query::History(history))));
     let Ok(Response::History { publications, .. }) = read else { panic!("no history: {read:?}") };
-    let [first, second] = &publications[..] else { panic!("{publications:?}") };
-    assert_eq!([&first.message.data, &second.message.data], ["2", "1"]);
-    assert!(first.epoch < second.epoch, "within an epoch the sender's order is preserved");
+    publications.iter().map(|it| it.message.data.clone()).collect()
 }

@@ -193,11 +193,10 @@ impl OwnedSlot<'_> {
             }
             return Some(Outcome::Failed(code));
         }
-        if is_retry {
-            // Later operations of the requester were applied before this one: it was refused, and its requester was
-            // declared dead before it got the refusal.
-            let stream = self.data_or_insert(&mut cx.node.slots_with_data).stream_mut(&channel);
-            stream.into_iter().for_each(|mut stream| stream.preserve_sender_order(id));
+        // Its requester has given up on it while it was parked, or an owner has refused it and forgotten that.
+        let stream = self.data().filter(|_| is_retry).and_then(|data| data.stream(&channel));
+        if stream.is_some_and(|it| it.has_later_operation(id)) && !is_disabled(Rule::NoLateAppend) {
+            return Some(Outcome::Failed(ErrorCode::Internal));
         }
         let origin = PublicationOrigin { operation: id, key, is_new: true };
         let position = self.append(&channel, options, origin, message, cx);
