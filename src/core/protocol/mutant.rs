@@ -243,6 +243,8 @@ rules! {
     ScriptLocksSlot = "script-locks-slot",
     /// An owner doesn't append a publication after a later one of the same requester.
     NoLateAppend = "no-late-append",
+    /// When a parked request expires, the owner serves those that were parked behind it.
+    ServeAfterExpiry = "serve-after-expiry",
 }
 
 /// Whether a rule is disabled.

@@ -7,6 +7,7 @@ use crate::slot::parked::OwnerRequest;
 use crate::slot::state::Role;
 use crate::slot::values::OwnedValues;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueState};
@@ -80,6 +81,15 @@ impl Ownership {
     pub(crate) fn serve_parked(&mut self, slot: Slot, now: Millis, out: &mut Output) {
         for request in self.node.unpark(slot) {
             self.dispatch_request(slot, request, now, out);
+        }
+    }
+
+    /// Drops the parked requests that have waited too long, and serves those that waited only for them.
+    pub(crate) fn expire_parked(&mut self, now: Millis, out: &mut Output) {
+        for slot in self.node.parked.expire(now) {
+            if self.slots.owns(slot) && !is_disabled(Rule::ServeAfterExpiry) {
+                self.serve_parked(slot, now, out);
+            }
         }
     }
 

@@ -137,21 +137,22 @@ impl Parked {
         self.slots.keys().copied().collect()
     }
 
-    /// Drops requests that have waited too long.
-    pub fn expire(&mut self, now: Millis) {
-        let (mut len, mut bytes) = (self.len, self.bytes);
-        self.slots.retain(|_, queue| {
-            while queue
-                .front()
-                .is_some_and(|first| now.since(first.received_at) > PARKED_TIMEOUT_MS)
-            {
-                if let Some(expired) = queue.pop_front() {
-                    (len, bytes) = (len - 1, bytes - payload_bytes(&expired.frame));
-                }
+    /// Drops requests that have waited too long. Returns their slots, where other requests may have waited only for them.
+    pub fn expire(&mut self, now: Millis) -> Vec<Slot> {
+        let has_expired = |it: &mut OwnerRequest| now.since(it.received_at) > PARKED_TIMEOUT_MS;
+        let mut slots = Vec::new();
+        self.slots.retain(|slot, queue| {
+            let before = queue.len();
+            while let Some(expired) = queue.pop_front_if(has_expired) {
+                self.len -= 1;
+                self.bytes -= payload_bytes(&expired.frame);
+            }
+            if queue.len() < before {
+                slots.push(*slot);
             }
             !queue.is_empty()
         });
-        (self.len, self.bytes) = (len, bytes);
+        slots
     }
 
     /// The payload bytes of the parked requests.

@@ -4,6 +4,7 @@ use super::replicas::{heal, run_without};
 use super::*;
 use orbweb_protocol::collection::CollectionKind::List;
 use orbweb_protocol::collection::{CollectionOp, End, ListOp, MemberOp};
+use orbweb_protocol::time::PARKED_TIMEOUT_MS;
 use orbweb_protocol::value::{
     ScriptRequest, ScriptResult, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };
@@ -125,4 +126,21 @@ fn writes_wait_for_a_script_which_runs_once() {
     assert_eq!(mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
     assert_eq!(mesh.elements(follower), ["before", "script", "after"]);
     assert_eq!((node, mesh.scripts.len()), (owner, 0));
+}
+
+#[test]
+fn a_request_does_not_stay_parked_behind_one_that_has_expired() {
+    let mut mesh = Mesh::new();
+    let [owner, _, requester] = mesh.roles();
+    mesh.write(owner, push(["job"]));
+    // The script never finishes, so its request stays parked until it expires.
+    let script = ValueRequest::Script(ScriptRequest { key: key(), code: "code".into() });
+    mesh.start_request(requester, alice(), operation(script));
+    mesh.run(3_000);
+    let wait = RequestKind::Read(Query::Values(ValueQuery::AwaitMembers(key(), List)));
+    let wait = mesh.start_request(requester, alice(), wait);
+    mesh.run(PARKED_TIMEOUT_MS - 3_000);
+    assert_eq!(mesh.replies.get(&wait), None);
+    mesh.run(100);
+    assert_eq!(mesh.replies.get(&wait), Some(&Reply::Value(ValueResponse::JobAvailable)));
 }
