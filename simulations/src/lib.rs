@@ -8,7 +8,10 @@
 //! - `whole_nodes` runs whole nodes. Both kinds use the simulated `disk`.
 //! - [`processes`] is the third kind, with its own entry point: real processes of the production binary.
 //! - `checkers` has one file for each guarantee.
-//! - `harness` has the clients, parameters and records that whole nodes and real processes share.
+//! - `harness` has the records that the checkers read, and the clients and parameters that whole nodes and real
+//!   processes share.
+//!
+//! No modules import each other in a cycle, which `tests.rs` checks.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
 
 mod checkers;

@@ -9,9 +9,10 @@
 //!   quorum. [`membership`] has their views, and [`network`] carries their frames.
 //! - Faults: [`faults`], [`crashes`], [`blackouts`], [`isolation`] and [`partitions`] inject them. [`disruptions`]
 //!   schedules random partitions and pauses, and [`plans`] enumerates and follows short fault plans.
-//! - Workloads: [`clients`] has their state. [`traffic`] publishes and subscribes, [`tracked_users`] connects and watches
-//!   users, [`removals`] removes histories, [`value_workload`] uses values, and [`collection_workload`] collections and
-//!   [`scripts`]. [`history_recorder`] and [`random_operations`] record histories for the linearizability checker.
+//! - Workloads: [`clients`] has their state. [`traffic`] publishes and subscribes, [`tracked_users`] connects and
+//!   watches users, [`removals`] removes histories, [`value_workload`] uses values, and [`collection_workload`]
+//!   collections and [`scripts`], which run in a [`script_run`]. [`history_recorder`] and [`random_operations`] record
+//!   histories for the linearizability checker.
 //! - Observation: [`responses`] checks responses and deliveries, [`backend`] receives webhook events, [`observer`]
 //!   tracks which sides of a partition served, [`timeline`] logs the run, and [`outcome`] has its statistics.
 //! - Cost: [`scaling`] measures how a cluster scales, and [`membership_cost`] the CPU cost of membership.

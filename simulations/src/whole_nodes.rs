@@ -5,9 +5,9 @@
 //! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes, [`disks`] stores
 //! their data, and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
 //! runs nodes that don't belong to the cluster. [`watcher`] records their status, and [`convergence`] waits for
-//! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it, and
-//! [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`] reduces
-//! one that fails.
+//! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it,
+//! and [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`]
+//! reduces one that fails.
 mod convergence;
 mod disks;
 mod entropy;
