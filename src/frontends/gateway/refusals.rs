@@ -259,6 +259,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use orbweb_testing::log_capture;
 
     /// Waits until the next lines are due, and returns their causes and counts.
     async fn next_lines(refusals: &Refusals) -> Vec<(Cause, u64)> {
@@ -304,6 +305,26 @@ mod tests {
             }
             let count: u64 = next_lines(&refusals).await.iter().map(|(_, count)| count).sum();
             assert_eq!(count, suppressed, "after {sent} errors");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delayed_refusal_names_the_client_of_its_detail() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let writer = file.reopen().expect("an open file");
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
+        let _guard = log_capture::start(subscriber);
+        let refusals = Refusals::default();
+        for client in ["a", "b"] {
+            span::client(client).in_scope(|| refusals.record(Cause::Rate, || client.to_owned()));
+        }
+        tokio::time::advance(Duration::from_secs(60)).await;
+        span::client("other").in_scope(|| refusals.flush_log());
+        let log = std::fs::read_to_string(file.path()).expect("a log");
+        assert_eq!(log.lines().count(), 2, "{log}");
+        for (line, client) in log.lines().zip(["a", "b"]) {
+            assert!(line.contains(&format!(" connection{{client={client}}}: ")), "{line}");
+            assert!(line.ends_with(&format!(" detail={client:?}")), "{line}");
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Tests of the lines that the subscriber writes.
 use std::fs::read_to_string;
 
-use orbweb_gateway::{Cause, Refusals};
 use tracing::{Instrument as _, info};
 
 use super::*;
@@ -75,21 +74,4 @@ fn a_span_field_cannot_forge_a_log_line() {
     assert!(text.ends_with(r#"event peer=a\u000a"}\u009b"#), "{text}");
     let json = capture("info", LogFormat::Json, work).concat();
     assert!(json.ends_with(r#","peer":"a\n\"}\u009b"}"#), "{json}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_delayed_refusal_names_the_client_of_its_detail() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    let (filter, writer) = (EnvFilter::new("info"), file.reopen().expect("an open file"));
-    let (subscriber, _) = subscriber(filter, LogFormat::Text, false, writer);
-    let _guard = tracing::subscriber::set_default(subscriber);
-    let refusals = Refusals::default();
-    for client in ["a", "b"] {
-        span::client(client).in_scope(|| refusals.record(Cause::Rate, || client.to_owned()));
-    }
-    tokio::time::advance(Duration::from_secs(60)).await;
-    span::client("other").in_scope(|| refusals.flush_log());
-    let log = read_to_string(file.path()).expect("a log");
-    let details: Vec<_> = log.lines().filter_map(|line| line.split(" detail=").nth(1)).collect();
-    assert_eq!(details, [r#""a" client=a"#, r#""b" client=b"#]);
 }
