@@ -30,6 +30,7 @@ use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_runtime::memory::{Headroom, MemoryBudget};
 use orbweb_runtime::metrics::{ProcessMetrics, register};
+use orbweb_runtime::pending_calls::PendingCalls;
 use orbweb_runtime::tasks::{self, lock};
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
@@ -52,7 +53,8 @@ pub(super) struct LocalNodeContext {
     cluster_state: Arc<ArcSwap<ClusterState>>,
     status: Arc<ArcSwap<StateMachineStatus>>,
     gateway_stats: OnceLock<Arc<GatewayStats>>,
-    pending_queries: Arc<PendingQueries>,
+    /// The queries to other nodes. Each has a queue for their responses.
+    pending_queries: PendingCalls<mpsc::Sender<(Incarnation, Bytes)>>,
     registry: Arc<OnceLock<Arc<Registry>>>,
     registry_builder: Mutex<Registry>,
     was_ready: AtomicBool,
@@ -66,54 +68,11 @@ pub(super) struct LocalNodeContext {
     query_handler: OnceLock<Arc<QueryHandler>>,
 }
 
-/// The queries to other nodes that are waiting for responses.
-#[derive(Default)]
-pub(super) struct PendingQueries {
-    senders: Mutex<BTreeMap<u64, mpsc::Sender<(Incarnation, Bytes)>>>,
-}
-
-impl PendingQueries {
-    /// Passes a response to the requester.
-    pub(super) fn complete(&self, from: Incarnation, query_id: u64, report: Bytes) {
-        if let Some(requester) = lock(&self.senders).get(&query_id) {
-            // The queue has capacity for one response per node. If it is full, this response is surplus.
-            let _surplus = requester.try_send((from, report));
-        }
-    }
-
-    fn register(
-        &self,
-        nodes: usize,
-    ) -> Option<(QueryGuard<'_>, mpsc::Receiver<(Incarnation, Bytes)>)> {
-        let mut senders = lock(&self.senders);
-        if senders.len() >= PENDING_QUERIES_MAX {
-            return None;
-        }
-        let query_id = rand::random();
-        let (requester, responses) = mpsc::channel(nodes.max(1));
-        senders.insert(query_id, requester);
-        Some((QueryGuard { queries: self, id: query_id }, responses))
-    }
-}
-
-/// Unregisters a pending query on drop, because the caller may be cancelled at any time.
-struct QueryGuard<'a> {
-    queries: &'a PendingQueries,
-    id: u64,
-}
-
-impl Drop for QueryGuard<'_> {
-    fn drop(&mut self) {
-        lock(&self.queries.senders).remove(&self.id);
-    }
-}
-
 impl LocalNodeContext {
     /// `mesh` has the links and the membership, if the node has peers. `disk` is the health of the data directory.
     pub(super) fn new(
         shared: &SharedHandles,
         mesh: Option<(Peers, watch::Receiver<Arc<Snapshot>>)>,
-        pending_queries: Arc<PendingQueries>,
         disk: Option<Arc<DiskHealth>>,
         self_check: Arc<SelfCheck>,
     ) -> Self {
@@ -129,7 +88,7 @@ impl LocalNodeContext {
             cluster_state: shared.cluster_state.clone(),
             status: shared.status.clone(),
             gateway_stats: OnceLock::new(),
-            pending_queries,
+            pending_queries: PendingCalls::with_random_ids(PENDING_QUERIES_MAX),
             registry: Arc::default(),
             registry_builder: Mutex::default(),
             was_ready: AtomicBool::new(false),
@@ -202,6 +161,14 @@ impl LocalNodeContext {
         }
     }
 
+    /// Passes a peer's response to the query that waits for it.
+    pub(super) fn handle_response(&self, from: Incarnation, query_id: u64, report: Bytes) {
+        if let Some(caller) = self.pending_queries.callers().get(query_id) {
+            // The queue has capacity for one response per node. If it is full, this response is surplus.
+            let _surplus = caller.try_send((from, report));
+        }
+    }
+
     fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.snapshots.as_ref().map(|snapshots| snapshots.borrow().clone())
     }
@@ -246,11 +213,12 @@ impl LocalNodeContext {
         let Some(peers) = self.peers.as_ref().filter(|_| !others.is_empty()) else {
             return results;
         };
-        let Some((guard, mut responses)) = self.pending_queries.register(others.len()) else {
+        let (caller, mut responses) = mpsc::channel(others.len());
+        let Some(call) = self.pending_queries.register(caller) else {
             return results;
         };
         let to: Vec<Incarnation> = others.iter().map(|other| other.incarnation).collect();
-        if peers.send(&to, Lane::Control, &query(guard.id)).is_ok() {
+        if peers.send(&to, Lane::Control, &query(call.id())).is_ok() {
             let deadline = Instant::now() + QUERY_TIMEOUT;
             for _ in others {
                 let response = timeout_at(deadline, responses.recv()).await;

@@ -1,13 +1,11 @@
 //! Forwards client commands to the node that has the client's connection, and relays that node's acknowledgements. Also
 //! transports the messages between nodes that serve GatewayWorker applications.
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use orbweb_client::bus::Bus;
@@ -16,7 +14,7 @@ use orbweb_gatewayworker::{EnvelopeHandler, NodeTransport};
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
-use orbweb_runtime::tasks::lock;
+use orbweb_runtime::pending_calls::{PeerCaller, PendingCalls};
 use orbweb_transport::{Peers, SendOutcome};
 
 /// The timeout for the other node's acknowledgement. That node only has to pass the commands on.
@@ -39,7 +37,7 @@ pub(super) struct Forwarder {
     local_node: Incarnation,
     peers: Option<Peers>,
     cluster_state: Arc<ArcSwap<ClusterState>>,
-    pending: Mutex<BTreeMap<u64, (Incarnation, oneshot::Sender<bool>)>>,
+    pending: PendingCalls<PeerCaller<bool>>,
 }
 
 impl Forwarder {
@@ -48,29 +46,17 @@ impl Forwarder {
         peers: Option<Peers>,
         cluster_state: Arc<ArcSwap<ClusterState>>,
     ) -> Self {
-        Self { local_node, peers, cluster_state, pending: Mutex::default() }
-    }
-
-    /// Registers a request before it is sent. Returns `None` if too many are pending.
-    fn register(&self, from: Incarnation) -> Option<(PendingGuard<'_>, oneshot::Receiver<bool>)> {
-        let (request_id, (sender, ack)) = (rand::random(), oneshot::channel());
-        let mut pending = lock(&self.pending);
-        if pending.len() >= PENDING_MAX {
-            return None;
+        Self {
+            local_node,
+            peers,
+            cluster_state,
+            pending: PendingCalls::with_random_ids(PENDING_MAX),
         }
-        pending.insert(request_id, (from, sender));
-        Some((PendingGuard { forwarder: self, id: request_id }, ack))
     }
 
     /// Handles a node's acknowledgement of forwarded commands.
     pub(super) fn handle_ack(&self, from: Incarnation, request_id: u64, accepted: bool) {
-        let mut pending = lock(&self.pending);
-        if pending.get(&request_id).is_some_and(|(to, _)| *to == from)
-            && let Some((_, sender)) = pending.remove(&request_id)
-        {
-            // An error means that the caller is no longer waiting.
-            let _late = sender.send(accepted);
-        }
+        self.pending.callers().complete_from(from, request_id, accepted);
     }
 
     /// Passes forwarded commands to the gateway, and reports to the sending node whether they were accepted.
@@ -89,18 +75,6 @@ impl Forwarder {
             }
         });
         (handlers.gateway)(forwarded, send_ack);
-    }
-}
-
-/// Unregisters a pending request on drop, because the caller may be cancelled at any time.
-struct PendingGuard<'a> {
-    forwarder: &'a Forwarder,
-    id: u64,
-}
-
-impl Drop for PendingGuard<'_> {
-    fn drop(&mut self) {
-        lock(&self.forwarder.pending).remove(&self.id);
     }
 }
 
@@ -135,9 +109,10 @@ impl CommandForwarder for Forwarder {
         let Some(peers) = self.peers.as_ref().filter(|_| cluster_state.is_live(to)) else {
             return Some(false);
         };
-        let (guard, ack) = self.register(to)?;
+        let (caller, ack) = PeerCaller::new(to);
+        let call = self.pending.register(caller)?;
         let ForwardedCommands { client, session, commands } = forwarded;
-        let frame = PeerFrame::ForwardCommands { number: guard.id, client, session, commands };
+        let frame = PeerFrame::ForwardCommands { number: call.id(), client, session, commands };
         let sent = peers.send(&[to], Lane::Data, &frame);
         let sent = sent.is_ok_and(|outcomes| outcomes.iter().all(was_sent));
         match sent {

@@ -7,7 +7,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 
 use super::certificates::clients;
 use super::cluster::{self, LocalMember, join};
-use super::context::{LocalNodeContext, PendingQueries};
+use super::context::LocalNodeContext;
 use super::environment::{Environment, MeshSockets};
 use super::forwarder::{Forwarder, InboundHandlers};
 use super::gatewayworker::GatewayWorkerSetup;
@@ -177,20 +177,13 @@ pub(super) async fn start<L: Listener>(
         &mut tasks,
     )?;
 
-    let pending_queries = Arc::new(PendingQueries::default());
     let certificate = listener.certificate();
     let self_check = SelfCheck::new(config, client_files_max, certificate.clone(), clocks.wall);
     let self_check = Arc::new(self_check);
     let snapshots = membership.as_ref().map(Membership::snapshots);
     let mesh_handles = peers.clone().zip(snapshots);
     let health = persistence.as_ref().map(|persistence| persistence.health.clone());
-    let node_context = LocalNodeContext::new(
-        &shared,
-        mesh_handles,
-        pending_queries.clone(),
-        health,
-        self_check.clone(),
-    );
+    let node_context = LocalNodeContext::new(&shared, mesh_handles, health, self_check.clone());
     let node_context = Arc::new(node_context);
     let (metrics, hook_stats) = register_metrics(&node_context, &shared, certificate.clone())?;
     if let Some(certificate) = &certificate {
@@ -283,7 +276,6 @@ pub(super) async fn start<L: Listener>(
     let handler_task = handle_link_notifications(
         notifications_rx,
         node_context,
-        pending_queries,
         (forwarder, handlers),
         fatal_errors,
     );
@@ -458,7 +450,6 @@ fn start_diagnostics<L: Listener>(
 async fn handle_link_notifications(
     mut notifications: mpsc::Receiver<LinkNotification>,
     node_context: Arc<LocalNodeContext>,
-    pending_queries: Arc<PendingQueries>,
     (forwarder, handlers): (Arc<Forwarder>, InboundHandlers),
     fatal_errors: mpsc::Sender<anyhow::Error>,
 ) {
@@ -476,7 +467,7 @@ async fn handle_link_notifications(
                     node_context.handle_query(from, number, Some(query));
                 }
                 PeerFrame::Inspected { number, report } => {
-                    pending_queries.complete(from, number, report);
+                    node_context.handle_response(from, number, report);
                 }
                 PeerFrame::ForwardCommands { number, client, session, commands } => {
                     forwarder.handle_forwarded(

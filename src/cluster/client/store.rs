@@ -11,9 +11,8 @@ mod queues;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -39,7 +38,7 @@ use orbweb_protocol::value::{
     Transaction, ValueEdit, ValueKey, ValueLimitError, ValueQuery, ValueReply, ValueRequest,
     ValueResponse, ValueState, ValueStep, ValueUsage,
 };
-use orbweb_runtime::tasks::lock;
+use orbweb_runtime::pending_calls::PendingCalls;
 
 /// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
@@ -140,7 +139,7 @@ struct Inner {
     slots: u16,
     /// Every request must name a channel, but requests about values ignore it.
     placeholder_channel: Channel,
-    pending: Mutex<PendingReplies>,
+    pending: PendingCalls<oneshot::Sender<Reply>>,
 }
 
 /// Reads the values that this node owns directly from the state machine. Most of these reads need no request.
@@ -158,12 +157,6 @@ impl LocalReader {
     }
 }
 
-#[derive(Debug, Default)]
-struct PendingReplies {
-    last_number: u64,
-    by_number: HashMap<u64, oneshot::Sender<Reply>>,
-}
-
 impl Store {
     /// Creates the store for a cluster with this many `slots`. It sends requests under the id `shard`, whose mailbox
     /// must be passed to [`Store::read_replies`].
@@ -175,7 +168,8 @@ impl Store {
         slots: u16,
         groups: KeyGroups,
     ) -> Self {
-        let (placeholder_channel, pending) = (Channel::anonymous(), Mutex::default());
+        let placeholder_channel = Channel::anonymous();
+        let pending = PendingCalls::with_sequential_ids(PENDING_MAX);
         let groups = Groups::new(groups);
         let inner =
             Inner { engine, local, conditions, groups, shard, slots, placeholder_channel, pending };
@@ -307,17 +301,14 @@ impl Store {
     async fn complete_requests(&self, mut mailbox: ShardReceiver) {
         let mut messages = Vec::with_capacity(REPLY_BATCH_SIZE);
         while mailbox.recv_many(&mut messages, REPLY_BATCH_SIZE).await > 0 {
-            let mut pending = lock(&self.inner.pending);
+            let mut callers = self.inner.pending.callers();
             for message in messages.drain(..) {
-                if let ShardMessage::Reply { number, reply } = message
-                    && let Some(caller) = pending.by_number.remove(&number)
-                {
-                    // The caller may have stopped waiting.
-                    let _ignored = caller.send(reply);
+                if let ShardMessage::Reply { number, reply } = message {
+                    callers.complete(number, reply);
                 }
             }
         }
-        lock(&self.inner.pending).by_number.clear();
+        self.inner.pending.callers().fail_all();
     }
 
     fn query<T>(&self, query: ValueQuery, extract: fn(Reply) -> Option<T>) -> StoreFuture<T> {
@@ -354,14 +345,12 @@ impl Store {
     /// Passes a request to the engine, or refuses it if the node is busy.
     fn submit(&self, kind: RequestKind, caller: oneshot::Sender<Reply>) {
         let Inner { engine, shard, placeholder_channel, pending, .. } = &*self.inner;
-        let mut pending = lock(pending);
-        pending.last_number += 1;
-        let id = RequestId { shard: *shard, number: pending.last_number };
         let (channel, options) = (placeholder_channel.clone(), ChannelOptions::default());
-        let event = Event::Request(Request { id, channel, options, kind });
-        if pending.by_number.len() < PENDING_MAX && engine.try_push(event).is_ok() {
-            pending.by_number.insert(id.number, caller);
-        } else {
+        let try_send = |number| {
+            let id = RequestId { shard: *shard, number };
+            engine.try_push(Event::Request(Request { id, channel, options, kind })).is_ok()
+        };
+        if let Err(caller) = pending.send_detached(caller, try_send) {
             let _ignored = caller.send(Reply::Failed(ErrorCode::TooManyRequests));
         }
     }

@@ -1,8 +1,6 @@
 //! Sends the API's requests to the state machines, and completes them as replies arrive in the API's mailbox. A request
 //! never waits for queue capacity: a busy node refuses it.
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -14,7 +12,7 @@ use super::tail_readers::Tails;
 use orbweb_client::mailbox::{EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver};
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
-use orbweb_runtime::tasks::lock;
+use orbweb_runtime::pending_calls::PendingCalls;
 
 /// Maximum number of pending requests.
 pub const PENDING_MAX: usize = 16_384;
@@ -34,9 +32,7 @@ pub struct Requester {
     engine: EngineSender,
     /// The id of the mailbox to which the engine sends the replies.
     shard: ShardId,
-    /// The number of the next request. A reply carries the number of its request.
-    next_number: AtomicU64,
-    pending: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
+    pending: PendingCalls<oneshot::Sender<Reply>>,
     /// The readers of `/api/tail`.
     pub(super) tails: Tails,
 }
@@ -44,8 +40,8 @@ pub struct Requester {
 impl Requester {
     /// Creates a requester that sends as `shard`. Pass that shard's mailbox to [`Requester::read_replies`].
     pub fn new(engine: EngineSender, shard: ShardId) -> Self {
-        let (number, pending) = (AtomicU64::new(1), Mutex::default());
-        Self { engine, shard, next_number: number, pending, tails: Tails::default() }
+        let pending = PendingCalls::with_sequential_ids(PENDING_MAX);
+        Self { engine, shard, pending, tails: Tails::default() }
     }
 
     /// Sends a request and waits for the reply, for at most [`REPLY_TIMEOUT`]. A failure reply is returned as an error.
@@ -60,9 +56,9 @@ impl Requester {
         if deadline <= Instant::now() {
             return Err(ApiError::Timeout);
         }
-        let (number, reply) = self.register()?;
-        let _guard = PendingGuard { requester: self, number };
-        let id = RequestId { shard: self.shard, number };
+        let (caller, reply) = oneshot::channel();
+        let call = self.pending.register(caller).ok_or(ApiError::Busy)?;
+        let id = RequestId { shard: self.shard, number: call.id() };
         let event = Event::Request(Request { id, channel, options, kind });
         self.engine.try_push(event).map_err(|_| ApiError::Busy)?;
         match timeout_at(deadline, reply).await {
@@ -99,41 +95,15 @@ impl Requester {
                     // Barriers, which confirm that earlier deliveries were handled, go only to gateway shards.
                     ShardMessage::Barrier { .. } => continue,
                 };
-                if let Some(sender) = lock(&self.pending).remove(&number) {
-                    // The caller may have timed out in the meantime.
-                    let _ = sender.send(reply);
-                }
+                self.pending.callers().complete(number, reply);
             }
             if mailbox.take_overflowed() {
                 // Some replies were dropped, and it is unknown which, so all pending requests fail.
-                let lost = std::mem::take(&mut *lock(&self.pending)).len();
+                let lost = self.pending.callers().fail_all();
                 self.tails.close_all();
                 tracing::warn!(requests = lost, "api.replies.lost");
             }
         }
-    }
-
-    fn register(&self) -> Result<(u64, oneshot::Receiver<Reply>), ApiError> {
-        let mut pending = lock(&self.pending);
-        if pending.len() >= PENDING_MAX {
-            return Err(ApiError::Busy);
-        }
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let (sender, receiver) = oneshot::channel();
-        pending.insert(number, sender);
-        Ok((number, receiver))
-    }
-}
-
-/// Removes a pending request when it completes, times out, or is cancelled because its HTTP connection closed.
-struct PendingGuard<'a> {
-    requester: &'a Requester,
-    number: u64,
-}
-
-impl Drop for PendingGuard<'_> {
-    fn drop(&mut self) {
-        lock(&self.requester.pending).remove(&self.number);
     }
 }
 
@@ -156,7 +126,7 @@ mod tests {
             .request(channel(), ChannelOptions::default(), RequestKind::Read(Query::Presence))
             .await;
         assert_eq!(result, Err(ApiError::Timeout));
-        assert_eq!(lock(&requester.pending).len(), 0);
+        assert_eq!(requester.pending.callers().fail_all(), 0);
     }
 
     #[tokio::test]
@@ -187,7 +157,7 @@ mod tests {
         assert_eq!(first, Ok(Reply::Published { position: None, copies: 0 }));
         assert_eq!(second, Err(ApiError::Refused(ErrorCode::Internal)));
         reader.await.expect("the task exits when its senders are dropped");
-        assert_eq!(lock(&requester.pending).len(), 0);
+        assert_eq!(requester.pending.callers().fail_all(), 0);
     }
 
     #[tokio::test]
@@ -198,6 +168,6 @@ mod tests {
         let result = requester
             .request(channel(), ChannelOptions::default(), RequestKind::Read(Query::Presence))
             .await;
-        assert_eq!((result, lock(&requester.pending).len()), (Err(ApiError::Busy), 0));
+        assert_eq!((result, requester.pending.callers().fail_all()), (Err(ApiError::Busy), 0));
     }
 }

@@ -1,6 +1,6 @@
 //! Helpers for all crates that do I/O: supervised [`tasks`], the [`memory`] budget, the [`log`], [`mod@metrics`], token
-//! buckets for a [`rate_limit`], and bounded readers of [`files`] and of a [`request_body`]. Nothing here knows a
-//! client protocol or the state machines.
+//! buckets for a [`rate_limit`], the table of [`pending_calls`], and bounded readers of [`files`] and of a
+//! [`request_body`]. Nothing here knows a client protocol or the state machines.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -13,6 +13,7 @@ pub mod log;
 pub mod memory;
 pub mod metrics;
 pub mod nonblocking_writer;
+pub mod pending_calls;
 pub mod rate_limit;
 pub mod request_body;
 pub mod root_cas;

@@ -125,8 +125,8 @@ async fn request(
     to: Incarnation,
     envelope: impl FnOnce(u64) -> Envelope,
 ) -> Option<bool> {
-    let response = event_loop.borrow_mut().rpc.request(to, envelope);
-    timeout(RESPONSE_TIMEOUT, response).await.ok()?.ok()
+    let response = event_loop.borrow().rpc.request(to, envelope);
+    timeout(RESPONSE_TIMEOUT, response).await.ok()?
 }
 
 /// Detects dead nodes, and sends workers `onClose` for their clients.
