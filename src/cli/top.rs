@@ -23,14 +23,14 @@ use orbweb_config::ProcessEnv;
 
 mod screen;
 
-use screen::Screen;
+use screen::{Screen, Size};
 
 /// The minimum refresh interval.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The rows and columns for `--once`.
-const ONCE_SIZE: (usize, usize) = (usize::MAX, 100);
+const ONCE_SIZE: Size = Size { rows: usize::MAX, columns: 100 };
 /// The rows and columns of a terminal that doesn't report its size.
-const DEFAULT_TERMINAL_SIZE: (usize, usize) = (40, 100);
+const DEFAULT_TERMINAL_SIZE: Size = Size { rows: 40, columns: 100 };
 
 #[derive(Args, Debug)]
 pub(super) struct TopFlags {
@@ -145,11 +145,11 @@ async fn watch(client: Arc<ApiClient>, mut sort: Column, interval: Duration) -> 
     let mut last_error = None;
     loop {
         sort.sort(&mut overview.nodes);
-        let (rows, columns) = terminal_size();
-        let mut lines = screen::render(&overview, (rows - 1, columns));
+        let Size { rows, columns } = terminal_size();
+        let mut lines = screen::render(&overview, Size { rows: rows - 1, columns });
         let hint = format!("{}  ·  q: quit  ·  s: sorted by {}", client.url(), sort.label());
         lines.insert(0, last_error.take().unwrap_or(hint));
-        screen.show(&lines, (rows, columns))?;
+        screen.show(&lines, Size { rows, columns })?;
         let next = Instant::now() + interval.max(REFRESH_INTERVAL_MIN);
         tokio::select! {
             key = timeout_at(next, keys.next()) => match key {
@@ -175,13 +175,13 @@ async fn fetch(client: &Arc<ApiClient>) -> anyhow::Result<Overview> {
     spawn_blocking(move || Overview::fetch(&client)).await?
 }
 
-/// Returns the rows and columns of the terminal.
-fn terminal_size() -> (usize, usize) {
+fn terminal_size() -> Size {
     let window_size = tcgetwinsize(io::stdout())
         .ok()
         .filter(|window_size| window_size.ws_row > 0 && window_size.ws_col > 0);
-    window_size.map_or(DEFAULT_TERMINAL_SIZE, |window_size| {
-        (window_size.ws_row.into(), window_size.ws_col.into())
+    window_size.map_or(DEFAULT_TERMINAL_SIZE, |window_size| Size {
+        rows: window_size.ws_row.into(),
+        columns: window_size.ws_col.into(),
     })
 }
 

@@ -34,7 +34,7 @@ pub(in crate::cli) fn check(config: &Config) -> Result<Vec<String>, ConfigError>
 
 fn check_link_tls(config: &Config) -> Result<Option<String>, Problem> {
     let tls = &config.tls;
-    let read = [("tls.ca", &tls.ca), ("tls.cert", &tls.cert), ("tls.key", &tls.key)].map(read);
+    let read = [read("tls.ca", &tls.ca), read("tls.cert", &tls.cert), read("tls.key", &tls.key)];
     let [Some(ca), Some(cert), Some(key)] = collect_files(read)? else { return Ok(None) };
     let rejection = OperatorPem { ca, cert, key }.check(&config.name, wall_time());
     let rejection = rejection.map_err(|error| tls_problem(error, config))?;
@@ -43,7 +43,7 @@ fn check_link_tls(config: &Config) -> Result<Option<String>, Problem> {
 
 fn check_client_tls(config: &Config) -> Result<Option<String>, Problem> {
     let tls = &config.client.tls;
-    let read = [("client.tls.cert", &tls.cert), ("client.tls.key", &tls.key)].map(read);
+    let read = [read("client.tls.cert", &tls.cert), read("client.tls.key", &tls.key)];
     let [Some(cert), Some(key)] = collect_files(read)? else { return Ok(None) };
     let problem = Validity::check_dates(&cert, wall_time());
     Certificate::new(Pem { cert, key }, wall_time).map_err(|error| match error {
@@ -72,7 +72,7 @@ fn check_outbox(config: &Config) -> Result<Option<String>, Problem> {
 
 /// Reads the file that a setting references. Returns `None` if the setting is unset or the file is a pipe. A pipe can
 /// be read only once, so it is left for the node.
-fn read((key, path): (&'static str, &Option<PathBuf>)) -> Result<Option<Vec<u8>>, Problem> {
+fn read(key: &'static str, path: &Option<PathBuf>) -> Result<Option<Vec<u8>>, Problem> {
     let Some(file) = path else { return Ok(None) };
     let read = || match metadata(file)? {
         file_info if !file_info.is_file() => Ok(None),

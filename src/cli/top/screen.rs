@@ -18,6 +18,13 @@ const SIDE_BY_SIDE_COLUMNS_MIN: usize = 80;
 /// blank lines between them.
 const RESERVED_LINES: usize = 14;
 
+/// The size of a terminal, or of a list on it, in characters.
+#[derive(Clone, Copy)]
+pub(super) struct Size {
+    pub(super) rows: usize,
+    pub(super) columns: usize,
+}
+
 /// The terminal's alternate screen. The previous contents are restored on drop.
 pub(super) struct Screen<'a>(&'a mut dyn Write);
 
@@ -31,7 +38,7 @@ impl<'a> Screen<'a> {
     pub(super) fn show(
         &mut self,
         lines: &[String],
-        (rows, columns): (usize, usize),
+        Size { rows, columns }: Size,
     ) -> io::Result<()> {
         let mut frame = "\x1b[H".to_owned();
         for (index, line) in lines.iter().take(rows).enumerate() {
@@ -53,7 +60,7 @@ impl Drop for Screen<'_> {
 }
 
 /// Renders the lines for a terminal of this size: the summary, the nodes, the latest events, and the lists that fit.
-pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Vec<String> {
+pub(super) fn render(overview: &Overview, Size { rows, columns }: Size) -> Vec<String> {
     let top = &overview.top;
     let mut lines = wrapped(&summary(&overview.nodes), columns);
     lines.push(String::new());
@@ -68,9 +75,9 @@ pub(super) fn render(overview: &Overview, (rows, columns): (usize, usize)) -> Ve
     let rows_max = available_rows.clamp(ROWS_MIN, ROWS_MAX);
     let events = overview.events.iter().map(|it| [it.text.clone(), format_age(it.time_ms)]);
     lines.push(String::new());
-    lines.extend(titled_list(["EVENTS", "AGO"], events, (rows_max, columns)));
+    lines.extend(titled_list(["EVENTS", "AGO"], events, Size { rows: rows_max, columns }));
     let width = if is_wide { columns / 2 - 1 } else { columns };
-    for (left, right) in lists(top, (rows_max, width)) {
+    for (left, right) in lists(top, Size { rows: rows_max, columns: width }) {
         if lines.len() + ROWS_MIN > rows {
             break;
         }
@@ -98,7 +105,7 @@ fn summary(nodes: &[NodeReport]) -> String {
 }
 
 /// Returns the top-N lists in pairs, the most useful first.
-fn lists(top: &Top, list_size: (usize, usize)) -> [(Vec<String>, Vec<String>); 3] {
+fn lists(top: &Top, list_size: Size) -> [(Vec<String>, Vec<String>); 3] {
     let busiest = top.busiest.iter().map(|it| [it.channel.clone(), it.per_minute.to_string()]);
     let largest = top.rooms.iter().map(|it| [it.channel.clone(), it.clients.to_string()]);
     let slow = top.slow_clients.iter();
@@ -177,7 +184,7 @@ fn node_table(nodes: &[NodeReport], rows_max: usize) -> Vec<String> {
 fn titled_list(
     title: [&str; 2],
     rows: impl Iterator<Item = [String; 2]>,
-    (rows_max, width): (usize, usize),
+    Size { rows: rows_max, columns: width }: Size,
 ) -> Vec<String> {
     let line = |[left, right]: [String; 2]| {
         let left_width = width.saturating_sub(right.chars().count() + 2);

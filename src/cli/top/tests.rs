@@ -48,7 +48,7 @@ fn nodes_are_sorted_by_the_column_that_was_chosen() {
 #[test]
 fn everything_fits_into_wide_and_narrow_terminals() {
     for (rows, columns) in [(40, 120), (50, 60)] {
-        let lines = screen::render(&sample_overview(), (rows, columns));
+        let lines = screen::render(&sample_overview(), Size { rows, columns });
         let text = lines.join("\n");
         assert!(lines.iter().all(|line| line.chars().count() <= columns.max(90)), "{text}");
         assert!(lines.len() < rows, "{} lines: {text}", lines.len());
@@ -71,7 +71,8 @@ fn a_small_terminal_shows_the_summary_and_the_latest_events() {
     for node in &mut overview.nodes {
         (node.state, node.serving) = (NodeState::Up, ServingState::Full);
     }
-    let render_small = |overview: &Overview| screen::render(overview, (23, 80));
+    let render_small =
+        |overview: &Overview| screen::render(overview, Size { rows: 23, columns: 80 });
     let lines = render_small(&overview);
     assert_eq!(lines[0], "healthy: all nodes are serving, and all data is fully replicated");
     let text = lines.join("\n");
@@ -95,7 +96,7 @@ fn a_small_terminal_shows_the_summary_and_the_latest_events() {
 
 #[test]
 fn escape_sequences_in_names_are_sanitized() {
-    let text = screen::render(&sample_overview(), (40, 120)).join("\n");
+    let text = screen::render(&sample_overview(), Size { rows: 40, columns: 120 }).join("\n");
     assert!(text.contains("eve\\u001b[2J") && !text.contains('\x1b'), "{text}");
 }
 
@@ -103,7 +104,9 @@ fn escape_sequences_in_names_are_sanitized() {
 fn dropping_the_screen_restores_the_terminal() {
     let mut out = Vec::new();
     let mut screen = Screen::open(&mut out).expect("it opens");
-    screen.show(&["one line".to_owned(), "two".to_owned()], (1, 3)).expect("it shows");
+    screen
+        .show(&["one line".to_owned(), "two".to_owned()], Size { rows: 1, columns: 3 })
+        .expect("it shows");
     drop(screen);
     let text = String::from_utf8(out).expect("text");
     assert!(text.contains("\x1b[Hone\x1b[K\x1b[J") && text.ends_with("\x1b[?1049l"), "{text:?}");

@@ -25,7 +25,7 @@ use crate::mailbox::{
     EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver, SharedStateMachine,
 };
 pub use conditions::ClusterConditions;
-use groups::Groups;
+use groups::{Groups, WaitingRequest};
 pub use keys::{ClearError, KeyPage};
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -333,10 +333,10 @@ impl Store {
             return Err(StoreError::NotServing);
         }
         let (caller, reply) = oneshot::channel();
-        let request = (kind, caller);
+        let request = WaitingRequest { kind, caller };
         let request =
             if self.awaits_groups { self.inner.groups.defer(request)? } else { Some(request) };
-        if let Some((kind, caller)) = request {
+        if let Some(WaitingRequest { kind, caller }) = request {
             self.submit(kind, caller);
         }
         Ok(reply)

@@ -1,7 +1,7 @@
 //! Limits on concurrent incoming handshakes, and deduplication of logged refusals. A source is an IPv4 address or an
 //! IPv6 /64 network.
 use std::collections::{HashMap, VecDeque};
-use std::mem::Discriminant;
+use std::mem::{Discriminant, discriminant};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -91,7 +91,17 @@ impl Drop for Permit {
 }
 
 /// The kind of a refusal, and of the certificate error if there is one.
-pub(super) type RefusalKind = (Discriminant<Refusal>, Option<Discriminant<CertError>>);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct RefusalKind {
+    refusal: Discriminant<Refusal>,
+    cert_error: Option<Discriminant<CertError>>,
+}
+
+impl RefusalKind {
+    pub(super) fn new(refusal: &Refusal, cert_error: Option<&CertError>) -> Self {
+        Self { refusal: discriminant(refusal), cert_error: cert_error.map(discriminant) }
+    }
+}
 
 /// The refusals that were logged, so that a source that keeps retrying causes one log line a day.
 #[derive(Default)]
@@ -116,8 +126,6 @@ impl LoggedRefusals {
 
 #[cfg(test)]
 mod tests {
-    use std::mem::discriminant;
-
     use super::*;
 
     fn ip(last: u8) -> IpAddr {
@@ -163,7 +171,7 @@ mod tests {
     async fn a_refusal_is_logged_once_a_day() {
         let (log, address) = (LoggedRefusals::default(), SocketAddr::from(([10, 0, 0, 1], 0)));
         let is_new = |refusal, cert_error: Option<CertError>| {
-            log.is_new(address, (discriminant(&refusal), cert_error.as_ref().map(discriminant)))
+            log.is_new(address, RefusalKind::new(&refusal, cert_error.as_ref()))
         };
         assert!(is_new(Refusal::Secret, None) && !is_new(Refusal::Secret, None));
         assert!(is_new(Refusal::AlreadyLinked, None));

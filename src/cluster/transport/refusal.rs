@@ -1,6 +1,5 @@
 //! Handshake errors: why a connection didn't become a link, which node is notified, and whether the error is fatal for
 //! this node. Called after every failed handshake; it closes nothing itself.
-use std::mem::discriminant;
 use std::net::SocketAddr;
 
 use quinn::{ConnectionError, VarInt};
@@ -88,10 +87,10 @@ impl HandshakeError {
 
     fn kind(&self, refusal: &Refusal) -> RefusalKind {
         let cert_error = match self {
-            Self::BadCertificate { cert_error, .. } => Some(discriminant(cert_error)),
+            Self::BadCertificate { cert_error, .. } => Some(cert_error),
             _ => None,
         };
-        (discriminant(refusal), cert_error)
+        RefusalKind::new(refusal, cert_error)
     }
 
     /// Returns the refusal, whether this node refused, and the text for the log. `None` if neither node refused.

@@ -38,7 +38,11 @@ pub(super) const CONTENT: &[FieldSpec] = &[
 const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
 
 /// A message and its deduplication keys.
-pub(super) type MessageWithKeys = (Arc<Message>, PublicationKeys);
+#[derive(Clone)]
+pub(super) struct MessageWithKeys {
+    pub(super) message: Arc<Message>,
+    pub(super) keys: PublicationKeys,
+}
 
 /// The keys by which the channel's owner detects a duplicate or outdated message.
 #[derive(Debug, Clone, Default)]
@@ -107,7 +111,7 @@ impl<'a> PublishFields<'a> {
         // Clients only display this time.
         let time_ms = u64::try_from(wall_clock().as_millis()).unwrap_or(u64::MAX);
         let message = Message { data, info: None, tags: self.tags, time_ms };
-        Ok((Arc::new(message), keys))
+        Ok(MessageWithKeys { message: Arc::new(message), keys })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::concurrency::run_buffered;
-use super::content::{PublicationKeys, PublishFields};
+use super::content::{MessageWithKeys, PublicationKeys, PublishFields};
 use super::error::ApiError;
 use super::methods::users::parse_send_params;
 use super::params::Params;
@@ -75,14 +75,16 @@ impl Api {
         key: &str,
     ) -> Result<(), ApiError> {
         let skip_history = content.skip_history;
-        let (message, keys) = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let MessageWithKeys { message, keys } =
+            content.into_message(self.message_bytes_max, self.wall_clock)?;
         let futures = channels.into_iter().map(|name| {
             let (message, row_keys) = (message.clone(), keys.clone());
             async move {
                 let idempotency = Some(row_keys.idempotency.unwrap_or_else(|| Arc::from(key)));
-                let message_with_keys =
-                    (message.clone(), PublicationKeys { idempotency, ..row_keys });
-                self.publish_to(&name, skip_history, message_with_keys).await.map(drop)
+                let keys = PublicationKeys { idempotency, ..row_keys };
+                self.publish_to(&name, skip_history, MessageWithKeys { message, keys })
+                    .await
+                    .map(drop)
             }
         });
         let errors = run_buffered(futures).await.into_iter().filter_map(Result::err);

@@ -31,7 +31,7 @@ fn encode_delta(old: &[u8], new: &[u8]) -> Vec<u8> {
     let blocks = index_blocks(old);
     let (mut index, mut written) = (0, 0);
     while index + BLOCK_BYTES <= new.len() {
-        match longest_match(old, new, (written, index), &blocks) {
+        match longest_match(old, new, written, index, &blocks) {
             Some(matched) => {
                 write_insert(&mut delta, &new[written..matched.to]);
                 write_number(&mut delta, matched.len as u32);
@@ -77,7 +77,8 @@ fn index_blocks(old: &[u8]) -> HashMap<&[u8], Vec<usize>> {
 fn longest_match(
     old: &[u8],
     new: &[u8],
-    (written, index): (usize, usize),
+    written: usize,
+    index: usize,
     blocks: &HashMap<&[u8], Vec<usize>>,
 ) -> Option<Match> {
     let offsets = blocks.get(&new[index..index + BLOCK_BYTES])?;

@@ -87,13 +87,13 @@ impl<'a> Object<'a> {
 }
 
 impl Writer for Object<'_> {
-    fn string(&mut self, (name, _): Field, value: &str) {
+    fn string(&mut self, Field { name, .. }: Field, value: &str) {
         if !value.is_empty() {
             write_string(self.field(name), value);
         }
     }
 
-    fn display(&mut self, (name, _): Field, value: impl Display) {
+    fn display(&mut self, Field { name, .. }: Field, value: impl Display) {
         // Writing to a Vec can't fail.
         let written = write!(self.field(name), "\"{value}\"");
         debug_assert!(written.is_ok(), "writing to a Vec failed");
@@ -105,34 +105,39 @@ impl Writer for Object<'_> {
         }
     }
 
-    fn required_number(&mut self, (name, _): Field, value: u64) {
+    fn required_number(&mut self, Field { name, .. }: Field, value: u64) {
         // Half the work of `write!`, and each publication has two numbers.
         let written = serde_json::to_writer(self.field(name), &value);
         debug_assert!(written.is_ok(), "writing to a Vec failed");
     }
 
-    fn flag(&mut self, (name, _): Field, value: bool) {
+    fn flag(&mut self, Field { name, .. }: Field, value: bool) {
         if value {
             self.field(name).extend_from_slice(b"true");
         }
     }
 
-    fn payload(&mut self, (name, _): Field, value: &[u8]) {
+    fn payload(&mut self, Field { name, .. }: Field, value: &[u8]) {
         if !value.is_empty() {
             write_on_one_line(self.field(name), value);
         }
     }
 
-    fn delta_payload(&mut self, (name, _): Field, value: &[u8]) {
+    fn delta_payload(&mut self, Field { name, .. }: Field, value: &[u8]) {
         write_string(self.field(name), &String::from_utf8_lossy(value));
     }
 
-    fn message(&mut self, (name, _): Field, write: impl FnOnce(&mut Self)) {
+    fn message(&mut self, Field { name, .. }: Field, write: impl FnOnce(&mut Self)) {
         self.field(name);
         self.nest(write);
     }
 
-    fn messages<T>(&mut self, (name, _): Field, items: &[T], write: impl Fn(&mut Self, &T)) {
+    fn messages<T>(
+        &mut self,
+        Field { name, .. }: Field,
+        items: &[T],
+        write: impl Fn(&mut Self, &T),
+    ) {
         if !items.is_empty() {
             self.list(name, items, write);
         }

@@ -7,7 +7,7 @@ use super::Format;
 use super::json::{self, Object};
 use super::protobuf::{self, Encoder};
 use super::reply::{PublicationFields, write_publications};
-use super::writer::{Writer, client_info};
+use super::writer::{Writer, client_info, field};
 
 /// The field numbers of the results in a Protobuf reply.
 const PRESENCE: u32 = 9;
@@ -38,9 +38,9 @@ impl Format {
             }
             Self::Protobuf => {
                 for info in clients {
-                    Encoder(&mut suffix).message(("presence", 1), |entry| {
-                        entry.display(("key", 1), info.client);
-                        entry.message(("value", 2), |value| client_info(value, info));
+                    Encoder(&mut suffix).message(field("presence", 1), |entry| {
+                        entry.display(field("key", 1), info.client);
+                        entry.message(field("value", 2), |value| client_info(value, info));
                     });
                 }
             }
@@ -95,11 +95,11 @@ fn begin_json_reply(frame: &mut Vec<u8>, id: u32) -> Object<'_> {
         frame.push(b'\n');
     }
     let mut reply = Object::open(frame);
-    reply.number(("id", 1), u64::from(id));
+    reply.number(field("id", 1), u64::from(id));
     reply
 }
 
 fn write_latest_position<W: Writer>(writer: &mut W, position: Position) {
-    writer.display(("epoch", 2), position.epoch);
-    writer.number(("offset", 3), position.offset);
+    writer.display(field("epoch", 2), position.epoch);
+    writer.number(field("offset", 3), position.offset);
 }

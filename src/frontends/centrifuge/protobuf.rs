@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use orbweb_protocol::payload;
 
-use super::writer::{Field, Writer};
+use super::writer::{Field, Writer, field};
 
 mod commands;
 mod wire;
@@ -29,7 +29,7 @@ pub(super) fn write_reply_prefix(
     suffix_len: usize,
 ) {
     let mut reply = Vec::with_capacity(32 + first_fields.len());
-    Encoder(&mut reply).number(("id", 1), u64::from(id));
+    Encoder(&mut reply).number(field("id", 1), u64::from(id));
     write_tag(&mut reply, result, LENGTH_DELIMITED);
     write_varint(&mut reply, (first_fields.len() + suffix_len) as u64);
     reply.extend_from_slice(first_fields);
@@ -41,7 +41,7 @@ pub(super) fn write_reply_prefix(
 pub(super) struct Encoder<'a>(pub(super) &'a mut Vec<u8>);
 
 impl Encoder<'_> {
-    fn length_delimited(&mut self, (_, number): Field, write: impl FnOnce(&mut Vec<u8>)) {
+    fn length_delimited(&mut self, Field { number, .. }: Field, write: impl FnOnce(&mut Vec<u8>)) {
         write_tag(self.0, number, LENGTH_DELIMITED);
         length_prefixed(self.0, write);
     }
@@ -64,7 +64,7 @@ impl Writer for Encoder<'_> {
 
     fn number(&mut self, field: Field, value: u64) {
         if value != 0 {
-            write_tag(self.0, field.1, VARINT);
+            write_tag(self.0, field.number, VARINT);
             write_varint(self.0, value);
         }
     }
@@ -88,7 +88,7 @@ impl Writer for Encoder<'_> {
     }
 
     fn message(&mut self, field: Field, write: impl FnOnce(&mut Self)) {
-        write_tag(self.0, field.1, LENGTH_DELIMITED);
+        write_tag(self.0, field.number, LENGTH_DELIMITED);
         let start = self.0.len();
         write(self);
         insert_length(self.0, start);
@@ -102,27 +102,27 @@ impl Writer for Encoder<'_> {
 
     fn message_map<'n, T>(
         &mut self,
-        field: Field,
+        map_field: Field,
         entries: impl ExactSizeIterator<Item = (&'n str, T)>,
         write: impl Fn(&mut Self, T),
     ) {
         for (name, entry) in entries {
-            self.message(field, |pair| {
-                pair.string(("key", 1), name);
-                pair.message(("value", 2), |message| write(message, entry));
+            self.message(map_field, |pair| {
+                pair.string(field("key", 1), name);
+                pair.message(field("value", 2), |message| write(message, entry));
             });
         }
     }
 
     fn string_map<'n>(
         &mut self,
-        field: Field,
+        map_field: Field,
         entries: impl ExactSizeIterator<Item = (&'n String, &'n String)>,
     ) {
         for (name, value) in entries {
-            self.message(field, |pair| {
-                pair.string(("key", 1), name);
-                pair.string(("value", 2), value);
+            self.message(map_field, |pair| {
+                pair.string(field("key", 1), name);
+                pair.string(field("value", 2), value);
             });
         }
     }

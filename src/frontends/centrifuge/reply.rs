@@ -6,7 +6,7 @@ use orbweb_protocol::ids::{ClientId, Position, StreamEpoch};
 use orbweb_protocol::message::{ClientInfo, Message, Publication};
 
 use super::delta::compute_delta;
-use super::writer::{Writer, client_info};
+use super::writer::{Writer, client_info, field};
 use super::{json, protobuf};
 
 /// The format of a client's frames.
@@ -244,36 +244,40 @@ impl<'a> From<&'a Publication> for PublicationFields<'a> {
 
 impl ClientReply<'_> {
     fn write<W: Writer>(&self, id: u32, writer: &mut W) {
-        writer.number(("id", 1), u64::from(id));
+        writer.number(field("id", 1), u64::from(id));
         match self {
             Self::Error(code) => write_error(writer, *code, ""),
             Self::Refused { code, reason } => write_error(writer, *code, reason),
             Self::BackendError { code, message, temporary } => {
                 write_error_fields(writer, *code, message, *temporary);
             }
-            Self::Connect(result) => writer.message(("connect", 5), |writer| result.write(writer)),
-            Self::Subscribe(result) => {
-                writer.message(("subscribe", 6), |writer| result.write(writer))
+            Self::Connect(result) => {
+                writer.message(field("connect", 5), |writer| result.write(writer))
             }
-            Self::Unsubscribe => writer.message(("unsubscribe", 7), |_| {}),
-            Self::Publish => writer.message(("publish", 8), |_| {}),
+            Self::Subscribe(result) => {
+                writer.message(field("subscribe", 6), |writer| result.write(writer))
+            }
+            Self::Unsubscribe => writer.message(field("unsubscribe", 7), |_| {}),
+            Self::Publish => writer.message(field("publish", 8), |_| {}),
             Self::PresenceStats { clients, users } => {
-                writer.message(("presence_stats", 10), |writer| {
-                    writer.required_number(("num_clients", 1), *clients);
-                    writer.required_number(("num_users", 2), *users);
+                writer.message(field("presence_stats", 10), |writer| {
+                    writer.required_number(field("num_clients", 1), *clients);
+                    writer.required_number(field("num_users", 2), *users);
                 })
             }
-            Self::Ping => writer.message(("ping", 12), |_| {}),
+            Self::Ping => writer.message(field("ping", 12), |_| {}),
             Self::Rpc(data) => {
-                writer.message(("rpc", 13), |writer| writer.payload(("data", 1), data))
+                writer.message(field("rpc", 13), |writer| writer.payload(field("data", 1), data))
             }
-            Self::Refresh { client, version, ttl } => writer.message(("refresh", 14), |writer| {
-                writer.display(("client", 1), client);
-                writer.string(("version", 2), version);
-                write_ttl(writer, *ttl, [3, 4]);
-            }),
+            Self::Refresh { client, version, ttl } => {
+                writer.message(field("refresh", 14), |writer| {
+                    writer.display(field("client", 1), client);
+                    writer.string(field("version", 2), version);
+                    write_ttl(writer, *ttl, [3, 4]);
+                })
+            }
             Self::SubRefresh { ttl } => {
-                writer.message(("sub_refresh", 15), |writer| write_ttl(writer, *ttl, [1, 2]));
+                writer.message(field("sub_refresh", 15), |writer| write_ttl(writer, *ttl, [1, 2]));
             }
         }
     }
@@ -292,30 +296,30 @@ fn write_error<W: Writer>(writer: &mut W, code: ErrorCode, reason: &str) {
 }
 
 fn write_error_fields<W: Writer>(writer: &mut W, code: u32, message: &str, temporary: bool) {
-    writer.message(("error", 2), |writer| {
-        writer.number(("code", 1), u64::from(code));
+    writer.message(field("error", 2), |writer| {
+        writer.number(field("code", 1), u64::from(code));
         // Applications read this field, so JSON includes it even if the backend sent none.
         match message {
-            "" => writer.display(("message", 2), ""),
-            message => writer.string(("message", 2), message),
+            "" => writer.display(field("message", 2), ""),
+            message => writer.string(field("message", 2), message),
         }
-        writer.flag(("temporary", 3), temporary);
+        writer.flag(field("temporary", 3), temporary);
     });
 }
 
 impl ConnectResult<'_> {
     fn write<W: Writer>(&self, writer: &mut W) {
-        writer.display(("client", 1), self.client);
-        writer.string(("version", 2), self.version);
+        writer.display(field("client", 1), self.client);
+        writer.string(field("version", 2), self.version);
         write_ttl(writer, self.ttl, [3, 4]);
-        writer.payload(("data", 5), self.data);
+        writer.payload(field("data", 5), self.data);
         let subs = self.subs.iter().map(|(channel, result)| (*channel, result));
-        writer.message_map(("subs", 6), subs, |writer, result| result.write(writer));
-        writer.number(("ping", 7), self.ping);
-        writer.flag(("pong", 8), self.pong);
-        writer.display(("session", 9), self.session);
-        writer.string(("node", 10), self.node);
-        writer.number(("time", 11), self.time_ms);
+        writer.message_map(field("subs", 6), subs, |writer, result| result.write(writer));
+        writer.number(field("ping", 7), self.ping);
+        writer.flag(field("pong", 8), self.pong);
+        writer.display(field("session", 9), self.session);
+        writer.string(field("node", 10), self.node);
+        writer.number(field("time", 11), self.time_ms);
     }
 }
 
@@ -326,10 +330,10 @@ impl SubscribeResult<'_> {
             true => write_deltas(writer, 7, self.publications),
             false => write_publications(writer, 7, self.publications),
         }
-        writer.flag(("recovered", 8), self.recovered);
-        writer.flag(("was_recovering", 12), self.was_recovering);
-        writer.flag(("delta", 13), self.delta);
-        writer.payload(("data", 11), self.data);
+        writer.flag(field("recovered", 8), self.recovered);
+        writer.flag(field("was_recovering", 12), self.was_recovering);
+        writer.flag(field("delta", 13), self.delta);
+        writer.payload(field("data", 11), self.data);
         write_ttl(writer, self.ttl, [1, 2]);
     }
 }
@@ -338,76 +342,78 @@ impl SubscribeResult<'_> {
 fn write_position<W: Writer>(writer: &mut W, position: Option<Position>, numbers: [u32; 4]) {
     let Some(position) = position else { return };
     let [recoverable, positioned, epoch, offset] = numbers;
-    writer.flag(("recoverable", recoverable), true);
-    writer.flag(("positioned", positioned), true);
-    writer.display(("epoch", epoch), position.epoch);
-    writer.number(("offset", offset), position.offset);
+    writer.flag(field("recoverable", recoverable), true);
+    writer.flag(field("positioned", positioned), true);
+    writer.display(field("epoch", epoch), position.epoch);
+    writer.number(field("offset", offset), position.offset);
 }
 
 impl Push<'_> {
     fn write<W: Writer>(&self, writer: &mut W) {
-        writer.message(("push", 4), |writer| match self {
+        writer.message(field("push", 4), |writer| match self {
             Self::Publication { channel, publication } => {
-                writer.string(("channel", 2), channel);
-                writer.message(("pub", 4), |writer| publication.write(writer));
+                writer.string(field("channel", 2), channel);
+                writer.message(field("pub", 4), |writer| publication.write(writer));
             }
             Self::Join { channel, info } => {
-                writer.string(("channel", 2), channel);
-                writer.message(("join", 5), |writer| write_info(writer, 1, info));
+                writer.string(field("channel", 2), channel);
+                writer.message(field("join", 5), |writer| write_info(writer, 1, info));
             }
             Self::Leave { channel, info } => {
-                writer.string(("channel", 2), channel);
-                writer.message(("leave", 6), |writer| write_info(writer, 1, info));
+                writer.string(field("channel", 2), channel);
+                writer.message(field("leave", 6), |writer| write_info(writer, 1, info));
             }
             Self::Unsubscribe { channel, reason } => {
-                writer.string(("channel", 2), channel);
-                writer.message(("unsubscribe", 7), |writer| {
-                    writer.number(("code", 2), u64::from(reason.code()));
-                    writer.string(("reason", 3), reason.reason());
+                writer.string(field("channel", 2), channel);
+                writer.message(field("unsubscribe", 7), |writer| {
+                    writer.number(field("code", 2), u64::from(reason.code()));
+                    writer.string(field("reason", 3), reason.reason());
                 });
             }
             Self::Refused { channel, code, reason } => {
-                writer.string(("channel", 2), channel);
-                writer.message(("unsubscribe", 7), |writer| {
-                    writer.number(("code", 2), u64::from(UnsubscribeCode::Server.code()));
-                    writer.string(("reason", 3), &error_message(*code, reason));
+                writer.string(field("channel", 2), channel);
+                writer.message(field("unsubscribe", 7), |writer| {
+                    writer.number(field("code", 2), u64::from(UnsubscribeCode::Server.code()));
+                    writer.string(field("reason", 3), &error_message(*code, reason));
                 });
             }
             Self::Subscribe { channel, result } => {
-                writer.string(("channel", 2), channel);
-                writer.message(("subscribe", 9), |writer| {
+                writer.string(field("channel", 2), channel);
+                writer.message(field("subscribe", 9), |writer| {
                     write_position(writer, result.position, [1, 6, 4, 5]);
-                    writer.payload(("data", 7), result.data);
+                    writer.payload(field("data", 7), result.data);
                 });
             }
-            Self::Disconnect { code, reason } => writer.message(("disconnect", 11), |writer| {
-                writer.number(("code", 1), u64::from(*code));
-                writer.string(("reason", 2), reason);
-            }),
+            Self::Disconnect { code, reason } => {
+                writer.message(field("disconnect", 11), |writer| {
+                    writer.number(field("code", 1), u64::from(*code));
+                    writer.string(field("reason", 2), reason);
+                })
+            }
         });
     }
 }
 
 fn write_info<W: Writer>(writer: &mut W, number: u32, info: &ClientInfo) {
-    writer.message(("info", number), |writer| client_info(writer, info));
+    writer.message(field("info", number), |writer| client_info(writer, info));
 }
 
 impl PublicationFields<'_> {
     pub(super) fn write<W: Writer>(&self, writer: &mut W) {
         match self.content {
-            Content::Full => writer.payload(("data", 4), &self.message.data),
-            Content::DeltaBase => writer.delta_payload(("data", 4), &self.message.data),
-            Content::Delta(delta) => writer.delta_payload(("data", 4), delta),
+            Content::Full => writer.payload(field("data", 4), &self.message.data),
+            Content::DeltaBase => writer.delta_payload(field("data", 4), &self.message.data),
+            Content::Delta(delta) => writer.delta_payload(field("data", 4), delta),
         }
         if let Some(info) = &self.message.info {
             write_info(writer, 5, info);
         }
-        writer.number(("offset", 6), self.offset);
-        writer.string_map(("tags", 7), self.message.tags.iter());
-        writer.flag(("delta", 8), matches!(self.content, Content::Delta(_)));
-        writer.number(("time", 9), self.message.time_ms);
+        writer.number(field("offset", 6), self.offset);
+        writer.string_map(field("tags", 7), self.message.tags.iter());
+        writer.flag(field("delta", 8), matches!(self.content, Content::Delta(_)));
+        writer.number(field("time", 9), self.message.time_ms);
         if let Some(epoch) = self.epoch {
-            writer.display(("epoch", 14), epoch);
+            writer.display(field("epoch", 14), epoch);
         }
     }
 }
@@ -417,7 +423,7 @@ pub(super) fn write_publications<W: Writer>(
     number: u32,
     publications: &[Publication],
 ) {
-    writer.messages(("publications", number), publications, |writer, publication| {
+    writer.messages(field("publications", number), publications, |writer, publication| {
         PublicationFields::from(publication).write(writer);
     });
 }
@@ -429,7 +435,7 @@ fn write_deltas<W: Writer>(writer: &mut W, number: u32, publications: &[Publicat
         compute_delta(old, new)
     });
     let deltas: Vec<_> = std::iter::once(None).chain(deltas).zip(publications).collect();
-    writer.messages(("publications", number), &deltas, |writer, (delta, publication)| {
+    writer.messages(field("publications", number), &deltas, |writer, (delta, publication)| {
         let content = delta.as_deref().map_or(Content::DeltaBase, Content::Delta);
         PublicationFields { content, ..PublicationFields::from(*publication) }.write(writer);
     });
@@ -437,6 +443,6 @@ fn write_deltas<W: Writer>(writer: &mut W, number: u32, publications: &[Publicat
 
 /// `numbers` are the field numbers of `expires` and `ttl`, which differ between messages.
 fn write_ttl<W: Writer>(writer: &mut W, ttl: Option<u64>, numbers: [u32; 2]) {
-    writer.flag(("expires", numbers[0]), ttl.is_some());
-    writer.number(("ttl", numbers[1]), ttl.unwrap_or(0));
+    writer.flag(field("expires", numbers[0]), ttl.is_some());
+    writer.number(field("ttl", numbers[1]), ttl.unwrap_or(0));
 }

@@ -5,7 +5,15 @@ use std::fmt::Display;
 use orbweb_protocol::message::ClientInfo;
 
 /// A field: its name in JSON and its number in Protobuf.
-pub(super) type Field = (&'static str, u32);
+#[derive(Clone, Copy)]
+pub(super) struct Field {
+    pub(super) name: &'static str,
+    pub(super) number: u32,
+}
+
+pub(super) const fn field(name: &'static str, number: u32) -> Field {
+    Field { name, number }
+}
 
 /// A message being written.
 pub(super) trait Writer {
@@ -52,8 +60,8 @@ pub(super) trait Writer {
 
 /// Writes the fields of a client in presence, join, leave and publications.
 pub(super) fn client_info(writer: &mut impl Writer, info: &ClientInfo) {
-    writer.string(("user", 1), &info.user);
-    writer.display(("client", 2), info.client);
-    writer.payload(("conn_info", 3), &info.conn_info);
-    writer.payload(("chan_info", 4), &info.chan_info);
+    writer.string(field("user", 1), &info.user);
+    writer.display(field("client", 2), info.client);
+    writer.payload(field("conn_info", 3), &info.conn_info);
+    writer.payload(field("chan_info", 4), &info.chan_info);
 }

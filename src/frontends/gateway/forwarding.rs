@@ -51,7 +51,8 @@ pub(super) struct EmulationAddress {
 
 impl EmulationAddress {
     pub(super) fn new(
-        (name, incarnation): (&NodeName, Incarnation),
+        name: &NodeName,
+        incarnation: Incarnation,
         client: ClientId,
         session: ClientId,
     ) -> Self {
@@ -75,7 +76,7 @@ mod tests {
     fn an_address_round_trips() {
         let (incarnation, client, session) = (Incarnation(7), ClientId(8), ClientId(9));
         let name = "eu.n-1".parse().expect("a name");
-        let address = EmulationAddress::new((&name, incarnation), client, session);
+        let address = EmulationAddress::new(&name, incarnation, client, session);
         assert_eq!(parse_node(&address.node), Some((incarnation, client)));
         assert!(address.node.starts_with("eu.n-1:"));
         for other in ["", "n1", "n1:7:8", &address.node[..60]] {

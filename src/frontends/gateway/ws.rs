@@ -234,14 +234,20 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
                 message.count += 1;
                 if header.fin {
                     let Fragments { text, compressed, bytes, .. } = *message;
-                    return self.emit_message((text, compressed), &bytes, on_message);
+                    return self.emit_message(
+                        MessageFlags { text, compressed },
+                        &bytes,
+                        on_message,
+                    );
                 }
                 self.fragments = Some(message);
                 Ok(Flow::Continue)
             }
-            opcode if header.fin => {
-                self.emit_message((opcode == TEXT, header.compressed), payload, on_message)
-            }
+            opcode if header.fin => self.emit_message(
+                MessageFlags { text: opcode == TEXT, compressed: header.compressed },
+                payload,
+                on_message,
+            ),
             opcode => {
                 let (text, compressed) = (opcode == TEXT, header.compressed);
                 let message = Fragments { text, compressed, count: 1, bytes: payload.to_vec() };
@@ -253,7 +259,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
 
     fn emit_message(
         &mut self,
-        (text, compressed): (bool, bool),
+        MessageFlags { text, compressed }: MessageFlags,
         payload: &[u8],
         on_message: &mut impl FnMut(Incoming<'_>) -> Flow,
     ) -> Result<Flow, WsError> {
@@ -267,6 +273,12 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
         }
         emit(text, &decompressed, on_message)
     }
+}
+
+/// What the first frame of a message says about its payload.
+struct MessageFlags {
+    text: bool,
+    compressed: bool,
 }
 
 fn emit(

@@ -64,7 +64,11 @@ pub struct BridgeContext {
 }
 
 /// A channel, and a client that is to be subscribed to it or unsubscribed from it.
-type Subscription = (Channel, u32);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Subscription {
+    channel: Channel,
+    client: u32,
+}
 
 /// Mirrors the users and groups of local clients as channel subscriptions, and publishes messages from PHP.
 pub(super) struct Bridge {
@@ -166,7 +170,7 @@ impl Bridge {
     fn set_subscribed(&mut self, channel: Option<Channel>, client: u32, added: bool) {
         // The name isn't a valid channel name. Publishing to it reports an error.
         let Some(channel) = channel else { return };
-        let subscription = (channel.clone(), client);
+        let subscription = Subscription { channel: channel.clone(), client };
         if added {
             // The state machines may still have an earlier subscription whose removal wasn't sent yet.
             let synced = self.dirty.contains(&subscription);
@@ -196,7 +200,7 @@ impl Bridge {
         if members_visible {
             let channels = directory.groups(client).filter_map(|group| self.group_channel(group));
             let subscriptions: Vec<Subscription> =
-                channels.map(|channel| (channel, client)).collect();
+                channels.map(|channel| Subscription { channel, client }).collect();
             self.dirty.extend(subscriptions);
         }
     }
@@ -220,7 +224,7 @@ impl Bridge {
         subscription: &Subscription,
         directory: &Directory,
     ) -> Result<(), Busy> {
-        let (channel, client) = (&subscription.0, subscription.1);
+        let (channel, client) = (&subscription.channel, subscription.client);
         let is_subscribed =
             self.subscriptions.get(channel).is_some_and(|it| it.contains_key(&client));
         if !is_subscribed {
@@ -301,7 +305,7 @@ impl Bridge {
     pub(super) fn retry_rejected(&mut self, directory: &Directory) {
         // The state machines already know of the clients that have left in the meantime.
         let rejected = std::mem::take(&mut self.rejected).into_iter();
-        self.dirty.extend(rejected.filter(|(channel, client)| {
+        self.dirty.extend(rejected.filter(|Subscription { channel, client }| {
             self.subscriptions.get(channel).is_some_and(|clients| clients.contains_key(client))
         }));
         self.flush(directory);
@@ -314,8 +318,11 @@ impl Bridge {
 
     /// Resubscribes after the state machines have dropped all subscriptions to a channel whose stream was lost.
     pub(super) fn resubscribe(&mut self, channel: &Channel) {
-        self.dirty
-            .extend(self.subscribers(channel).into_iter().map(|client| (channel.clone(), client)));
+        self.dirty.extend(
+            self.subscribers(channel)
+                .into_iter()
+                .map(|client| Subscription { channel: channel.clone(), client }),
+        );
     }
 
     /// Resubscribes to all channels after the mailbox has overflowed, which loses messages from the state machines.
@@ -326,7 +333,7 @@ impl Bridge {
         self.in_flight.clear();
         let subscriptions = self.subscriptions.iter();
         self.dirty.extend(subscriptions.flat_map(|(channel, clients)| {
-            clients.keys().map(|client| (channel.clone(), *client))
+            clients.keys().map(|&client| Subscription { channel: channel.clone(), client })
         }));
     }
 }

@@ -26,7 +26,8 @@ impl ConnectHookCall {
     /// Calls the hook for the client with this ID at this node; `None` if no hook is configured.
     pub(super) fn start(
         admission: &AdmissionControl,
-        (node, id): (SocketAddrV4, u32),
+        node: SocketAddrV4,
+        id: u32,
         Handshake { headers, from, request_data, .. }: &Handshake,
     ) -> Option<Result<Self, AdmissionError>> {
         let (backend, headers) = admission.connect_hook(from.ip(), headers)?;

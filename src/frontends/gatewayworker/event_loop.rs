@@ -118,7 +118,8 @@ impl EventLoop {
         admission: AdmissionControl,
         memory: MemoryBudget,
         bridge: Option<Bridge>,
-        (local_node, transport): (Incarnation, Arc<dyn NodeTransport>),
+        local_node: Incarnation,
+        transport: Arc<dyn NodeTransport>,
     ) -> EventLoopRef {
         let mut directory = Directory::default();
         if bridge.is_some() {

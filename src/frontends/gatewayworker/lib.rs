@@ -163,12 +163,7 @@ impl GatewayWorker {
             };
             let _sent = started_tx.send(result);
             if let Some((runtime, listeners)) = started {
-                runtime.block_on(serve(
-                    settings,
-                    listeners,
-                    dependencies,
-                    (command_rx, envelope_rx),
-                ));
+                runtime.block_on(serve(settings, listeners, dependencies, command_rx, envelope_rx));
             }
         })?;
         started
@@ -233,10 +228,8 @@ async fn serve(
         mut direct_links,
         bridge_context,
     }: Dependencies,
-    (mut commands, mut envelope_rx): (
-        mpsc::Receiver<ThreadCommand>,
-        mpsc::Receiver<(Incarnation, Bytes)>,
-    ),
+    mut commands: mpsc::Receiver<ThreadCommand>,
+    mut envelope_rx: mpsc::Receiver<(Incarnation, Bytes)>,
 ) {
     let ping_check_interval = settings.pings.check_interval();
     for register in &settings.registers {
@@ -248,7 +241,7 @@ async fn serve(
         .unzip();
     let addresses = GatewayAddresses::new(settings.node_address, gateways);
     let event_loop =
-        EventLoop::new(settings, addresses, admission, memory, bridge, (local_node, transport));
+        EventLoop::new(settings, addresses, admission, memory, bridge, local_node, transport);
     let spawn_periodic = |name, period, work| {
         tasks::local::spawn_critical(
             name,

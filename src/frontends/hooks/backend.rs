@@ -93,7 +93,9 @@ impl Backend {
         let agent = concat!("orbweb/", env!("CARGO_PKG_VERSION"));
         let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(agent));
-        headers.extend(hook.static_headers.iter().filter_map(static_header));
+        headers.extend(
+            hook.static_headers.iter().filter_map(|(name, value)| static_header(name, value)),
+        );
         Self {
             hook: hook.clone(),
             headers,
@@ -289,7 +291,7 @@ impl Backend {
     }
 }
 
-fn static_header((name, value): (&String, &SecretString)) -> Option<(HeaderName, HeaderValue)> {
+fn static_header(name: &str, value: &SecretString) -> Option<(HeaderName, HeaderValue)> {
     let mut value = HeaderValue::from_str(value.expose()).ok()?;
     value.set_sensitive(true);
     Some((HeaderName::from_bytes(name.as_bytes()).ok()?, value))

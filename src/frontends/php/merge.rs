@@ -17,9 +17,6 @@ pub fn merge(base: &[u8], new: &[u8]) -> Result<Vec<u8>, ParseError> {
     merged.ok_or(ParseError { offset: output.len() }).map(|()| output)
 }
 
-/// A value to copy: the position of its graph in `graphs` (0 = base, 1 = new), and its location there.
-type Source = (usize, ValueRef);
-
 struct Merger<'a> {
     graphs: &'a [Graph<'a>; 2],
     writer: PhpWriter,
@@ -35,11 +32,11 @@ impl Merger<'_> {
         let [graph, newer] = self.graphs;
         let (Some((old, before)), Some((index, after))) = (graph.array(base), newer.array(new))
         else {
-            return self.copy((1, new), depth);
+            return self.copy(1, new, depth);
         };
         // An array with several references to it is merged only once.
         if self.written.contains_key(&(0, old)) || self.written.contains_key(&(1, index)) {
-            return self.copy((1, new), depth);
+            return self.copy(1, new, depth);
         }
         self.count += 1;
         self.written.insert((0, old), self.count);
@@ -53,16 +50,16 @@ impl Merger<'_> {
             self.key(*key);
             match (existing.get(key), replaced.get(key)) {
                 (Some(old), Some(new)) => self.merge(*old, *new, depth + 1),
-                (None, _) => self.copy((1, *value_ref), depth + 1),
-                (_, None) => self.copy((0, *value_ref), depth + 1),
+                (None, _) => self.copy(1, *value_ref, depth + 1),
+                (_, None) => self.copy(0, *value_ref, depth + 1),
             }?;
         }
         self.writer.end();
         Some(())
     }
 
-    /// Copies a value from one of the graphs.
-    fn copy(&mut self, (graph, value_ref): Source, depth: usize) -> Option<()> {
+    /// Copies a value from one of the `graphs`: 0 = base, 1 = new.
+    fn copy(&mut self, graph: usize, value_ref: ValueRef, depth: usize) -> Option<()> {
         let (index, kind) = match value_ref {
             ValueRef::Inline(index) => match self.graphs[graph].value(index) {
                 GraphValue::ObjectRef(target) => (*target, ReferenceKind::Object),
@@ -86,7 +83,7 @@ impl Merger<'_> {
                 self.begin(*class, entries.len(), depth)?;
                 for (key, value_ref) in entries {
                     self.key(*key);
-                    self.copy((graph, *value_ref), depth + 1)?;
+                    self.copy(graph, *value_ref, depth + 1)?;
                 }
                 self.writer.end();
             }

@@ -92,7 +92,7 @@ async fn clients_subscribe_and_get_events() {
         assert_eq!(next_event(&mut client).await.0, "pusher:pong");
         let (name, data) = subscribe(&mut client, &socket_id, "news", None).await;
         assert_eq!((&*name, data), (SUBSCRIBED, json!({})));
-        harness.core.publish_tagged("app:news", r#"{"a":1}"#, ("event", "App\\Events\\Made"));
+        harness.core.publish_tagged("app:news", r#"{"a":1}"#, "event", "App\\Events\\Made");
         let text = client.frame_text().await;
         assert_eq!(text, r#"{"event":"App\\Events\\Made","channel":"news","data":"{\"a\":1}"}"#);
         client.send(json!({ "event": "pusher:unsubscribe", "data": { "channel": "news" } })).await;
@@ -153,8 +153,8 @@ async fn cache_channels_begin_with_the_last_event() {
         let (mut client, socket_id) = connect(&harness).await;
         subscribe(&mut client, &socket_id, "cache-a", None).await;
         assert_eq!(next_event(&mut client).await.0, "pusher:cache_miss");
-        harness.core.publish_tagged("app:presence-cache-a", "1", ("event", "first"));
-        harness.core.publish_tagged("app:presence-cache-a", "2", ("event", "last"));
+        harness.core.publish_tagged("app:presence-cache-a", "1", "event", "first");
+        harness.core.publish_tagged("app:presence-cache-a", "2", "event", "last");
         let (name, _) = subscribe(&mut client, &socket_id, "presence-cache-a", Some("ann")).await;
         assert_eq!(name, SUBSCRIBED);
         assert_eq!(next_event(&mut client).await, ("last".to_owned(), json!(2)));
@@ -166,7 +166,7 @@ async fn cache_channels_begin_with_the_last_event() {
 async fn the_last_event_arrives_even_if_published_while_subscribing() {
     run(pusher_config(), async |harness| {
         let name = "app:presence-cache-a";
-        harness.core.publish_tagged(name, "1", ("event", "first"));
+        harness.core.publish_tagged(name, "1", "event", "first");
         let (mut client, socket_id) = connect(&harness).await;
         harness.core.stall(name);
         let subscription = async {
@@ -181,7 +181,7 @@ async fn the_last_event_arrives_even_if_published_while_subscribing() {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
                 if request == 2 {
-                    harness.core.publish_tagged(name, "2", ("event", "last"));
+                    harness.core.publish_tagged(name, "2", "event", "last");
                 }
                 harness.core.resume();
                 if request < 2 {
@@ -203,7 +203,7 @@ async fn a_cache_channel_delivers_its_last_event_even_if_its_owner_was_not_ready
     for failing in 0..2 {
         run(pusher_config(), async |harness| {
             let name = "app:cache-a";
-            harness.core.publish_tagged(name, "1", ("event", "last"));
+            harness.core.publish_tagged(name, "1", "event", "last");
             let (mut client, socket_id) = connect(&harness).await;
             harness.core.stall(name);
             let engine_task = async {
@@ -279,7 +279,7 @@ async fn signed_in_users_receive_their_user_events() {
         );
         client.send(to_user).await;
         assert_eq!(next_event(&mut client).await.0, SUBSCRIBED);
-        harness.core.publish_tagged("#u-7", "1", ("event", "hi"));
+        harness.core.publish_tagged("#u-7", "1", "event", "hi");
         let received = client.message().await;
         assert_eq!(
             (&received["event"], &received["channel"]),

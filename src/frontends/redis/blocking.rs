@@ -20,7 +20,12 @@ use orbweb_runtime::tasks::lock;
 /// How long a client waits after the cluster has refused to wait, as during a failover.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-type Awaited = (ValueKey, CollectionKind);
+/// A collection for whose next member clients wait.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Awaited {
+    key: ValueKey,
+    kind: CollectionKind,
+}
 
 /// The blocked clients of a node.
 #[derive(Debug, Default)]
@@ -60,7 +65,7 @@ impl Position {
         if self.permit.is_none() {
             self.permit = self.queue.clone().acquire_owned().await.ok();
         }
-        let (key, kind) = &self.awaited;
+        let Awaited { key, kind } = &self.awaited;
         while self.service.context.store.wait_for_members(key, *kind).await.is_err() {
             sleep(RETRY_INTERVAL).await;
         }
@@ -98,10 +103,11 @@ impl BlockedPop {
         timeout: Duration,
     ) -> Self {
         let ready_keys = stream::select_all(pop.sources.iter().map(|key| {
-            let position = Position::join(service.clone(), (key.clone(), pop.kind));
+            let position =
+                Position::join(service.clone(), Awaited { key: key.clone(), kind: pop.kind });
             let wait = |mut position: Position| async move {
                 position.wait().await;
-                Some((position.awaited.0.clone(), position))
+                Some((position.awaited.key.clone(), position))
             };
             stream::unfold(position, wait).boxed()
         }));

@@ -40,7 +40,8 @@ pub enum ClusterWideCommand {
 impl ClusterWideCommand {
     pub(super) async fn execute(
         self,
-        (store, bus): (&Store, &Bus),
+        store: &Store,
+        bus: &Bus,
         database: u8,
         args: &[&[u8]],
     ) -> Result<Resp, Resp> {

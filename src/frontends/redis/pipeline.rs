@@ -183,8 +183,7 @@ impl RedisPipeline {
             return Some(reply_kind.build(std::iter::once(outcome)));
         };
         let memory = context.memory.tracker(MemoryCategory::Ports);
-        let reply =
-            Box::pin(read_pages(store, (&key, &reply_kind), outcome, version, memory)).await;
+        let reply = Box::pin(read_pages(store, &key, &reply_kind, outcome, version, memory)).await;
         Some(reply.unwrap_or_else(|error| error))
     }
 }

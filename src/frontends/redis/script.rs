@@ -287,10 +287,8 @@ impl Scripts {
             listings = attempt.listings;
             if let Some(listing) = attempt.missing_listing {
                 let args: Vec<_> = listing.args.iter().map(Vec::as_slice).collect();
-                let reply = listing
-                    .command
-                    .execute((&self.store, &self.bus), listing.database, &args)
-                    .await;
+                let reply =
+                    listing.command.execute(&self.store, &self.bus, listing.database, &args).await;
                 listings.push((listing, reply.unwrap_or_else(|error| error)));
             }
         }

@@ -236,7 +236,7 @@ impl RedisSession {
             CommandKind::LocalAsync(reply) => reply(self, args).await,
             CommandKind::ClusterWide(cluster_command) => {
                 let context = &self.service.context;
-                cluster_command.execute((&context.store, &context.bus), self.database, args).await
+                cluster_command.execute(&context.store, &context.bus, self.database, args).await
             }
             CommandKind::Publish(space) => {
                 self.service.context.bus.wait_for_capacity().await;

@@ -24,7 +24,12 @@ const MOVES_MAX: usize = 64;
 /// The maximum number of requests that wait for one group.
 const WAITING_MAX: usize = 16_384;
 
-type WaitingRequest = (RequestKind, oneshot::Sender<Reply>);
+/// A request that the engine hasn't got yet.
+#[derive(Debug)]
+pub(super) struct WaitingRequest {
+    pub(super) kind: RequestKind,
+    pub(super) caller: oneshot::Sender<Reply>,
+}
 
 /// The key groups of this node, and the requests that wait for them.
 #[derive(Debug)]
@@ -57,7 +62,7 @@ impl Groups {
         request: WaitingRequest,
     ) -> Result<Option<WaitingRequest>, StoreError> {
         let unready = |key: &ValueKey| key.group().filter(|_| !self.is_ready(key));
-        let group = match &request.0 {
+        let group = match &request.kind {
             RequestKind::Operation(OperationBody::Values(it)) => {
                 it.request.keys().find_map(unready)
             }
@@ -98,7 +103,8 @@ impl Store {
             // The lock keeps later requests behind those that have waited.
             let mut state = lock(&groups.state);
             state.ready.extend(result.is_ok().then_some(group));
-            for (kind, caller) in state.waiting.remove(&group).unwrap_or_default() {
+            for WaitingRequest { kind, caller } in state.waiting.remove(&group).unwrap_or_default()
+            {
                 let code = match result {
                     Ok(()) => {
                         self.submit(kind, caller);

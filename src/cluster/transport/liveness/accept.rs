@@ -63,8 +63,9 @@ async fn handle_incoming(
         Ok(Ok((_, Purpose::Probe))) => {}
         Ok(Ok((dialler, Purpose::DirectLink))) => {
             let Some(factory) = &liveness.direct_links else { return };
-            let (connection, span) = ((stream, Role::Acceptor), span::link(&dialler.node));
-            let established = factory.establish(&liveness.mesh, connection, &dialler.node);
+            let span = span::link(&dialler.node);
+            let established =
+                factory.establish(&liveness.mesh, stream, Role::Acceptor, &dialler.node);
             if let Err(error) = established.instrument(span.clone()).await {
                 tracing::debug!(target: LOG, parent: &span, %from, %error, "shortcut.not_made");
             }

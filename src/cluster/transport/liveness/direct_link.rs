@@ -121,11 +121,12 @@ impl DirectLinkFactory {
     pub(super) async fn establish(
         &self,
         mesh: &Mesh,
-        (stream, role): (TcpStream, Role),
+        stream: TcpStream,
+        role: Role,
         peer: &NodeId,
     ) -> Result<CloseSignal, DirectLinkError> {
         let (close_sender, closed) = oneshot::channel();
-        let guards = (close_sender, mesh.direct_link_refs.clone());
+        let link_ref = mesh.direct_link_refs.clone();
         let handshake = async {
             let (mut stream, session) = self.tls_handshake(stream, role).await?;
             let keying_material = [role, role.opposite()].map(|role| {
@@ -136,7 +137,8 @@ impl DirectLinkFactory {
                 certificate.ok_or(DirectLinkError::Unauthenticated)?,
             )?;
             let [local_material, peer_material] = keying_material;
-            let mut codec = DirectLinkCodec::new(session, PROOFS_MAX * PROOF_BYTES, guards);
+            let mut codec =
+                DirectLinkCodec::new(session, PROOFS_MAX * PROOF_BYTES, close_sender, link_ref);
             // The proofs are bound to this TLS session, which rules out a man in the middle.
             let proofs = self.keys.prove(&local_material?, &mesh.config.node).concat();
             stream.write_all(&codec.encrypt(&proofs)?).await?;
@@ -239,5 +241,5 @@ async fn dial(
     if connection.node != *peer || connection.purpose != Purpose::DirectLink {
         return Err(DirectLinkError::Declined);
     }
-    factory.establish(&liveness.mesh, (connection.stream, Role::Dialler), peer).await
+    factory.establish(&liveness.mesh, connection.stream, Role::Dialler, peer).await
 }

@@ -152,7 +152,7 @@ impl Api {
         let content = PublishFields::parse(fields)?;
         let skip_history = content.skip_history;
         let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let span = self.start_span(&channel, &mut message.0);
+        let span = self.start_span(&channel, &mut message.message);
         let result = self.publish_to(&channel, skip_history, message).await;
         span.into_iter().for_each(|span| span.end(result.is_err()));
         result
@@ -172,7 +172,7 @@ impl Api {
         }
         let skip_history = content.skip_history;
         let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let span = self.start_span(&channels[0], &mut message.0);
+        let span = self.start_span(&channels[0], &mut message.message);
         let futures = channels.into_iter().map(|channel| {
             let message = message.clone();
             async move {
@@ -191,7 +191,7 @@ impl Api {
         &self,
         name: &str,
         skip_history: bool,
-        (message, keys): MessageWithKeys,
+        MessageWithKeys { message, keys }: MessageWithKeys,
     ) -> Result<PublishResult, ApiError> {
         let (channel, options) = self.owners.channel(name)?;
         if channel.status_user().is_some() {

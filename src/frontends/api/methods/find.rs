@@ -208,7 +208,7 @@ impl Api {
         let (responses, _) = responses.parse::<FindResponse>();
         let (incidents, subscribers) = merge_responses(responses);
         let mut hints = hints::for_owner(&placement, &nodes);
-        hints.extend(incidents.iter().map(hints::for_incident));
+        hints.extend(incidents.iter().map(|(node, incident)| hints::for_incident(node, incident)));
         let (found_user, describe_error) = match found_user {
             Ok((user, describe_error)) => (Some(user), describe_error),
             Err(error) => (None, Some(error)),

@@ -128,7 +128,7 @@ impl Api {
     async fn send(&self, fields: Params<'_>) -> Result<SendResult, ApiError> {
         let (users, content) = parse_send_params(fields)?;
         let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let span = self.start_span(&format!("#{}", users[0]), &mut message.0);
+        let span = self.start_span(&format!("#{}", users[0]), &mut message.message);
         let futures = users.into_iter().map(|user| {
             let message = message.clone();
             async move {

@@ -7,13 +7,19 @@ use orbweb_protocol::peer::ControlCommand;
 struct Golden {
     library: &'static str,
     path: &'static str,
-    key: (&'static str, &'static str),
+    key: Header,
     body: &'static str,
     response: &'static str,
 }
 
-const API_KEY_HEADER: (&str, &str) = ("x-api-key", KEY);
-const AUTHORIZATION: (&str, &str) = ("authorization", "apikey 0123456789abcdef");
+#[derive(Clone, Copy, Debug)]
+struct Header {
+    name: &'static str,
+    value: &'static str,
+}
+
+const API_KEY_HEADER: Header = Header { name: "x-api-key", value: KEY };
+const AUTHORIZATION: Header = Header { name: "authorization", value: "apikey 0123456789abcdef" };
 const PUBLISHED: &str =
     r#"{"result":{"offset":8,"epoch":"3.5.00000000000000000000000000000007","copies":2}}"#;
 const CHANGED: &str = r#"{"result":{"copies":2}}"#;
@@ -145,14 +151,14 @@ const GOLDEN: [Golden; 17] = [
     Golden {
         library: "a script numbers its commands and passes the key in the URL",
         path: "/api?api_key=0123456789abcdef",
-        key: ("x-api-key", ""),
+        key: Header { name: "x-api-key", value: "" },
         body: r#"{"id":7,"method":"presence_stats","params":{"channel":"chat:a"}}"#,
         response: r#"{"id":7,"result":{"num_clients":3,"num_users":2}}"#,
     },
 ];
 
-async fn post(node: &Node, path: &str, key: (&str, &str), body: &str) -> (u16, String) {
-    let request = Request::post(path).header(key.0, key.1).body(body.to_owned().into());
+async fn post(node: &Node, path: &str, key: Header, body: &str) -> (u16, String) {
+    let request = Request::post(path).header(key.name, key.value).body(body.to_owned().into());
     let (status, headers, text) = node.send(request.expect("a request")).await;
     // Symfony's bundle compares the whole header.
     assert_eq!(headers[header::CONTENT_TYPE], "application/json");
@@ -320,15 +326,15 @@ async fn the_key_may_be_in_any_of_three_places() {
     let node = node();
     let body = r#"{"method":"info"}"#;
     for (path, key, status) in [
-        ("/api?api_key=0123456789abcdef", ("x-other", ""), 200),
-        ("/api?a=b&api_key=0123456789abcde%66", ("x-api-key", "wrong"), 200),
+        ("/api?api_key=0123456789abcdef", Header { name: "x-other", value: "" }, 200),
+        ("/api?a=b&api_key=0123456789abcde%66", Header { name: "x-api-key", value: "wrong" }, 200),
         ("/api?api_key=wrong", API_KEY_HEADER, 200),
-        ("/api", ("authorization", "ApiKey  0123456789abcdef"), 200),
-        ("/api?api_key=wrong", ("x-other", ""), 401),
-        ("/api?api_key=", ("x-other", ""), 401),
-        ("/api?api_key", ("x-api-key", "wrong"), 401),
+        ("/api", Header { name: "authorization", value: "ApiKey  0123456789abcdef" }, 200),
+        ("/api?api_key=wrong", Header { name: "x-other", value: "" }, 401),
+        ("/api?api_key=", Header { name: "x-other", value: "" }, 401),
+        ("/api?api_key", Header { name: "x-api-key", value: "wrong" }, 401),
         // Centrifugo 1: signed bodies instead of a key.
-        ("/api/", ("x-api-sign", KEY), 401),
+        ("/api/", Header { name: "x-api-sign", value: KEY }, 401),
     ] {
         let (actual, text) = post(&node, path, key, body).await;
         assert_eq!(actual, status, "{path} {key:?}: {text}");

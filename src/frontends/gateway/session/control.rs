@@ -122,7 +122,8 @@ impl Session {
     /// shard closes connections itself.
     pub(crate) fn execute_control_command(
         &mut self,
-        (selection, action): (&ConnectionSelector, &ConnectionAction),
+        selection: &ConnectionSelector,
+        action: &ConnectionAction,
         unread_bytes: usize,
         ctx: Context<'_>,
         effects: &mut Effects,

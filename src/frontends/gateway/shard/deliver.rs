@@ -169,12 +169,8 @@ impl<S: Socket> Shard<S> {
             let Some(connection) = self.connections.get_mut(key) else { continue };
             let (mut result, unread_bytes) = (None, connection.backlog.bytes());
             self.with_session(key, |session, ctx, effects| {
-                result = session.execute_control_command(
-                    (selection, action),
-                    unread_bytes,
-                    ctx,
-                    effects,
-                );
+                result =
+                    session.execute_control_command(selection, action, unread_bytes, ctx, effects);
                 let changes_expiry =
                     matches!(action, ConnectionAction::Refresh(_) | ConnectionAction::Renew { .. });
                 effects.expiry_changed |= result.is_some() && changes_expiry;
@@ -230,7 +226,7 @@ impl<S: Socket> Shard<S> {
                 },
                 None => (push.frame(wire), drop_policy),
                 Some(filter_id) => {
-                    match filters.frame(filter_id, channel, (push, drop_policy), wire) {
+                    match filters.frame(filter_id, channel, push, drop_policy, wire) {
                         Some(selected) => selected,
                         None => continue,
                     }

@@ -96,7 +96,8 @@ impl FilteredSubscribers {
         &mut self,
         filter_id: FilterId,
         channel: &Channel,
-        (push, drop_policy): (&'p OutgoingPush<'_>, DropPolicy),
+        push: &'p OutgoingPush<'_>,
+        drop_policy: DropPolicy,
         wire: WireFormat,
     ) -> Option<(&'p Bytes, DropPolicy)> {
         let Some(message) = push.message() else { return Some((push.frame(wire), drop_policy)) };

@@ -36,7 +36,7 @@ impl ForwardingTable {
         // The low bits identify the shard, so that the gateway doesn't have to query every shard.
         let session = ClientId(random::<u128>() << 16 | u128::from(self.shard.0));
         self.keys.insert(client, (key, session));
-        EmulationAddress::new((name, self.incarnation), client, session)
+        EmulationAddress::new(name, self.incarnation, client, session)
     }
 
     /// The target connection of forwarded commands, if their secret matches.

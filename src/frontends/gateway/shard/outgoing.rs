@@ -80,7 +80,8 @@ impl Encodings {
         push: &Push<'_>,
         size_hint: usize,
         wire: WireFormat,
-        (shared, index): (Option<&FrameCache>, usize),
+        shared: Option<&FrameCache>,
+        index: usize,
     ) -> &Bytes {
         let message = |format: Format| {
             let mut message = ScratchBuffer::default();
@@ -150,7 +151,7 @@ impl<'a> OutgoingPush<'a> {
 
     /// The frame for clients that use this transport.
     pub(super) fn frame(&self, wire: WireFormat) -> &Bytes {
-        self.plain.frame(&self.push, self.size_hint, wire, (self.shared, 0))
+        self.plain.frame(&self.push, self.size_hint, wire, self.shared, 0)
     }
 
     /// The frame for a client that uses a dialect; `None` if it doesn't get the push. The first such client triggers
@@ -199,7 +200,7 @@ impl<'a> OutgoingPush<'a> {
         };
         let publication = PublicationFields { content, ..publication };
         let push = Push::Publication { channel, publication };
-        encodings.frame(&push, self.size_hint, wire, (shared, index))
+        encodings.frame(&push, self.size_hint, wire, shared, index)
     }
 }
 

@@ -108,9 +108,9 @@ impl FakeCore {
     }
 
     /// Publishes to a channel with a history, with one tag.
-    pub(crate) fn publish_tagged(&self, channel: &str, data: &'static str, tag: (&str, &str)) {
+    pub(crate) fn publish_tagged(&self, channel: &str, data: &'static str, tag: &str, value: &str) {
         let channel = Channel::parse(channel).expect("a channel");
-        let tags = [(tag.0.to_owned(), tag.1.to_owned())].into();
+        let tags = [(tag.to_owned(), value.to_owned())].into();
         let message = Message { data: data.as_bytes().into(), tags, ..Message::default() };
         self.state().publish(&channel, Arc::new(message), true);
     }

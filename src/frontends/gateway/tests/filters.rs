@@ -79,7 +79,7 @@ async fn a_filter_passes_only_matching_tags() {
         let subscribe = json!({"channel": "chat:x", "flag": 1, "tf": filter});
         let reply = client.request(json!({"id": 5, "subscribe": subscribe})).await;
         for (data, lang) in [("1", "de"), ("2", "en"), ("3", "fr"), ("4", "en")] {
-            harness.core.publish_tagged("chat:x", data, ("lang", lang));
+            harness.core.publish_tagged("chat:x", data, "lang", lang);
         }
         for offset in [2, 4] {
             assert_eq!(publication(&mut client).await["offset"], offset);
@@ -110,7 +110,7 @@ async fn the_last_filter_wins() {
         client.send_text(&commands.map(|command| command.to_string()).join("\n")).await;
         while client.message().await["id"] != 7 {}
         for (data, lang) in [("1", "en"), ("2", "de")] {
-            harness.core.publish_tagged("chat:x", data, ("lang", lang));
+            harness.core.publish_tagged("chat:x", data, "lang", lang);
         }
         assert_eq!(publication(&mut client).await["data"], 2);
     })

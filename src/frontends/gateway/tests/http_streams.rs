@@ -36,25 +36,31 @@ fn connect(user: &str) -> String {
 impl StreamClient {
     async fn http_stream(harness: &Harness, user: &str) -> Self {
         let request = post("/connection/http_stream", "", &connect(user));
-        Self::open(harness, &request, ("", "\n")).await
+        Self::open(harness, &request, "", "\n").await
     }
 
     async fn sse(harness: &Harness, user: &str) -> Self {
         let connect = percent_encode(&connect(user));
         let request =
             format!("GET /connection/sse?cf_connect={connect} HTTP/1.1\r\nHost: a.org\r\n\r\n");
-        Self::open(harness, &request, ("data: ", "\n\n")).await
+        Self::open(harness, &request, "data: ", "\n\n").await
     }
 
     async fn open(
         harness: &Harness,
         request: &str,
-        delimiters: (&'static str, &'static str),
+        prefix: &'static str,
+        suffix: &'static str,
     ) -> Self {
         let (head, stream) = harness.http_request(request).await;
         assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
         assert!(head.contains("cache-control: no-store") && head.contains("x-accel-buffering: no"));
-        let mut client = Self { stream, delimiters, node: String::new(), session: String::new() };
+        let mut client = Self {
+            stream,
+            delimiters: (prefix, suffix),
+            node: String::new(),
+            session: String::new(),
+        };
         let reply = client.message().await.expect("a reply")["connect"].take();
         let text = |field: &str| reply[field].as_str().expect("a string").to_owned();
         (client.node, client.session) = (text("node"), text("session"));

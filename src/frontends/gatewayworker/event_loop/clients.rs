@@ -163,10 +163,10 @@ impl Clients {
         if client.is_closing()
             && (rejected.is_none() || Rc::strong_count(&self.rejected) <= UNAUTHENTICATED_MAX)
         {
-            let permits = (std::mem::take(&mut client.permit), rejected);
             _ = tasks::local::spawn_isolated(close_gracefully(
                 client.output.socket.clone(),
-                permits,
+                std::mem::take(&mut client.permit),
+                rejected,
             ));
         } else {
             client.output.shutdown();
@@ -177,7 +177,11 @@ impl Clients {
 
 /// Lets a client read the last output. Closing a socket with unread input would reset the connection and discard that
 /// output.
-async fn close_gracefully(socket: Rc<TcpStream>, permits: (AdmissionPermit, Option<Rc<()>>)) {
+async fn close_gracefully(
+    socket: Rc<TcpStream>,
+    permit: AdmissionPermit,
+    rejected: Option<Rc<()>>,
+) {
     socket.shutdown_write();
     let read = async {
         let mut discarded = [0; 1024];
@@ -191,5 +195,5 @@ async fn close_gracefully(socket: Rc<TcpStream>, permits: (AdmissionPermit, Opti
         }
     };
     let _timed_out = timeout(GRACEFUL_CLOSE_TIMEOUT, read).await;
-    drop(permits);
+    drop((permit, rejected));
 }

@@ -119,7 +119,7 @@ impl EventLoop {
         handshake: &Handshake,
     ) -> Option<Result<ConnectHookCall, AdmissionError>> {
         let hook_call =
-            ConnectHookCall::start(&self.admission, (self.settings.node_address, id), handshake)?;
+            ConnectHookCall::start(&self.admission, self.settings.node_address, id, handshake)?;
         // The client has sent its request, so the backend's latency doesn't count against its handshake timeout.
         self.clients.unauthenticated.remove(id);
         Some(hook_call)

@@ -138,7 +138,12 @@ fn install_budget_hook(lua: &Lua, budget: Rc<ScriptBudget>) -> mlua::Result<()> 
 fn host_functions(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let host = lua.create_table()?;
     let [a, b, c, d, e] = std::array::from_fn(|_| budget.clone());
-    host.raw_set("search", lua.create_function(move |lua, lua_args| search(lua, &a, lua_args))?)?;
+    host.raw_set(
+        "search",
+        lua.create_function(move |lua, (subject, pattern, from, is_plain)| {
+            search(lua, &a, subject, pattern, from, is_plain)
+        })?,
+    )?;
     host.raw_set("encode", lua.create_function(move |lua, it| json::encode(lua, &b, &it))?)?;
     let decode = move |lua: &Lua, json: LuaString| json::decode(lua, &c, &json.as_bytes());
     host.raw_set("decode", lua.create_function(decode)?)?;
@@ -211,12 +216,15 @@ fn convert_caught_error(lua: &Lua, budget: &ScriptBudget, error: Value) -> mlua:
     message.map_or(Ok(error), |message| lua.create_string(message).map(Value::String))
 }
 
-/// The arguments of `string.find`: the subject, the pattern, the start position, and whether the pattern is a literal.
-type SearchArguments = (LuaString, LuaString, Option<i64>, bool);
-
-/// Implements `string.find`.
-fn search(lua: &Lua, budget: &ScriptBudget, lua_args: SearchArguments) -> mlua::Result<MultiValue> {
-    let (subject, pattern, from, is_plain) = lua_args;
+/// Implements `string.find`. With `is_plain`, the pattern is a literal.
+fn search(
+    lua: &Lua,
+    budget: &ScriptBudget,
+    subject: LuaString,
+    pattern: LuaString,
+    from: Option<i64>,
+    is_plain: bool,
+) -> mlua::Result<MultiValue> {
     let (subject, pattern) = (subject.as_bytes(), pattern.as_bytes());
     let from = match from.unwrap_or(1) {
         from_end @ ..0 => subject.len().saturating_sub(from_end.unsigned_abs() as usize),

@@ -12,7 +12,8 @@ use orbweb_runtime::memory::MemoryTracker;
 /// Reads the pages that follow the `first` one, and returns the reply for all of them.
 pub(crate) async fn read_pages(
     store: &Store,
-    (key, reply_kind): (&ValueKey, &ReplyKind),
+    key: &ValueKey,
+    reply_kind: &ReplyKind,
     first: StepOutcome,
     version: RespVersion,
     mut memory: MemoryTracker,

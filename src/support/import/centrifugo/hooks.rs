@@ -71,7 +71,7 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
         // In the granular mode of version 5, the value is a name.
         let named =
             setting.name.ends_with("_proxy_name").then(|| parse_string(&setting.value)).flatten();
-        proxies.add_hook(event, named.as_deref().unwrap_or(DEFAULT), (key, &setting.name), draft);
+        proxies.add_hook(event, named.as_deref().unwrap_or(DEFAULT), key, &setting.name, draft);
     }
     proxies.import_rpc_hook(draft);
     proxies.import_channel_hooks("channels", None, &source.without_namespace, draft);
@@ -162,7 +162,7 @@ impl Proxies<'_> {
             let Some(proxy) = proxy_for(options, event) else { continue };
             let key = format!("{table}.{event}_hook");
             let enabled_by = key_prefix.key(&format!("{event}_proxy_enabled"));
-            self.add_hook(event, &proxy, (&key, &enabled_by), draft);
+            self.add_hook(event, &proxy, &key, &enabled_by, draft);
         }
     }
 
@@ -196,7 +196,7 @@ impl Proxies<'_> {
             draft.note_breaking(&setting.name, ONE_RPC);
             return;
         }
-        self.add_hook("rpc", first, ("client.rpc_hook", &setting.name), draft);
+        self.add_hook("rpc", first, "client.rpc_hook", &setting.name, draft);
         if let Some(namespaces) = self.source.get("rpc.namespaces") {
             draft.note(&namespaces.name, ALL_RPC, false);
         }
@@ -208,7 +208,8 @@ impl Proxies<'_> {
         &mut self,
         event: &str,
         proxy: &str,
-        (key, enabled_by): (&str, &str),
+        key: &str,
+        enabled_by: &str,
         draft: &mut Draft,
     ) {
         let (options, from) =

@@ -40,12 +40,12 @@ const UNSUPPORTED: [(&str, &str); 4] = [
 /// Imports all token settings. `now` is the Unix time in seconds.
 pub(super) fn import(source: &OldConfig, now: i64, draft: &mut Draft) {
     let mut keys = VerificationKeys::default();
-    keys.import("client.token", false, (source, now), draft);
+    keys.import("client.token", false, source, now, draft);
     let subscription_only = source.get("client.subscription_token.enabled");
     if let Some(subscription_only) =
         subscription_only.filter(|subscription_only| !is_disabled(&subscription_only.value))
     {
-        keys.import("client.subscription_token", true, (source, now), draft);
+        keys.import("client.subscription_token", true, source, now, draft);
         draft.note(&subscription_only.name, CONNECT_KEYS_ALSO_ACCEPTED, false);
     }
     if !keys.keys.is_empty() {
@@ -70,7 +70,8 @@ impl VerificationKeys {
         &mut self,
         section: &str,
         subscription_only: bool,
-        (source, now): (&OldConfig, i64),
+        source: &OldConfig,
+        now: i64,
         draft: &mut Draft,
     ) {
         let expires_at = source.get(&format!("{section}.hmac_previous_secret_key_valid_until"));

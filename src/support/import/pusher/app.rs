@@ -26,7 +26,8 @@ impl App {
     pub(super) fn import_credential(
         &mut self,
         field: &str,
-        (keys, old_key): (&OldKeys, &str),
+        keys: &OldKeys,
+        old_key: &str,
         draft: &mut Draft,
     ) {
         let Some(setting) = keys.given(old_key) else {

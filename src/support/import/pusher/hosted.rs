@@ -29,7 +29,7 @@ pub(crate) fn import(
     let mut app = App::default();
     for field in ["id", "key", "secret"] {
         let name = format!("PUSHER_APP_{}", field.to_ascii_uppercase());
-        app.import_credential(field, (&keys, &name), draft);
+        app.import_credential(field, &keys, &name, draft);
     }
     add_apps(vec![app], None, draft);
     draft.note_breaking("the app's other settings", NOT_IN_FILE);

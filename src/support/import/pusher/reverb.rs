@@ -75,7 +75,7 @@ pub(crate) fn import(
 fn import_app(keys: &OldKeys, draft: &mut Draft) -> App {
     let mut app = App::default();
     for (field, old_key) in [("id", "app_id"), ("key", "key"), ("secret", "secret")] {
-        app.import_credential(field, (keys, old_key), draft);
+        app.import_credential(field, keys, old_key, draft);
     }
     app.import_connections_max(keys.given("max_connections"), draft);
     match keys.given("activity_timeout") {

@@ -85,8 +85,8 @@ fn import_app(keys: &OldKeys, index: usize, draft: &mut Draft) -> App {
     if index > 0 {
         draft.note_breaking(&format!("app {} of app_info", index + 1), ONE_ID);
     }
-    app.import_credential("key", (keys, "app_key"), draft);
-    app.import_credential("secret", (keys, "app_secret"), draft);
+    app.import_credential("key", keys, "app_key", draft);
+    app.import_credential("secret", keys, "app_secret", draft);
     // The plugin has no settings for these.
     app.set("client_events", true, &name, draft);
     app.set("webman_names", true, &name, draft);

@@ -28,11 +28,17 @@ impl DirectLinkCodec {
     pub(super) fn new(
         mut session: Connection,
         limit: usize,
-        guards: (oneshot::Sender<Infallible>, Arc<()>),
+        close_sender: oneshot::Sender<Infallible>,
+        link_ref: Arc<()>,
     ) -> Self {
         // The owner of the direct link limits how much is buffered.
         session.set_buffer_limit(None);
-        Self { session, plaintext: BytesMut::new(), packet_bytes_max: limit, _guards: guards }
+        Self {
+            session,
+            plaintext: BytesMut::new(),
+            packet_bytes_max: limit,
+            _guards: (close_sender, link_ref),
+        }
     }
 
     /// Raises the packet size limit to the general maximum, once the peer has authenticated.

@@ -108,7 +108,7 @@ pub(super) fn for_channel(clients: u64, options: &Namespace) -> Vec<String> {
 }
 
 /// Describes a refusal or a closed connection, with the node where it happened.
-pub(super) fn for_incident((node, incident): &(NodeName, UserIncident)) -> String {
+pub(super) fn for_incident(node: &NodeName, incident: &UserIncident) -> String {
     let UserIncident { ms_ago, times, text } = incident;
     let ago = match ms_ago / 1000 {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -160,7 +160,7 @@ mod tests {
         let node: NodeName = "n2".parse().expect("a name");
         let hint = |ms_ago, times| {
             let text = "closed a connection of alice with code 3008: slow".to_owned();
-            for_incident(&(node.clone(), UserIncident { ms_ago, times, text }))
+            for_incident(&node, &UserIncident { ms_ago, times, text })
         };
         assert_eq!(
             hint(5_400, 1),

@@ -1,5 +1,6 @@
 //! Tests of TLS over in-memory socket pairs, with a rustls client.
 use std::io::{Read, Write};
+use std::ops::RangeInclusive;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -21,11 +22,11 @@ const HOST: &str = "n1.example.org";
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A self-signed certificate that is valid through these years, and its key.
-fn pem((from, until): (i32, i32)) -> Pem {
+fn pem(years: RangeInclusive<i32>) -> Pem {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = CertificateParams::new(vec![HOST.to_owned()]).expect("a host name");
-    params.not_before = date_time_ymd(from, 1, 1);
-    params.not_after = date_time_ymd(until, 12, 31);
+    params.not_before = date_time_ymd(*years.start(), 1, 1);
+    params.not_after = date_time_ymd(*years.end(), 12, 31);
     let cert = params.self_signed(&key).expect("a certificate");
     Pem {
         cert: pem_block("CERTIFICATE", cert.der()),
@@ -102,7 +103,7 @@ impl Write for StdIo<'_> {
 
 /// A server socket and a client with buffers of this size, before their handshake.
 fn before_handshake(buffer_bytes: usize) -> (TlsSocket<MemorySocket>, Client) {
-    let pem = pem((2020, 2100));
+    let pem = pem(2020..=2100);
     let (ours, theirs) = MemorySocket::pair(buffer_bytes);
     let certificate = Certificate::new(pem.clone(), now).expect("valid files");
     let socket = TlsSocket::new(ours, certificate.config()).expect("a socket");
@@ -192,7 +193,7 @@ fn a_plaintext_request_gets_a_response() {
 #[test]
 fn a_rejected_certificate_is_reported() {
     let (socket, client) = before_handshake(BUFFER_BYTES);
-    let mut client = Client::new(client.io, &pem((2020, 2100)));
+    let mut client = Client::new(client.io, &pem(2020..=2100));
     let found = (0..10).find_map(|_| {
         client.exchange();
         as_tls_error(&socket.try_handshake().err()?)
@@ -353,11 +354,11 @@ proptest! {
 
 #[test]
 fn the_certificate_is_replaced_only_by_valid_files() {
-    let first = pem((2020, 2100));
+    let first = pem(2020..=2100);
     let certificate = Certificate::new(first.clone(), now).expect("valid files");
     let before = certificate.config();
     let error_for = |pem| certificate.renew(pem).expect_err("invalid files").to_string();
-    let other = pem((2020, 2030));
+    let other = pem(2020..=2030);
     assert!(error_for(Pem { key: other.key.clone(), ..first.clone() }).contains("not the key"));
     assert_eq!(
         error_for(Pem { cert: b"-".to_vec(), ..first.clone() }),
@@ -367,8 +368,8 @@ fn the_certificate_is_replaced_only_by_valid_files() {
     let encrypted =
         b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----";
     assert!(error_for(Pem { key: encrypted.to_vec(), ..first.clone() }).contains("openssl pkey"));
-    assert!(error_for(pem((2020, 2025))).contains("expired on 2025-12-31"));
-    assert!(error_for(pem((2027, 2030))).contains("not valid before 2027-01-01"));
+    assert!(error_for(pem(2020..=2025)).contains("expired on 2025-12-31"));
+    assert!(error_for(pem(2027..=2030)).contains("not valid before 2027-01-01"));
     assert_eq!(certificate.renew(first), Ok(None));
     assert!(Arc::ptr_eq(&before, &certificate.config()), "the first one is still in use");
     let until = certificate.renew(other).expect("valid files").expect("another certificate");

@@ -150,7 +150,7 @@ impl Combination {
         }
     }
 
-    fn to_pair(&self, (name, score): (Bytes, f64)) -> Pair {
+    fn to_pair(&self, name: Bytes, score: f64) -> Pair {
         let score = Score::new(score).filter(|_| self.kind == CollectionKind::SortedSet);
         (name, score.map(Score::to_bytes).unwrap_or_default())
     }
@@ -160,8 +160,11 @@ impl Combination {
         let keys = target.iter().chain(&self.inputs).cloned().collect();
         Ok(ValuePlan::read_modify_write(keys, move |values| {
             values.charge_members(self.cost(values))?;
-            let mut members: Vec<_> =
-                self.evaluate(values)?.into_iter().map(|it| self.to_pair(it)).collect();
+            let mut members: Vec<_> = self
+                .evaluate(values)?
+                .into_iter()
+                .map(|(name, score)| self.to_pair(name, score))
+                .collect();
             Ok(match &target {
                 Some(target) => values.store_members(target, self.kind, members),
                 None if output == Output::Count => Resp::count(members.len()),

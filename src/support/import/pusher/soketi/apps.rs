@@ -96,14 +96,14 @@ fn import_app(keys: &OldKeys, server: &OldKeys, draft: &mut Draft) -> App {
     let mut app = App::default();
     for (field, default) in [("id", "app-id"), ("key", "app-key")] {
         if keys.given(field).is_some() {
-            app.import_credential(field, (keys, field), draft);
+            app.import_credential(field, keys, field, draft);
         } else {
             app.set(field, default, field, draft);
             let reason = format!("it isn't set, so soketi's default `{default}` is used");
             draft.note(&keys.name_of(field), &reason, false);
         }
     }
-    app.import_credential("secret", (keys, "secret"), draft);
+    app.import_credential("secret", keys, "secret", draft);
     if keys.given("secret").is_none() {
         draft.note_breaking(&keys.name_of("secret"), DEFAULT_SECRET);
     }
