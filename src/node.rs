@@ -74,6 +74,7 @@ use crate::node::maintenance::persistence::{Persistence, member_names};
 use crate::node::maintenance::service_status::ServiceStatus;
 use crate::node::maintenance::token_keys::JwksKeys;
 use self_check::SelfCheck;
+use settings::BackendHandles;
 use signals::{SignalRequest, Signals};
 use systemd::SystemdNotifier;
 use task_set::TaskSet;
@@ -164,8 +165,7 @@ pub struct Node<L: Listener = TcpListener> {
     bus: Bus,
     /// The certificate of the client listener, if it uses TLS.
     certificate: Option<Arc<Certificate>>,
-    /// The API with the current configuration.
-    api: Arc<ArcSwap<Api>>,
+    backends: Backends,
     membership: Option<Membership>,
     peers: Option<Peers>,
     progress: watch::Receiver<Progress>,
@@ -175,13 +175,25 @@ pub struct Node<L: Listener = TcpListener> {
     jwks: Arc<JwksKeys>,
     /// Saves and restores the data, if the node has a data directory.
     data: Option<Arc<Persistence>>,
+    self_check: Arc<SelfCheck>,
+    tasks: TaskSet,
+}
+
+/// The parts of a node that serve or call the application's backends.
+struct Backends {
+    /// The API with the current configuration.
+    api: Arc<ArcSwap<Api>>,
     hook_stats: HookStats,
     /// Webhook events that originate on this node, outside the state machines.
     local_events: LocalEvents,
     /// The receivers of webhooks, which a reload replaces.
     webhook_endpoints: watch::Sender<Vec<WebhookEndpoint>>,
-    self_check: Arc<SelfCheck>,
-    tasks: TaskSet,
+}
+
+impl Backends {
+    fn handles(&self) -> BackendHandles<'_> {
+        BackendHandles { hooks: &self.hook_stats, local_events: &self.local_events }
+    }
 }
 
 impl<L: Listener> Node<L> {

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
+use super::shards::Shard;
 use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use orbweb_api::Api;
 use orbweb_client::bus::{BridgedNamespace, BridgedSpace, Bus, BusMembers, BusSpace};
-use orbweb_client::mailbox::ShardReceiver;
-use orbweb_delivery::event::ShardId;
 use orbweb_membership::{Membership, Snapshot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_transport::Peers;
@@ -23,7 +22,7 @@ const SHARED_SPACES: &[BridgedSpace] =
 pub(super) fn share_namespace(
     shared: &SharedHandles,
     api: Arc<ArcSwap<Api>>,
-    (shard, mailbox): (ShardId, ShardReceiver),
+    Shard { id: shard, mailbox }: Shard,
     tasks: &mut TaskSet,
 ) {
     let Some(name) = shared.config.ports.shared_namespace.clone() else { return };

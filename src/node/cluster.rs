@@ -152,24 +152,9 @@ pub(super) async fn start_serving<L: Listener>(
             sync_cluster_time(node_context.clone(), shared.cluster_clock.clone()),
         ),
     }
-    let SharedHandles {
-        config,
-        engine,
-        notifications,
-        status,
-        cluster_state,
-        stable_membership: stable,
-        ..
-    } = shared;
+    let SharedHandles { config, status, .. } = shared;
     let builder = ClusterStateBuilder::new(config.slots, ServingGate::new(degraded_policy(config)));
-    let task = ClusterStateTask::new(
-        (builder, stable.clone()),
-        engine.clone(),
-        peers,
-        (cluster_state.clone(), status.clone()),
-        notifications.clone(),
-        shared.clocks.monotonic,
-    );
+    let task = ClusterStateTask::new(builder, peers, shared);
     node.tasks.spawn_critical(
         "cluster state",
         task.run(membership.snapshots(), shared.conditions.clone()),
@@ -187,8 +172,7 @@ pub(super) async fn start_serving<L: Listener>(
         }
     };
     let (state, progress) = (membership.state(), node.progress.clone());
-    let joined =
-        go_up(state, (progress, node.status.clone()), disk_ready, membership.state_setter());
+    let joined = go_up(state, progress, node.status.clone(), disk_ready, membership.state_setter());
     node.tasks.spawn_background("join", joined);
     Ok(())
 }

@@ -101,6 +101,10 @@ impl LocalNodeContext {
         }
     }
 
+    pub(super) fn self_check(&self) -> Arc<SelfCheck> {
+        self.self_check.clone()
+    }
+
     /// Enables queries other than the node report. Called after the gateway has started.
     pub(super) fn set_query_handler(&self, query_handler: QueryHandler) {
         let _unset = self.query_handler.set(Arc::new(query_handler));

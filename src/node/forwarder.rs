@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use super::shared::SharedHandles;
 use orbweb_client::bus::Bus;
 use orbweb_gateway::{CommandForwarder, CommandSink, ForwardedCommands};
 use orbweb_gatewayworker::{EnvelopeHandler, NodeTransport};
@@ -41,15 +42,11 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(
-        local_node: Incarnation,
-        peers: Option<Peers>,
-        cluster_state: Arc<ArcSwap<ClusterState>>,
-    ) -> Self {
+    pub(super) fn new(shared: &SharedHandles, peers: Option<Peers>) -> Self {
         Self {
-            local_node,
+            local_node: shared.id.incarnation,
             peers,
-            cluster_state,
+            cluster_state: shared.cluster_state.clone(),
             pending: PendingCalls::with_random_ids(PENDING_MAX),
         }
     }

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::environment::listen;
 use super::forwarder::Forwarder;
-use super::shards::ShardMailboxes;
+use super::shards::{Shard, ShardMailboxes};
 use super::shared::SharedHandles;
 use orbweb_config::{self as config, Config, HostPort};
 use orbweb_gateway::socket::Listener;
@@ -70,7 +70,7 @@ impl GatewayWorkerSetup {
         };
         tracing::info!(%clients, workers = %settings.node_address, "gatewayworker.listening");
         let bridge = bridge_settings.map(|bridge_settings| {
-            let (shard, mailbox) = shards.add();
+            let Shard { id: shard, mailbox } = shards.add();
             BridgeContext {
                 shard,
                 state_machines: engine.clone(),
@@ -101,8 +101,7 @@ impl GatewayWorkerSetup {
         let (cluster, gateways) = match &node.membership {
             Some(membership) => {
                 let (nodes, cluster) = watch::channel(Cluster::default());
-                let sync_task =
-                    sync_cluster(membership.snapshots(), nodes, (address, peer_gateways));
+                let sync_task = sync_cluster(membership.snapshots(), nodes, address, peer_gateways);
                 node.tasks.spawn_critical("gatewayworker nodes", sync_task);
                 (cluster, membership.gateways_sender())
             }
@@ -186,7 +185,8 @@ fn direct_link_channels() -> (DirectLinkConfig, DirectLinkChannels) {
 async fn sync_cluster(
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     cluster: watch::Sender<Cluster>,
-    (address, peer_gateways): (SocketAddrV4, watch::Sender<BTreeSet<Incarnation>>),
+    address: SocketAddrV4,
+    peer_gateways: watch::Sender<BTreeSet<Incarnation>>,
 ) {
     let mut unreachable = BTreeSet::new();
     loop {
@@ -224,18 +224,20 @@ fn remote_php_gateways(snapshot: &Snapshot) -> impl Iterator<Item = (&LiveMember
 
 /// Whether only workers on another machine can reach this gateway, because its address is a loopback address such as
 /// 127.0.0.1.
-fn is_unreachable(snapshot: &Snapshot, (member, gateway): &(&LiveMember, SocketAddrV4)) -> bool {
+fn is_unreachable(snapshot: &Snapshot, member: &LiveMember, gateway: SocketAddrV4) -> bool {
     let is_same_machine = snapshot.me().is_some_and(|me| me.address.ip() == member.address.ip());
     gateway.ip().is_loopback() && !is_same_machine
 }
 
 fn unreachable_gateways(snapshot: &Snapshot) -> BTreeSet<(NodeName, SocketAddrV4)> {
-    let unreachable = remote_php_gateways(snapshot).filter(|it| is_unreachable(snapshot, it));
+    let unreachable = remote_php_gateways(snapshot)
+        .filter(|&(member, gateway)| is_unreachable(snapshot, member, gateway));
     unreachable.map(|(member, gateway)| (member.id.name.clone(), gateway)).collect()
 }
 
 fn cluster_of(snapshot: &Snapshot) -> Cluster {
-    let reachable = remote_php_gateways(snapshot).filter(|it| !is_unreachable(snapshot, it));
+    let reachable = remote_php_gateways(snapshot)
+        .filter(|&(member, gateway)| !is_unreachable(snapshot, member, gateway));
     let node = |member: &Arc<LiveMember>| {
         let is_leaving = member.metadata.state == MemberState::Leaving;
         Some((

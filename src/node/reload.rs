@@ -7,7 +7,7 @@ use anyhow::ensure;
 
 use super::config_changes::changes;
 use super::routes::routes;
-use super::settings::{BackendHandles, reloadable_gateway_config, webhook_recipients};
+use super::settings::{reloadable_gateway_config, webhook_recipients};
 use super::{Node, certificates};
 use orbweb_config::settings::{Setting, find_setting};
 use orbweb_config::{Config, SettingOrigin};
@@ -116,14 +116,13 @@ impl Reloader {
         let jwks = node.jwks.prepare(next);
         let keys = jwks.as_ref().map(|fetcher| fetcher.keys.clone());
         let name = self.initial.name.clone();
-        let backend_handles =
-            BackendHandles { hooks: &node.hook_stats, local_events: &node.local_events };
+        let backend_handles = node.backends.handles();
         let gateway_config = reloadable_gateway_config(next, name, keys, backend_handles)?;
         let hooks = gateway_config.hooks.clone();
         let webhooks = self.changed_webhooks(next, node)?;
         node.gateway.reload(gateway_config).await?;
         if let Some(endpoints) = webhooks {
-            node.webhook_endpoints.send_replace(endpoints);
+            node.backends.webhook_endpoints.send_replace(endpoints);
         }
         node.jwks.set(jwks);
         if let Some((gatewayworker, bridge_settings)) =
@@ -133,9 +132,9 @@ impl Reloader {
         }
         node.ports.apply_settings(PortSettings::from_config(next));
         node.self_check.update_config(next);
-        let api = node.api.load().reconfigured(next, hooks);
+        let api = node.backends.api.load().reconfigured(next, hooks);
         node.gateway.set_routes(routes(next, &api));
-        node.api.store(api);
+        node.backends.api.store(api);
         Ok(())
     }
 
@@ -154,7 +153,7 @@ impl Reloader {
         if config.hook(&config.events.hook).is_none() {
             config.hooks.0.extend(self.initial.hook(&config.events.hook).cloned());
         }
-        Ok(Some(webhook_recipients(&config, &Hooks::new(&config, &node.hook_stats)?)))
+        Ok(Some(webhook_recipients(&config, &Hooks::new(&config, &node.backends.hook_stats)?)))
     }
 }
 

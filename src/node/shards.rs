@@ -4,6 +4,13 @@ use orbweb_client::mailbox::{ShardReceiver, ShardSender};
 use orbweb_delivery::event::ShardId;
 use orbweb_gateway as gateway;
 
+/// The receiving end of a shard.
+pub(super) struct Shard {
+    /// No component may rely on its value.
+    pub(super) id: ShardId,
+    pub(super) mailbox: ShardReceiver,
+}
+
 /// The mailbox senders, indexed by shard id.
 pub(super) struct ShardMailboxes(Vec<ShardSender>);
 
@@ -14,12 +21,12 @@ impl ShardMailboxes {
         (Self(senders), mailboxes)
     }
 
-    /// Adds a shard, and returns its id and mailbox. No component may rely on the value of the id.
-    pub(super) fn add(&mut self) -> (ShardId, ShardReceiver) {
+    /// Adds a shard for a component other than the gateway.
+    pub(super) fn add(&mut self) -> Shard {
         let id = ShardId(self.0.len() as u16);
         let (sender, mailbox) = ShardSender::channel();
         self.0.push(sender);
-        (id, mailbox)
+        Shard { id, mailbox }
     }
 
     /// Returns the senders for the engine, which indexes them by shard id.

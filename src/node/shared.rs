@@ -12,7 +12,8 @@ use orbweb_client::store::ClusterConditions;
 use orbweb_client::traces::Tracer;
 use orbweb_config::Config;
 use orbweb_delivery::event::StateMachineStatus;
-use orbweb_engine::{BusyTime, LinkNotification};
+use orbweb_engine::{BusyTime, EngineHandle, LinkNotification};
+use orbweb_gateway::Threads;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeId;
 use orbweb_runtime::memory::MemoryBudget;
@@ -25,8 +26,12 @@ pub(super) struct SharedHandles {
     /// The client URL that is advertised to others.
     pub(super) client_url: String,
     pub(super) clocks: Clocks,
+    pub(super) threads: Threads,
+    /// The maximum number of file descriptors for all clients together.
+    pub(super) client_files_max: usize,
     pub(super) memory: MemoryBudget,
     pub(super) engine: EngineSender,
+    pub(super) engine_handle: EngineHandle,
     pub(super) engine_busy_time: Arc<BusyTime>,
     /// Carries messages between backend processes.
     pub(super) bus: Bus,

@@ -37,7 +37,7 @@ pub(super) fn start(
     wall: WallClock,
 ) -> (Tracer, Option<impl Future<Output = ()> + use<>>) {
     let Some(url) = config.traces.url.clone() else { return (Tracer::default(), None) };
-    let (tracer, spans) = Tracer::new(config.traces.one_in, (node.incarnation, config.slots), wall);
+    let (tracer, spans) = Tracer::new(config.traces.one_in, node.incarnation, config.slots, wall);
     let stats = tracer.stats().unwrap_or_default();
     (tracer, Some(export_loop(spans, url, node.name.clone(), stats)))
 }
@@ -159,7 +159,7 @@ fn post(url: &str, body: &Value) -> anyhow::Result<CollectorResponse> {
 fn request_body(node: &NodeName, spans: &[TraceSpan]) -> Value {
     let resource = [("service.name", "orbweb"), ("service.instance.id", node.as_str())];
     json!({ "resourceSpans": [{
-        "resource": { "attributes": resource.map(attribute) },
+        "resource": { "attributes": resource.map(|(key, value)| attribute(key, value)) },
         "scopeSpans": [{
             "scope": { "name": "orbweb", "version": env!("CARGO_PKG_VERSION") },
             "spans": spans.iter().map(span_json).collect::<Vec<_>>(),
@@ -180,12 +180,12 @@ fn span_json(span: &TraceSpan) -> Value {
         "kind": kind,
         "startTimeUnixNano": format!("{}000", span.start_us),
         "endTimeUnixNano": format!("{}000", span.end_us.max(span.start_us)),
-        "attributes": attributes.map(attribute),
+        "attributes": attributes.map(|(key, value)| attribute(key, value)),
         "status": if span.failed { json!({ "code": 2 }) } else { json!({}) },
     })
 }
 
-fn attribute((key, value): (&str, &str)) -> Value {
+fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 

@@ -17,33 +17,33 @@ use super::ports::{PortDependencies, PortSockets, redis_addresses};
 use super::query_handler::QueryHandler;
 use super::routes::routes;
 use super::self_check::SelfCheck;
-use super::settings::{BackendHandles, gateway_config, state_machine_settings, webhook_recipients};
-use super::shards::ShardMailboxes;
+use super::settings::{gateway_config, state_machine_settings, webhook_recipients};
+use super::shards::{Shard, ShardMailboxes};
 use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use super::traces;
-use super::{Node, cluster_refusal_error};
+use super::{Backends, Node, cluster_refusal_error};
 use crate::node::maintenance::event_log::{self, EventLog};
 use crate::node::maintenance::memory_monitor::MemoryMonitor;
-use crate::node::maintenance::persistence::Persistence;
+use crate::node::maintenance::persistence::{LoadedData, Persistence, PersistenceHandles};
 use crate::node::maintenance::stats_collector::StatsCollector;
 use crate::node::maintenance::token_keys::JwksKeys;
 use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext};
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::{EngineSender, ShardReceiver, SharedStateMachine};
 use orbweb_client::store::{LocalReader, Store};
-use orbweb_config::Config;
+use orbweb_config::{Config, HostPort};
 use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::{Engine, EngineHandle, Executor, LinkNotification, Outputs, Progress};
 use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
-use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig, Threads};
+use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig, Listeners, Threads};
 use orbweb_gatewayworker::GatewayWorker;
-use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents, WebhookEndpoint};
+use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_membership::Membership;
-use orbweb_ports::{PortSettings, Ports};
+use orbweb_ports::{PortSettings, Ports, RedisAddresses};
 use orbweb_postgres as outbox_table;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::{Incarnation, NodeId};
@@ -52,6 +52,7 @@ use orbweb_protocol::time::Millis;
 use orbweb_redis::{RemoteRunner, publish_expired_keys};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::metrics::register;
+use orbweb_storage::storage::Storage;
 use orbweb_transport::{PeerEvent, Peers};
 
 /// The maximum number of queued requests and notifications from links. Most are forwarded client commands, which the
@@ -64,23 +65,104 @@ const EXPIRED_BATCHES_MAX: usize = 16_384;
 /// Closures to run on the state machine, for work that isn't an event.
 type EngineCalls = mpsc::Receiver<Box<dyn FnOnce(&mut StateMachine, Millis) + Send>>;
 
+/// The receiving ends of the queues in [`SharedHandles`].
+struct Receivers {
+    mailbox: mpsc::Receiver<Event>,
+    calls: EngineCalls,
+    notifications: mpsc::Receiver<LinkNotification>,
+}
+
+/// The state machine, and the queues from which the engine feeds it.
+struct EngineInputs {
+    state_machine: SharedStateMachine,
+    mailbox: mpsc::Receiver<Event>,
+    calls: EngineCalls,
+    peer_events: mpsc::Receiver<PeerEvent>,
+}
+
+/// The sockets for application processes. They are bound before the node joins, because it advertises their addresses.
+struct ProcessSockets {
+    gatewayworker: Option<GatewayWorkerSetup>,
+    ports: PortSockets,
+    /// The advertised address of the Redis port.
+    redis: Option<HostPort>,
+}
+
 pub(super) async fn start<L: Listener>(
     config: Config,
     environment: Environment<L>,
 ) -> anyhow::Result<Node<L>> {
-    let Environment {
-        listener,
-        admin,
-        local_address,
-        mesh,
-        client_files_max,
-        clocks,
-        threads,
+    let mut tasks = TaskSet::new(environment.tasks.clone());
+    let (shared, Receivers { mailbox, calls, notifications }) =
+        create_shared(config, &environment, &mut tasks);
+    let Environment { listener, admin, local_address, mesh, storage, .. } = environment;
+    let (data, loaded_data) = open_data_dir(&shared, storage)?.unzip();
+
+    // The engine needs all shards and the links.
+    let (mut shards, clients) = ShardMailboxes::for_clients(shared.config.client.threads());
+    let (api_shard, store_shard, namespace_shard) = (shards.add(), shards.add(), shards.add());
+    let state_machine = new_state_machine(&shared);
+    let store = start_store(&shared, &state_machine, store_shard, &mut tasks);
+    let (sockets, member) = bind(&shared, mesh.as_ref(), loaded_data.as_ref(), &mut shards)?;
+    let (joined, peer_events) = join(&shared, member, mesh, &mut tasks)?;
+    let (peers, membership) = joined.unzip();
+    let inputs = EngineInputs { state_machine, mailbox, calls, peer_events };
+    let (progress, events) = spawn_engine(&shared, inputs, &store, &peers, shards, &mut tasks)?;
+
+    // The frontends need the engine, and the node context for their metrics.
+    let certificate = listener.certificate();
+    let context = create_context(&shared, &peers, &membership, &data, &certificate)?;
+    watch_certificate(&shared, &certificate, &mut tasks);
+    let backends = serve_backends(&shared, &context, &store, api_shard, events, &mut tasks)?;
+    super::bus::share_namespace(&shared, backends.api.clone(), namespace_shard, &mut tasks);
+    let forwarder = Arc::new(Forwarder::new(&shared, peers.clone()));
+    let jwks = start_jwks(&shared, context.clone());
+    let listeners = Listeners { clients: listener, admin };
+    let gateway = start_gateway(&shared, listeners, &backends, &jwks, &forwarder, clients)?;
+    let redis = redis_addresses(sockets.redis, membership.as_ref());
+    let ports = serve_ports(&shared, sockets.ports, redis, &context, store, &mut tasks)?;
+
+    let (fatal_errors, fatal_errors_rx) = mpsc::channel(4);
+    let mut node = Node {
+        engine: shared.engine.clone(),
+        gateway,
+        gatewayworker: None,
+        ports,
+        bus: shared.bus.clone(),
+        certificate,
+        backends,
+        membership,
+        peers,
+        progress,
+        fatal_errors: fatal_errors_rx,
+        status: shared.status.clone(),
+        context: context.clone(),
+        jwks,
+        data,
+        self_check: context.self_check(),
         tasks,
-        storage,
-    } = environment;
-    let mut tasks = TaskSet::new(tasks);
+    };
+    start_diagnostics(&shared, &mut node, &context);
+    if let Some(setup) = sockets.gatewayworker {
+        node.gatewayworker = Some(setup.serve(&shared, &mut node, forwarder.clone())?);
+    }
+    start_memory_monitor(&shared, &mut node);
+    serve_peers(&mut node, notifications, context, forwarder, fatal_errors);
+    cluster::start_serving(&shared, &mut node, loaded_data).await?;
+    tracing::info!(node = %shared.id, clients = %local_address, "node.listening");
+    Ok(node)
+}
+
+/// Chooses the node's incarnation, and creates what its components share.
+fn create_shared<L>(
+    config: Config,
+    environment: &Environment<L>,
+    tasks: &mut TaskSet,
+) -> (SharedHandles, Receivers) {
+    let &Environment { local_address, ref mesh, client_files_max, clocks, threads, .. } =
+        environment;
     let (engine, mailbox) = EngineSender::channel();
+    let (engine_handle, calls) = EngineHandle::new();
     let (notifications, notifications_rx) = mpsc::channel(NOTIFICATIONS_LEN);
     let id = NodeId { name: config.name.clone(), incarnation: Incarnation(rand::random()) };
     let (tracer, exporter) = traces::start(&config, &id, clocks.wall);
@@ -92,13 +174,15 @@ pub(super) async fn start<L: Listener>(
         id,
         client_url: client_url(&config, local_address, mesh.as_ref()),
         clocks,
-        bus: if mesh.is_some() {
-            Bus::clustered(memory.clone())
-        } else {
-            Bus::standalone(memory.clone())
+        threads,
+        client_files_max,
+        bus: match mesh {
+            Some(_) => Bus::clustered(memory.clone()),
+            None => Bus::standalone(memory.clone()),
         },
         memory,
         engine,
+        engine_handle,
         notifications,
         engine_busy_time: Arc::default(),
         status: Arc::default(),
@@ -110,179 +194,7 @@ pub(super) async fn start<L: Listener>(
         tracer,
         config,
     };
-    let SharedHandles {
-        config,
-        id,
-        memory,
-        engine,
-        status,
-        cluster_state,
-        cluster_clock,
-        stable_membership,
-        ..
-    } = &shared;
-    let (engine_handle, calls) = EngineHandle::new();
-    let (engine_access, cluster_handles) = (
-        (engine.clone(), engine_handle.clone()),
-        (cluster_clock.clone(), stable_membership.clone()),
-    );
-    let (persistence, loaded_data) = Persistence::open(
-        (config, storage),
-        engine_access,
-        shared.disk_wakeup.clone(),
-        cluster_handles,
-    )?
-    .unzip();
-    let persistence = persistence.map(Arc::new);
-
-    let (mut shards, client_mailboxes) = ShardMailboxes::for_clients(config.client.threads());
-    let (api_shard, api_replies) = shards.add();
-    let (store_shard, store_replies) = shards.add();
-    let state_machine = new_state_machine(&shared);
-    let local_reader =
-        LocalReader { state_machine: state_machine.clone(), clock: clocks.monotonic };
-    let store = Store::new(
-        engine.clone(),
-        Some(local_reader),
-        shared.conditions.clone(),
-        store_shard,
-        config.slots,
-        config.values.key_groups(),
-    );
-    tasks.spawn_critical("store replies", store.clone().read_replies(store_replies));
-    let shared_namespace_shard = shards.add();
-    let gatewayworker_setup =
-        GatewayWorkerSetup::bind(&shared, mesh.as_ref().map(|mesh| mesh.advertise), &mut shards)?;
-    let (gatewayworker_setup, direct_links) = gatewayworker_setup.unzip();
-    let port_sockets = PortSockets::bind(config)?;
-    let redis = port_sockets.redis_address(config, mesh.as_ref().map(|it| it.advertise.ip()));
-    let local_member = LocalMember {
-        gatewayworker: gatewayworker_setup.as_ref().map(GatewayWorkerSetup::address),
-        direct_links,
-        redis: redis.as_ref().map(ToString::to_string),
-        is_recovering: loaded_data
-            .as_ref()
-            .is_some_and(|loaded_data| !loaded_data.on_disk.is_empty()),
-    };
-    let (joined, peer_events) = join(&shared, local_member, mesh, &mut tasks)?;
-    let (peers, membership) = joined.unzip();
-
-    let links = (peers.clone(), peer_events);
-    let (progress, events) = spawn_engine(
-        &shared,
-        (state_machine, &store),
-        (mailbox, calls),
-        links,
-        (shards, threads),
-        &mut tasks,
-    )?;
-
-    let certificate = listener.certificate();
-    let self_check = SelfCheck::new(config, client_files_max, certificate.clone(), clocks.wall);
-    let self_check = Arc::new(self_check);
-    let snapshots = membership.as_ref().map(Membership::snapshots);
-    let mesh_handles = peers.clone().zip(snapshots);
-    let health = persistence.as_ref().map(|persistence| persistence.health.clone());
-    let node_context = LocalNodeContext::new(&shared, mesh_handles, health, self_check.clone());
-    let node_context = Arc::new(node_context);
-    let (metrics, hook_stats) = register_metrics(&node_context, &shared, certificate.clone())?;
-    if let Some(certificate) = &certificate {
-        let certificate_watcher =
-            clients::watch_files(config.client.tls.clone(), certificate.clone());
-        tasks.spawn_critical("client certificate", certificate_watcher);
-    }
-
-    let api_access = (
-        EngineAccess { engine: engine.clone(), shard: api_shard, store: store.clone() },
-        api_replies,
-    );
-    let local_events = LocalEvents::default();
-    let webhook_endpoints = watch::Sender::default();
-    let backend_handles = BackendHandles { hooks: &hook_stats, local_events: &local_events };
-    let api = serve_backends(
-        &shared,
-        &node_context,
-        metrics,
-        backend_handles,
-        api_access,
-        (events, &webhook_endpoints),
-        &mut tasks,
-    )?;
-    super::bus::share_namespace(&shared, api.clone(), shared_namespace_shard, &mut tasks);
-
-    let forwarder = Arc::new(Forwarder::new(id.incarnation, peers.clone(), cluster_state.clone()));
-    let dyn_context: Arc<dyn NodeContext> = node_context.clone();
-    let jwks = Arc::new(JwksKeys::default());
-    jwks.set_peers(&dyn_context);
-    jwks.set(jwks.prepare(config));
-    let keys = jwks.keys();
-    let base_config = gateway_config(config, id, clocks, client_files_max, keys, backend_handles)?;
-    let gateway = Gateway::start(
-        GatewayConfig { memory: memory.clone(), tracer: shared.tracer.clone(), ..base_config },
-        (listener, admin),
-        routes(config, &api.load_full()),
-        (engine.clone(), forwarder.clone()),
-        client_mailboxes,
-        threads,
-    )?;
-    let ports = Ports::new(PortSettings::from_config(config), memory.clone());
-    let port_deps = PortDependencies {
-        config,
-        ports: ports.clone(),
-        node_context: dyn_context.clone(),
-        memory: memory.clone(),
-        store,
-        bus: shared.bus.clone(),
-        wall: clocks.wall,
-        redis: redis_addresses(redis, membership.as_ref()),
-    };
-    port_sockets.serve(&port_deps, &mut *node_context.registry_mut()?, &mut tasks);
-    let (fatal_errors, fatal_errors_rx) = mpsc::channel(4);
-    let mut node = Node {
-        engine: engine.clone(),
-        gateway,
-        gatewayworker: None,
-        ports,
-        bus: shared.bus.clone(),
-        certificate,
-        api,
-        membership,
-        peers,
-        progress,
-        fatal_errors: fatal_errors_rx,
-        status: status.clone(),
-        context: dyn_context,
-        jwks,
-        data: persistence,
-        hook_stats,
-        local_events,
-        webhook_endpoints,
-        self_check,
-        tasks,
-    };
-    start_diagnostics(&shared, &mut node, &node_context, engine_handle);
-    if let Some(gatewayworker_setup) = gatewayworker_setup {
-        node.gatewayworker =
-            Some(gatewayworker_setup.serve(&shared, &mut node, forwarder.clone())?);
-    }
-    let headroom_sender = node.membership.as_ref().map(Membership::headroom_sender);
-    let memory_monitor = MemoryMonitor::new(memory.clone(), node.gateway.stats(), headroom_sender);
-    node.tasks.spawn_critical("memory", memory_monitor.run());
-    let handlers = InboundHandlers {
-        gateway: node.gateway.command_sink(),
-        gatewayworker: node.gatewayworker.as_ref().map(GatewayWorker::envelope_handler),
-        bus: shared.bus.clone(),
-    };
-    let handler_task = handle_link_notifications(
-        notifications_rx,
-        node_context,
-        (forwarder, handlers),
-        fatal_errors,
-    );
-    node.tasks.spawn_critical("link notifications", handler_task);
-    cluster::start_serving(&shared, &mut node, loaded_data).await?;
-    tracing::info!(node = %id, clients = %local_address, "node.listening");
-    Ok(node)
+    (shared, Receivers { mailbox, calls, notifications: notifications_rx })
 }
 
 /// Returns the advertised client URL. If the listener is bound to all addresses, the URL uses the advertised mesh IP.
@@ -293,6 +205,22 @@ fn client_url(config: &Config, local_address: SocketAddr, mesh: Option<&MeshSock
         }
         _ => local_address,
     })
+}
+
+/// Loads the data of the previous run. Returns `None` if the node has no data directory.
+fn open_data_dir(
+    shared: &SharedHandles,
+    storage: Arc<dyn Storage>,
+) -> anyhow::Result<Option<(Arc<Persistence>, LoadedData)>> {
+    let handles = PersistenceHandles {
+        engine_sender: shared.engine.clone(),
+        engine: shared.engine_handle.clone(),
+        flush_requested: shared.disk_wakeup.clone(),
+        cluster_clock: shared.cluster_clock.clone(),
+        stable: shared.stable_membership.clone(),
+    };
+    let opened = Persistence::open(&shared.config, storage, handles)?;
+    Ok(opened.map(|(persistence, loaded_data)| (Arc::new(persistence), loaded_data)))
 }
 
 fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> SharedStateMachine {
@@ -307,13 +235,54 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
     SharedStateMachine::new(state_machine)
 }
 
+fn start_store(
+    shared: &SharedHandles,
+    state_machine: &SharedStateMachine,
+    shard: Shard,
+    tasks: &mut TaskSet,
+) -> Store {
+    let SharedHandles { config, engine, conditions, clocks, .. } = shared;
+    let reader = LocalReader { state_machine: state_machine.clone(), clock: clocks.monotonic };
+    let store = Store::new(
+        engine.clone(),
+        Some(reader),
+        conditions.clone(),
+        shard.id,
+        config.slots,
+        config.values.key_groups(),
+    );
+    tasks.spawn_critical("store replies", store.clone().read_replies(shard.mailbox));
+    store
+}
+
+/// Binds the sockets for application processes. Also returns what the node advertises when it joins.
+fn bind(
+    shared: &SharedHandles,
+    mesh: Option<&MeshSockets>,
+    loaded_data: Option<&LoadedData>,
+    shards: &mut ShardMailboxes,
+) -> anyhow::Result<(ProcessSockets, LocalMember)> {
+    let advertised = mesh.map(|mesh| mesh.advertise);
+    let (gatewayworker, direct_links) =
+        GatewayWorkerSetup::bind(shared, advertised, shards)?.unzip();
+    let ports = PortSockets::bind(&shared.config)?;
+    let redis = ports.redis_address(&shared.config, advertised.map(|address| address.ip()));
+    let member = LocalMember {
+        gatewayworker: gatewayworker.as_ref().map(GatewayWorkerSetup::address),
+        direct_links,
+        redis: redis.as_ref().map(ToString::to_string),
+        is_recovering: loaded_data.is_some_and(|loaded_data| !loaded_data.on_disk.is_empty()),
+    };
+    Ok((ProcessSockets { gatewayworker, ports, redis }, member))
+}
+
 /// Spawns the engine, and the tasks that work for it. Returns receivers for its progress and for the webhook events.
 fn spawn_engine(
     shared: &SharedHandles,
-    (state_machine, store): (SharedStateMachine, &Store),
-    (mailbox, calls): (mpsc::Receiver<Event>, EngineCalls),
-    (peers, peer_events): (Option<Peers>, mpsc::Receiver<PeerEvent>),
-    (shards, threads): (ShardMailboxes, Threads),
+    EngineInputs { state_machine, mailbox, calls, peer_events }: EngineInputs,
+    store: &Store,
+    peers: &Option<Peers>,
+    shards: ShardMailboxes,
     tasks: &mut TaskSet,
 ) -> std::io::Result<(watch::Receiver<Progress>, mpsc::Receiver<EventBatch>)> {
     let config = &shared.config;
@@ -327,14 +296,14 @@ fn spawn_engine(
     let outputs = Outputs {
         scripts,
         expired_keys,
-        peers,
+        peers: peers.clone(),
         shards: shards.into_senders(),
         notifications: shared.notifications.clone(),
         webhooks: config.has_webhooks().then_some(webhook_sender),
         disk_writer: shared.disk_wakeup.clone(),
         progress,
     };
-    let executor = match threads {
+    let executor = match shared.threads {
         Threads::Dedicated => Executor::with_thread(outputs)?,
         Threads::Shared | Threads::FirstShared => Executor::inline(outputs),
     };
@@ -354,32 +323,55 @@ fn spawn_engine(
     Ok((progress_rx, events))
 }
 
-/// Registers the metrics of the components that the node context has no handle to.
-fn register_metrics(
-    node_context: &LocalNodeContext,
+/// Creates the node context, and registers the metrics of the components that it has no handle to.
+fn create_context(
     shared: &SharedHandles,
-    certificate: Option<Arc<Certificate>>,
-) -> anyhow::Result<(ApiMetrics, HookStats)> {
-    let mut registry = node_context.registry_mut()?;
-    register(&mut registry, shared.bus.clone());
-    register(&mut registry, shared.engine_busy_time.clone());
-    register(&mut registry, certificate);
-    Ok((ApiMetrics::register(&mut registry), HookStats::register(&mut registry)))
+    peers: &Option<Peers>,
+    membership: &Option<Membership>,
+    data: &Option<Arc<Persistence>>,
+    certificate: &Option<Arc<Certificate>>,
+) -> anyhow::Result<Arc<LocalNodeContext>> {
+    let SharedHandles { config, client_files_max, clocks, .. } = shared;
+    let self_check = SelfCheck::new(config, *client_files_max, certificate.clone(), clocks.wall);
+    let mesh = peers.clone().zip(membership.as_ref().map(Membership::snapshots));
+    let disk = data.as_ref().map(|data| data.health.clone());
+    let context = LocalNodeContext::new(shared, mesh, disk, Arc::new(self_check));
+    {
+        let mut registry = context.registry_mut()?;
+        register(&mut registry, shared.bus.clone());
+        register(&mut registry, shared.engine_busy_time.clone());
+        register(&mut registry, certificate.clone());
+    }
+    Ok(Arc::new(context))
+}
+
+/// Reloads the certificate of the client listener when its files change.
+fn watch_certificate(
+    shared: &SharedHandles,
+    certificate: &Option<Arc<Certificate>>,
+    tasks: &mut TaskSet,
+) {
+    if let Some(certificate) = certificate {
+        let watcher = clients::watch_files(shared.config.client.tls.clone(), certificate.clone());
+        tasks.spawn_critical("client certificate", watcher);
+    }
 }
 
 /// Starts the server API, the outbox reader and the webhook dispatch.
 fn serve_backends(
     shared: &SharedHandles,
     node_context: &Arc<LocalNodeContext>,
-    metrics: ApiMetrics,
-    BackendHandles { hooks: hook_stats, local_events }: BackendHandles<'_>,
-    (api_handles, api_replies): (EngineAccess, ShardReceiver),
-    (events, endpoints): (mpsc::Receiver<EventBatch>, &watch::Sender<Vec<WebhookEndpoint>>),
+    store: &Store,
+    shard: Shard,
+    events: mpsc::Receiver<EventBatch>,
     tasks: &mut TaskSet,
-) -> anyhow::Result<Arc<ArcSwap<Api>>> {
+) -> anyhow::Result<Backends> {
     let SharedHandles { config, id, engine, clocks, .. } = shared;
-    let hooks = Hooks::new(config, hook_stats)?;
-    endpoints.send_replace(webhook_recipients(config, &hooks));
+    let metrics = ApiMetrics::register(&mut *node_context.registry_mut()?);
+    let hook_stats = HookStats::register(&mut *node_context.registry_mut()?);
+    let hooks = Hooks::new(config, &hook_stats)?;
+    let local_events = LocalEvents::default();
+    let endpoints = watch::Sender::new(webhook_recipients(config, &hooks));
     if config.has_webhooks() {
         let (local_events, engine) = (local_events.clone(), engine.clone());
         tasks.spawn_critical(
@@ -388,15 +380,69 @@ fn serve_backends(
         );
     }
     let memory = shared.memory.clone();
-    let api =
-        Api::new(config, api_handles, hooks, node_context.clone(), metrics, memory, clocks.wall);
-    tasks.spawn_critical("API replies", api.read_replies(api_replies));
+    let access = EngineAccess { engine: engine.clone(), shard: shard.id, store: store.clone() };
+    let api = Api::new(config, access, hooks, node_context.clone(), metrics, memory, clocks.wall);
+    tasks.spawn_critical("API replies", api.read_replies(shard.mailbox));
     let api = Arc::new(ArcSwap::new(api));
     if let Some(settings) = outbox_settings(config)? {
         let reader = OutboxReader::new(id.clone(), &settings, node_context.clone(), api.clone());
         tasks.spawn_critical("outbox", outbox_table::run(settings, Arc::new(reader)));
     }
-    Ok(api)
+    Ok(Backends { api, hook_stats, local_events, webhook_endpoints: endpoints })
+}
+
+/// Starts to fetch the keys of `token.jwks_url`, if that is set.
+fn start_jwks(shared: &SharedHandles, context: Arc<dyn NodeContext>) -> Arc<JwksKeys> {
+    let jwks = Arc::new(JwksKeys::default());
+    jwks.set_peers(&context);
+    jwks.set(jwks.prepare(&shared.config));
+    jwks
+}
+
+fn start_gateway<L: Listener>(
+    shared: &SharedHandles,
+    listeners: Listeners<L>,
+    backends: &Backends,
+    jwks: &JwksKeys,
+    forwarder: &Arc<Forwarder>,
+    mailboxes: Vec<ShardReceiver>,
+) -> anyhow::Result<Gateway<L>> {
+    let SharedHandles { config, id, clocks, client_files_max, memory, tracer, .. } = shared;
+    let base_config =
+        gateway_config(config, id, *clocks, *client_files_max, jwks.keys(), backends.handles())?;
+    Ok(Gateway::start(
+        GatewayConfig { memory: memory.clone(), tracer: tracer.clone(), ..base_config },
+        listeners,
+        routes(config, &backends.api.load_full()),
+        shared.engine.clone(),
+        forwarder.clone(),
+        mailboxes,
+        shared.threads,
+    )?)
+}
+
+/// Serves the Redis and Workerman ports.
+fn serve_ports(
+    shared: &SharedHandles,
+    sockets: PortSockets,
+    redis: RedisAddresses,
+    node_context: &Arc<LocalNodeContext>,
+    store: Store,
+    tasks: &mut TaskSet,
+) -> anyhow::Result<Ports> {
+    let SharedHandles { config, memory, .. } = shared;
+    let dependencies = PortDependencies {
+        config,
+        ports: Ports::new(PortSettings::from_config(config), memory.clone()),
+        node_context: node_context.clone(),
+        memory: memory.clone(),
+        store,
+        bus: shared.bus.clone(),
+        wall: shared.clocks.wall,
+        redis,
+    };
+    sockets.serve(&dependencies, &mut *node_context.registry_mut()?, tasks);
+    Ok(dependencies.ports)
 }
 
 /// Starts the query handler and the event log, with which operators inspect this node.
@@ -404,7 +450,6 @@ fn start_diagnostics<L: Listener>(
     shared: &SharedHandles,
     node: &mut Node<L>,
     node_context: &LocalNodeContext,
-    engine_handle: EngineHandle,
 ) {
     let (name, memory, gateway) = (&shared.id.name, &shared.memory, node.gateway.stats());
     let snapshots = node.membership.as_ref().map(Membership::snapshots);
@@ -412,7 +457,7 @@ fn start_diagnostics<L: Listener>(
     node_context.set_gateway(gateway.clone(), memory.clone(), event_log.clone());
     let stats_collector = StatsCollector {
         node: name.clone(),
-        engine: engine_handle.clone(),
+        engine: shared.engine_handle.clone(),
         search: node.gateway.slow_consumer_search(),
         gateway: gateway.clone(),
         event_log: event_log.clone(),
@@ -422,7 +467,7 @@ fn start_diagnostics<L: Listener>(
     node_context.set_query_handler(QueryHandler {
         node: name.clone(),
         engine: shared.engine.clone(),
-        engine_handle,
+        engine_handle: shared.engine_handle.clone(),
         gateway_stats: gateway.clone(),
         list_subscribers: node.gateway.subscriber_lister(),
         port_probe: PortProbe(node.peers.clone().zip(snapshots.clone())),
@@ -446,11 +491,36 @@ fn start_diagnostics<L: Listener>(
     node.tasks.spawn_critical("event log", event_log::run(event_log, sources));
 }
 
+fn start_memory_monitor<L: Listener>(shared: &SharedHandles, node: &mut Node<L>) {
+    let headroom_sender = node.membership.as_ref().map(Membership::headroom_sender);
+    let monitor = MemoryMonitor::new(shared.memory.clone(), node.gateway.stats(), headroom_sender);
+    node.tasks.spawn_critical("memory", monitor.run());
+}
+
+/// Starts to handle the link traffic that isn't for the state machines.
+fn serve_peers<L: Listener>(
+    node: &mut Node<L>,
+    notifications: mpsc::Receiver<LinkNotification>,
+    node_context: Arc<LocalNodeContext>,
+    forwarder: Arc<Forwarder>,
+    fatal_errors: mpsc::Sender<anyhow::Error>,
+) {
+    let handlers = InboundHandlers {
+        gateway: node.gateway.command_sink(),
+        gatewayworker: node.gatewayworker.as_ref().map(GatewayWorker::envelope_handler),
+        bus: node.bus.clone(),
+    };
+    let task =
+        handle_link_notifications(notifications, node_context, forwarder, handlers, fatal_errors);
+    node.tasks.spawn_critical("link notifications", task);
+}
+
 /// Handles the requests of other nodes, and their responses to this node's requests.
 async fn handle_link_notifications(
     mut notifications: mpsc::Receiver<LinkNotification>,
     node_context: Arc<LocalNodeContext>,
-    (forwarder, handlers): (Arc<Forwarder>, InboundHandlers),
+    forwarder: Arc<Forwarder>,
+    handlers: InboundHandlers,
     fatal_errors: mpsc::Sender<anyhow::Error>,
 ) {
     while let Some(notification) = notifications.recv().await {

@@ -213,9 +213,11 @@ impl World {
         });
         match next_step(
             &name,
-            (recovered.cluster_time_ms, &recovered.members),
+            recovered.cluster_time_ms,
+            &recovered.members,
             &reports,
-            (may_wait, quorum),
+            may_wait,
+            quorum,
         ) {
             RecoveryStep::Wait(_) => {
                 self.schedule(SimEvent::Recover(number), POLL_INTERVAL_MS);

@@ -133,7 +133,8 @@ impl Tracer {
     /// and also traces those whose publishers request it. With 0, it traces only the latter.
     pub fn new(
         sample_one_in: u32,
-        (me, slots): (Incarnation, u16),
+        me: Incarnation,
+        slots: u16,
         wall_clock: WallClock,
     ) -> (Self, mpsc::Receiver<TraceSpan>) {
         let (spans, receiver) = mpsc::channel(SPANS_MAX);
@@ -176,7 +177,7 @@ impl Tracer {
             None if is_sampled() => (rand::random_range(1..=u128::MAX), 0),
             None => return None,
         };
-        Some(state.start_span((trace_id, parent_id), SpanKind::Publish, channel))
+        Some(state.start_span(trace_id, parent_id, SpanKind::Publish, channel))
     }
 
     /// Starts the span for one stage of a message's path, if the message is traced.
@@ -189,14 +190,15 @@ impl Tracer {
         let state = self.0.as_ref()?;
         let context = TraceContext::parse(message.tags.get(TRACEPARENT)?)?;
         let (trace_id, span_id) = context.sampled.then_some((context.trace_id, context.span_id))?;
-        Some(state.start_span((trace_id, span_id), kind, channel))
+        Some(state.start_span(trace_id, span_id, kind, channel))
     }
 }
 
 impl TracerState {
     fn start_span(
         self: &Arc<Self>,
-        (trace_id, parent_id): (u128, u64),
+        trace_id: u128,
+        parent_id: u64,
         kind: SpanKind,
         channel: &Channel,
     ) -> Box<OpenSpan> {
@@ -269,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_traced_message_yields_children_of_its_publish_span() {
-        let (tracer, mut spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
+        let (tracer, mut spans) = Tracer::new(1, Incarnation(1), 64, wall_time);
         let publish = tracer
             .start_publish_span(TraceContext::parse(EXAMPLE), &channel())
             .expect("the publisher requested tracing");
@@ -296,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_publication_with_an_unsampled_context_is_not_traced() {
-        let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
+        let (tracer, _spans) = Tracer::new(1, Incarnation(1), 64, wall_time);
         let unsampled = EXAMPLE.replace("-01", "-00");
         assert!(tracer.start_publish_span(TraceContext::parse(&unsampled), &channel()).is_none());
         let tags = [(TRACEPARENT.to_owned(), unsampled)].into();
@@ -306,7 +308,7 @@ mod tests {
 
     #[test]
     fn no_context_is_injected_into_a_message_at_the_tag_limit() {
-        let (tracer, _spans) = Tracer::new(1, (Incarnation(1), 64), wall_time);
+        let (tracer, _spans) = Tracer::new(1, Incarnation(1), 64, wall_time);
         let tags = [("a".to_owned(), "b".repeat(TAG_BYTES_MAX - TAG_BYTES))].into();
         let mut message = Arc::new(Message { tags, ..Message::default() });
         tracer
@@ -318,7 +320,7 @@ mod tests {
 
     #[test]
     fn without_sampling_only_publications_with_a_context_are_traced() {
-        let (tracer, _spans) = Tracer::new(0, (Incarnation(1), 64), wall_time);
+        let (tracer, _spans) = Tracer::new(0, Incarnation(1), 64, wall_time);
         assert!(tracer.start_publish_span(None, &channel()).is_none());
         assert!(tracer.start_publish_span(TraceContext::parse(EXAMPLE), &channel()).is_some());
         assert!(

@@ -84,8 +84,10 @@ pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>)
                 Some(tracked) => {
                     let tls_error = L::tls_error(&io);
                     tasks::spawn_isolated(serve_connection(
-                        (io, tls_error),
-                        (from.ip(), tracked),
+                        io,
+                        tls_error,
+                        from.ip(),
+                        tracked,
                         server.clone(),
                     ));
                 }
@@ -117,10 +119,19 @@ fn is_connection_error(error: &io::Error) -> bool {
     [ConnectionAborted, ConnectionReset, InvalidInput, NotConnected].contains(&error.kind())
 }
 
+/// How many file descriptors one server may use.
+#[derive(Clone, Copy)]
+pub(super) struct HttpCapacity {
+    /// The limit for open connections.
+    pub(super) connections_max: usize,
+    /// The limit for concurrent rejections.
+    pub(super) rejections_max: usize,
+}
+
 impl HttpServer {
-    /// Creates a server without routes, with limits for open connections and for concurrent rejections.
+    /// Creates a server without routes.
     pub(super) fn new(
-        (connections_max, rejections_max): (usize, usize),
+        HttpCapacity { connections_max, rejections_max }: HttpCapacity,
         keep_alive: Duration,
         stats: Arc<GatewayStats>,
         memory: MemoryBudget,
@@ -220,8 +231,10 @@ impl HttpServer {
 }
 
 async fn serve_connection<Io>(
-    (io, tls_error): (Io, TlsErrorCell),
-    (from, tracked): (IpAddr, HttpConnection),
+    io: Io,
+    tls_error: TlsErrorCell,
+    from: IpAddr,
+    tracked: HttpConnection,
     server: Arc<HttpServer>,
 ) where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -90,7 +90,7 @@ pub use stats::GatewayStats;
 pub use subscriber_list::{LISTED_SUBSCRIBERS_MAX, SubscriberInfo, SubscriberLister};
 
 use frontend::Frontend;
-use http::HttpServer;
+use http::{HttpCapacity, HttpServer};
 use permits::ConnectionPermits;
 use rules::{REJECTIONS_MAX, http_connections_max};
 use shard::{ACCEPT_QUEUE_LEN, Accepted, ShardCommand, ShardParts};
@@ -135,6 +135,15 @@ pub enum StartError {
     Thread(#[from] std::io::Error),
 }
 
+/// The bound sockets on which a gateway accepts connections.
+#[derive(Debug)]
+pub struct Listeners<L> {
+    /// Serves clients. Without `admin`, it serves all routes.
+    pub clients: L,
+    /// A separate listener for the routes of backends and operators.
+    pub admin: Option<L>,
+}
+
 /// The caller's routes. The gateway adds [`PATH`] and the other client endpoints.
 #[derive(Debug, Default)]
 pub struct Routes {
@@ -163,13 +172,13 @@ pub fn shards(n: usize) -> (Vec<ShardSender>, Vec<ShardReceiver>) {
 }
 
 impl<L: Listener> Gateway<L> {
-    /// Starts a shard for each mailbox, and accepts clients. `admin` is a separate listener for the routes of backends
-    /// and operators; without it, `listener` serves all routes. Requires a tokio runtime.
+    /// Starts a shard for each mailbox, and accepts clients. Requires a tokio runtime.
     pub fn start(
         config: GatewayConfig,
-        (listener, admin): (L, Option<L>),
+        Listeners { clients, admin }: Listeners<L>,
         routes: Routes,
-        (engine, forwarder): (EngineSender, Arc<dyn CommandForwarder>),
+        engine: EngineSender,
+        forwarder: Arc<dyn CommandForwarder>,
         mailboxes: Vec<ShardReceiver>,
         threads: Threads,
     ) -> Result<Self, StartError> {
@@ -212,8 +221,10 @@ impl<L: Listener> Gateway<L> {
         };
         // Two servers split the file descriptors that are reserved for HTTP.
         let share = |total: usize| if admin.is_some() { total.div_ceil(2) } else { total };
-        let capacity =
-            (share(http_connections_max(&rules.limits, &rules.memory)), share(REJECTIONS_MAX));
+        let capacity = HttpCapacity {
+            connections_max: share(http_connections_max(&rules.limits, &rules.memory)),
+            rejections_max: share(REJECTIONS_MAX),
+        };
         let new_server = || {
             let (stats, memory) = (stats.clone(), rules.memory.clone());
             Arc::new(HttpServer::new(capacity, rules.timeouts.keep_alive, stats, memory))
@@ -223,7 +234,7 @@ impl<L: Listener> Gateway<L> {
             Self { shards, stats, frontend: Arc::new(frontend), rebalancer, servers, stopped };
         gateway.set_trusted_proxies(&rules.proxies);
         gateway.set_routes(routes);
-        gateway.listen(listener, admin);
+        gateway.listen(clients, admin);
         Ok(gateway)
     }
 

@@ -262,9 +262,16 @@ mod tests {
         }
     }
 
+    /// The address of a socket, and the families that it can reach.
+    #[derive(Clone, Copy)]
+    struct Bound {
+        listen: &'static str,
+        families: AddressFamilies,
+    }
+
     /// Returns the advertised address. Each seed is a host with its resolved addresses.
     fn advertised_address(
-        (listen, families): (&str, AddressFamilies),
+        Bound { listen, families }: Bound,
         own: &'static [&'static str],
         seeds: &[(&str, &str)],
         configured: Option<(&str, &str)>,
@@ -295,8 +302,8 @@ mod tests {
         selector.try_select(configured).map(|address| address.to_string())
     }
 
-    const ANY4: (&str, AddressFamilies) = ("0.0.0.0:7400", V4);
-    const ANY: (&str, AddressFamilies) = ("[::]:7400", BOTH);
+    const ANY4: Bound = Bound { listen: "0.0.0.0:7400", families: V4 };
+    const ANY: Bound = Bound { listen: "[::]:7400", families: BOTH };
 
     #[test]
     fn a_node_advertises_the_source_address_of_the_route_to_its_seeds() {
@@ -315,7 +322,12 @@ mod tests {
         check(ANY, &["fd00::1"], &[], "[fd00::1]:7400");
         check(ANY4, own, &[("n1", "127.0.1.1"), ("n2", "10.0.0.2")], "10.0.0.1:7400");
         check(ANY4, own, &[("n1", "127.0.1.1")], "10.0.0.1:7400");
-        check(("10.0.0.9:5", V4), own, &[("n2", "10.0.0.2")], "10.0.0.9:5");
+        check(
+            Bound { listen: "10.0.0.9:5", families: V4 },
+            own,
+            &[("n2", "10.0.0.2")],
+            "10.0.0.9:5",
+        );
     }
 
     #[test]
@@ -331,11 +343,17 @@ mod tests {
         check(ANY4, own, &[("127.0.0.1", "127.0.0.1")], "127.0.0.1:7400");
         check(ANY, own, &[("localhost", "::1 127.0.0.1")], "[::1]:7400");
         check(ANY4, &[], &[], "127.0.0.1:7400");
-        check(("127.0.0.1:7401", V4), own, &[("n1", "10.0.0.1")], "127.0.0.1:7401");
+        check(
+            Bound { listen: "127.0.0.1:7401", families: V4 },
+            own,
+            &[("n1", "10.0.0.1")],
+            "127.0.0.1:7401",
+        );
         let seed = "10.0.0.2:7400".parse().expect("an address");
-        for (listen, configured) in
-            [(("127.0.0.1:7400", V4), None), (ANY4, Some(("127.0.0.1:7400", "127.0.0.1")))]
-        {
+        for (listen, configured) in [
+            (Bound { listen: "127.0.0.1:7400", families: V4 }, None),
+            (ANY4, Some(("127.0.0.1:7400", "127.0.0.1"))),
+        ] {
             let result = advertised_address(listen, own, &[("n2", "10.0.0.2")], configured);
             let advertised = "127.0.0.1:7400".parse().expect("an address");
             assert_eq!(result, Err(AdvertiseError::LoopbackOnly { advertised, seed }));
@@ -406,7 +424,7 @@ mod tests {
         };
         check(ANY4, &[], "fd00::7 10.0.0.7", "10.0.0.7:9");
         check(
-            ("[fd00::1]:7400", AddressFamilies { v4: false, v6: true }),
+            Bound { listen: "[fd00::1]:7400", families: AddressFamilies { v4: false, v6: true } },
             &[],
             "10.0.0.7 fd00::7",
             "[fd00::7]:9",
@@ -415,7 +433,7 @@ mod tests {
         check(ANY, &[("n2", "fd00::2")], "10.0.0.7 fd00::7", "[fd00::7]:9");
         check(ANY4, &[("n2", "10.0.0.2")], "127.0.1.1", "10.0.0.1:9");
         check(ANY4, &[], "127.0.1.1", "10.0.0.1:9");
-        check(("127.0.0.1:7400", V4), &[], "127.0.1.1", "127.0.0.1:9");
+        check(Bound { listen: "127.0.0.1:7400", families: V4 }, &[], "127.0.1.1", "127.0.0.1:9");
     }
 
     #[test]

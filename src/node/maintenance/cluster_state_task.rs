@@ -11,6 +11,7 @@ use super::lost_replicas::LostReplicas;
 use super::missing_values::MissingValuesLog;
 use super::replication_monitor::{Notice, ReplicationMonitor};
 use super::restart_quorum::StableMembership;
+use crate::node::shared::SharedHandles;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_client::store::ClusterConditions;
 use orbweb_delivery::event::{Event, StateMachineStatus};
@@ -48,30 +49,25 @@ pub struct ClusterStateTask {
 }
 
 impl ClusterStateTask {
-    /// Creates the task. It builds cluster states from snapshots with `builder`, which also provides the `stable`
-    /// membership, and sends them to the state machines. It tells the links which nodes to connect to. `cluster_state`
-    /// holds the latest cluster state for the API, and `status` the status of the state machines. `notifications`
-    /// receives the reason if this node must exit.
-    pub fn new(
-        (builder, stable): (ClusterStateBuilder, Arc<StableMembership>),
-        engine: EngineSender,
+    /// Creates the task. It builds cluster states from snapshots with `builder`, and sends them to the state machines.
+    /// It tells the links which nodes to connect to.
+    pub(in crate::node) fn new(
+        builder: ClusterStateBuilder,
         peers: Peers,
-        (cluster_state, status): (Arc<ArcSwap<ClusterState>>, Arc<ArcSwap<StateMachineStatus>>),
-        notifications: mpsc::Sender<LinkNotification>,
-        clock: fn() -> Millis,
+        shared: &SharedHandles,
     ) -> Self {
         let (dead, headrooms, replication_monitor) =
             (Vec::new(), BTreeMap::new(), ReplicationMonitor::default());
         let is_factor_capped = false;
         Self {
             builder,
-            stable,
-            engine,
+            stable: shared.stable_membership.clone(),
+            engine: shared.engine.clone(),
             peers,
-            cluster_state,
-            status,
-            notifications,
-            clock,
+            cluster_state: shared.cluster_state.clone(),
+            status: shared.status.clone(),
+            notifications: shared.notifications.clone(),
+            clock: shared.clocks.monotonic,
             dead,
             headrooms,
             replication_monitor,

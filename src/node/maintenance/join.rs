@@ -21,7 +21,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// caught up, or has made no progress for a minute.
 pub async fn go_up(
     mut state: watch::Receiver<MemberState>,
-    (progress, status): (watch::Receiver<Progress>, Arc<ArcSwap<StateMachineStatus>>),
+    progress: watch::Receiver<Progress>,
+    status: Arc<ArcSwap<StateMachineStatus>>,
     storage_ready: impl Future<Output = ()>,
     set_state: impl FnOnce(MemberState),
 ) {
@@ -86,7 +87,7 @@ mod tests {
         let (_state, states) = watch::channel(state);
         let (_progress, progress) = watch::channel(Progress { caught_up, ..Progress::default() });
         let (started_at, mut transition) = (Instant::now(), None);
-        go_up(states, (progress, Arc::default()), storage_ready, |state| {
+        go_up(states, progress, Arc::default(), storage_ready, |state| {
             transition = Some((state, started_at.elapsed()))
         })
         .await;

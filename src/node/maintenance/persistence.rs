@@ -65,6 +65,15 @@ pub(crate) struct Persistence {
     log: Mutex<Option<DiskLog<BoxedLogFiles>>>,
 }
 
+/// The parts of the node that [`Persistence`] works with.
+pub(crate) struct PersistenceHandles {
+    pub(crate) engine_sender: EngineSender,
+    pub(crate) engine: EngineHandle,
+    pub(crate) flush_requested: Arc<Notify>,
+    pub(crate) cluster_clock: Arc<ClusterClock>,
+    pub(crate) stable: Arc<StableMembership>,
+}
+
 /// The data and the write-ahead log files of the previous run.
 pub(crate) struct LoadedData {
     pub(crate) on_disk: RecoveredState,
@@ -77,10 +86,9 @@ type WriteOutcome = (DiskLog<BoxedLogFiles>, Result<(), WriteError>);
 impl Persistence {
     /// Opens the data directory, if one is configured, and loads the data of the previous run.
     pub(crate) fn open(
-        (config, storage): (&Config, Arc<dyn Storage>),
-        (engine_sender, engine): (EngineSender, EngineHandle),
-        flush_requested: Arc<Notify>,
-        (cluster_clock, stable): (Arc<ClusterClock>, Arc<StableMembership>),
+        config: &Config,
+        storage: Arc<dyn Storage>,
+        PersistenceHandles { engine_sender, engine, flush_requested, cluster_clock, stable }: PersistenceHandles,
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
@@ -144,7 +152,7 @@ impl Persistence {
     ) -> MemberState {
         let LoadedData { on_disk, log } = loaded;
         let Recovered { on_disk, state, members } =
-            recover(on_disk, context, &self.health, (self.wait_timeout, self.quorum)).await;
+            recover(on_disk, context, &self.health, self.wait_timeout, self.quorum).await;
         self.health.record_sync(on_disk.cluster_time_ms, 0);
         if let Some(members) = members {
             self.stable.restore(members.all().into_iter().cloned().collect());

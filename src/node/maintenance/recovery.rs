@@ -64,9 +64,11 @@ pub enum RecoveryStep {
 /// `may_wait` is true until the wait times out. After that, the node proceeds if `quorum` is met.
 pub fn next_step(
     me: &NodeName,
-    (cluster_time_ms, members): (u64, &Members),
+    cluster_time_ms: u64,
+    members: &Members,
     reports: &[NodeReport],
-    (may_wait, quorum): (bool, RestartQuorum),
+    may_wait: bool,
+    quorum: RestartQuorum,
 ) -> RecoveryStep {
     let is_responsive_peer =
         |report: &&NodeReport| report.name != *me && report.state != NodeState::Silent;
@@ -138,7 +140,8 @@ pub async fn recover(
     mut on_disk: RecoveredState,
     context: Arc<dyn NodeContext>,
     health: &DiskHealth,
-    (wait_timeout, quorum): (Duration, RestartQuorum),
+    wait_timeout: Duration,
+    quorum: RestartQuorum,
 ) -> Recovered {
     let clock = &health.clock;
     let (started_at, mut logged_at) = (Instant::now(), None::<Instant>);
@@ -150,12 +153,8 @@ pub async fn recover(
         let reports = context.cluster().await;
         apply_renames(&mut on_disk.members, &reports);
         let may_wait = started_at.elapsed() < wait_timeout;
-        match next_step(
-            &me,
-            (on_disk.cluster_time_ms, &on_disk.members),
-            &reports,
-            (may_wait, quorum),
-        ) {
+        match next_step(&me, on_disk.cluster_time_ms, &on_disk.members, &reports, may_wait, quorum)
+        {
             RecoveryStep::Wait(missing) => {
                 health.set_restore_blocker(Some(waiting_reason(&missing, may_wait)));
                 if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -236,22 +235,22 @@ mod tests {
 
     /// The next step of node `a`, whose disk lists these members.
     fn step_of_a(
-        (present, stable): (&[&str], &[&str]),
+        present: &[&str],
+        stable: &[&str],
         reports: &[NodeReport],
         may_wait: bool,
     ) -> RecoveryStep {
         let names = |nodes: &[&str]| nodes.iter().copied().map(name).collect();
         let members = Members { last_known: names(present), stable: names(stable) };
         let quorum = RestartQuorum::from_config(&Config { copies: 2, ..Config::default() });
-        next_step(&name("a"), (1_000, &members), reports, (may_wait, quorum))
+        next_step(&name("a"), 1_000, &members, reports, may_wait, quorum)
     }
 
     #[test]
     fn a_node_waits_for_known_peers_and_adopts_the_highest_cluster_time() {
         use NodeState::{Joining, Silent, Up};
-        let step = |reports: &[NodeReport], may_wait| {
-            step_of_a((&["a", "b", "c"], &[]), reports, may_wait)
-        };
+        let step =
+            |reports: &[NodeReport], may_wait| step_of_a(&["a", "b", "c"], &[], reports, may_wait);
         let (a, b) = (report("a", Joining, 1_000), report("b", Joining, 1_500));
         let reports = [a.clone(), b.clone()];
         assert_eq!(step(&reports, MAY_WAIT), RecoveryStep::Wait(vec![name("c")]));
@@ -287,9 +286,9 @@ mod tests {
     fn a_node_that_was_partitioned_from_the_majority_keeps_waiting() {
         let alone = [report("a", NodeState::Joining, 1_000)];
         let missing = || RecoveryStep::Wait(vec![name("b"), name("c")]);
-        assert_eq!(step_of_a((&["a", "b", "c"], &[]), &alone, !MAY_WAIT), missing());
-        assert_eq!(step_of_a((&["a"], &["a", "b", "c"]), &alone, MAY_WAIT), missing());
-        assert_eq!(step_of_a((&["a"], &["a", "b"]), &alone, MAY_WAIT), RecoveryStep::Bootstrap(0));
+        assert_eq!(step_of_a(&["a", "b", "c"], &[], &alone, !MAY_WAIT), missing());
+        assert_eq!(step_of_a(&["a"], &["a", "b", "c"], &alone, MAY_WAIT), missing());
+        assert_eq!(step_of_a(&["a"], &["a", "b"], &alone, MAY_WAIT), RecoveryStep::Bootstrap(0));
         let message = waiting_reason(&[name("b"), name("c")], !MAY_WAIT);
         assert!(message.starts_with("waits for b, c: without them, it sees too few"), "{message}");
     }

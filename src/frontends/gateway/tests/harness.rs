@@ -15,7 +15,7 @@ use orbweb_config::channels::{Channels, Namespace};
 use orbweb_gateway::socket::Socket;
 use orbweb_gateway::socket::memory::{MemoryDialer, MemoryListener, MemorySocket};
 use orbweb_gateway::{
-    CommandForwarder, ForwardedCommands, Gateway, GatewayConfig, Routes, Threads, shards,
+    CommandForwarder, ForwardedCommands, Gateway, GatewayConfig, Listeners, Routes, Threads, shards,
 };
 use orbweb_protocol::ids::Incarnation;
 
@@ -94,10 +94,11 @@ async fn run_on<F: AsyncFnOnce(Harness)>(separate_admin: bool, config: GatewayCo
             let fake = FakeCore::spawn(senders, events);
             let (listener, dialer) = MemoryListener::bind(16);
             let (admin_listener, admin) = MemoryListener::bind(16);
-            let listeners = (listener, separate_admin.then_some(admin_listener));
-            let (node_handles, threads) = ((engine, Arc::new(NoPeers) as _), Threads::Shared);
+            let listeners =
+                Listeners { clients: listener, admin: separate_admin.then_some(admin_listener) };
+            let (forwarder, threads) = (Arc::new(NoPeers), Threads::Shared);
             let gateway =
-                Gateway::start(config, listeners, routes(), node_handles, receivers, threads)
+                Gateway::start(config, listeners, routes(), engine, forwarder, receivers, threads)
                     .expect("a valid configuration");
             test(Harness { gateway, core: fake, dialer, admin }).await;
         })

@@ -9,7 +9,7 @@ use tungstenite::Message;
 use super::fake_core::FakeCore;
 use super::harness::{NoPeers, config, token};
 use crate::socket::Socket;
-use crate::{Gateway, Routes, Threads, shards};
+use crate::{Gateway, Listeners, Routes, Threads, shards};
 use orbweb_client::mailbox::EngineSender;
 
 fn exchange(url: &str) -> Vec<Value> {
@@ -59,12 +59,13 @@ async fn clients_subscribe_and_publish_over_tcp() {
     let _fake = FakeCore::spawn(senders, events);
     let mut config = config();
     config.threading.clients_per_shard = 0;
-    let (routes, node_handles) = (Routes::default(), (engine, Arc::new(NoPeers) as _));
+
     let gateway = Gateway::start(
         config,
-        (listener, None),
-        routes,
-        node_handles,
+        Listeners { clients: listener, admin: None },
+        Routes::default(),
+        engine,
+        Arc::new(NoPeers),
         receivers,
         Threads::Dedicated,
     )

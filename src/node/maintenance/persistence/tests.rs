@@ -36,6 +36,16 @@ impl Storage for HangingStorage {
     }
 }
 
+fn handles(engine_sender: EngineSender, engine: EngineHandle) -> PersistenceHandles {
+    PersistenceHandles {
+        engine_sender,
+        engine,
+        flush_requested: Arc::default(),
+        cluster_clock: Arc::default(),
+        stable: Arc::default(),
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_hung_write_is_reported_until_it_completes() {
     let dir = tempdir().expect("a temporary directory");
@@ -50,12 +60,8 @@ async fn a_hung_write_is_reported_until_it_completes() {
     };
     let (engine, mut calls) = EngineHandle::new();
     let (engine_sender, _mailbox) = EngineSender::channel();
-    let opened = Persistence::open(
-        (&config, Arc::new(HangingStorage)),
-        (engine_sender, engine),
-        Arc::default(),
-        (Arc::default(), Arc::default()),
-    );
+    let opened =
+        Persistence::open(&config, Arc::new(HangingStorage), handles(engine_sender, engine));
     let (persistence, loaded) =
         opened.expect("an unused directory").expect("`data_dir` is configured");
     let persistence = Arc::new(persistence);
@@ -94,10 +100,9 @@ async fn a_standalone_node_ignores_the_members_in_its_data_directory() {
     let open = || {
         let (engine_sender, _mailbox) = EngineSender::channel();
         let opened = Persistence::open(
-            (&config, Arc::new(FsStorage)),
-            (engine_sender, EngineHandle::new().0),
-            Arc::default(),
-            (Arc::default(), Arc::default()),
+            &config,
+            Arc::new(FsStorage),
+            handles(engine_sender, EngineHandle::new().0),
         );
         opened.expect("an unused directory").expect("`data_dir` is configured")
     };
