@@ -258,7 +258,9 @@ impl Demo {
     /// Stops all nodes: sends SIGTERM first, and kills those that don't exit. The logs are kept if something went
     /// wrong.
     async fn shutdown(mut self, succeeded: bool) {
-        self.nodes.iter().for_each(DemoNode::stop);
+        for node in &self.nodes {
+            node.stop();
+        }
         let deadline = Instant::now() + STOP_TIMEOUT;
         while self.nodes.iter().any(DemoNode::is_alive) && Instant::now() < deadline {
             // Polls, because the standard library can't await the exit of a child.

@@ -108,7 +108,9 @@ mod tests {
             if !command.has_subcommands() {
                 all.push((command.get_name().to_owned(), flags.collect()));
             }
-            command.get_subcommands().for_each(|subcommand| collect(subcommand, all));
+            for subcommand in command.get_subcommands() {
+                collect(subcommand, all);
+            }
         }
         let mut all = Vec::new();
         collect(&Cli::command(), &mut all);

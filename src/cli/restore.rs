@@ -167,7 +167,9 @@ fn copy_entries(
                 let Some(entry) = entries.next() else { break };
                 let write = plan.write(entry, block.read_at_ms, now_ms);
                 restored.expired += u64::from(write.is_none());
-                write.iter().for_each(|write| restored.counts.add(&write.entry));
+                if let Some(write) = &write {
+                    restored.counts.add(&write.entry);
+                }
                 bytes += write.as_ref().map_or(0, |write| write.entry.size_bytes());
                 writes.extend(write);
             }

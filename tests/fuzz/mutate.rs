@@ -57,8 +57,16 @@ fn mutate_bytes(bytes: &mut Vec<u8>, other: &[u8], form: InputFormat, rng: &mut 
     let at = rng.random_range(0..=bytes.len());
     let range = random_range(bytes, rng);
     match rng.random_range(0..8) {
-        0 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << (at % 8)),
-        1 => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = rng.random()),
+        0 => {
+            if let Some(byte) = bytes.get_mut(at) {
+                *byte ^= 1 << (at % 8);
+            }
+        }
+        1 => {
+            if let Some(byte) = bytes.get_mut(at) {
+                *byte = rng.random();
+            }
+        }
         2 => drop(bytes.drain(range)),
         3 => drop(bytes.splice(at..at, other[random_range(other, rng)].iter().copied())),
         4 => drop(bytes.splice(range, other[random_range(other, rng)].iter().copied())),

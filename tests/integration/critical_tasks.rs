@@ -41,7 +41,9 @@ async fn abort_each_task() {
     for name in ["data", "link listener", "engine", "membership", "cluster state", "shard"] {
         assert!(unreported.contains(name), "{name} is missing in {unreported:?}");
     }
-    critical.iter().for_each(|(_, task)| task.abort());
+    for (_, task) in &critical {
+        task.abort();
+    }
     while !unreported.is_empty() {
         let failure = timeout(TIMEOUT, tasks::next_exit()).await;
         let failure =

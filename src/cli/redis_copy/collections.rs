@@ -117,7 +117,9 @@ impl CollectionCopy<'_> {
             CollectionKind::Set => "SADD",
             CollectionKind::List => "RPUSH",
             CollectionKind::SortedSet => {
-                items.chunks_mut(2).for_each(<[Bytes]>::reverse);
+                for pair in items.chunks_mut(2) {
+                    pair.reverse();
+                }
                 "ZADD"
             }
         };

@@ -65,7 +65,9 @@ struct BusState {
 
 impl BusState {
     fn mark_subscribers_changed(&mut self, topic: BusTopic<'_>) {
-        self.bridge.iter_mut().for_each(|bridge| bridge.mark_subscribers_changed(topic));
+        if let Some(bridge) = &mut self.bridge {
+            bridge.mark_subscribers_changed(topic);
+        }
     }
 }
 
@@ -131,7 +133,9 @@ impl Bus {
     pub fn publish(&self, space: BusSpace, name: &[u8], payload: &[u8]) -> Result<u64, BusError> {
         let message = BusMessage::new(space, name, payload, &self.0.memory)?;
         Ok(self.update(|state| {
-            state.bridge.iter_mut().for_each(|bridge| bridge.push_message(&message));
+            if let Some(bridge) = &mut state.bridge {
+                bridge.push_message(&message);
+            }
             state.router.publish(&message, Instant::now(), &mut state.queues)
         }))
     }

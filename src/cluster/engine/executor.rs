@@ -38,11 +38,15 @@ impl ActionBatch {
     fn execute(&mut self, outputs: &Outputs) {
         let (mut actions, mut executed) = (self.actions.drain(..), 0);
         for (position, notification) in self.notifications.drain(..) {
-            actions.by_ref().take(position - executed).for_each(|action| outputs.execute(action));
+            for action in actions.by_ref().take(position - executed) {
+                outputs.execute(action);
+            }
             outputs.notify_node(notification);
             executed = position;
         }
-        actions.for_each(|action| outputs.execute(action));
+        for action in actions {
+            outputs.execute(action);
+        }
     }
 }
 

@@ -274,7 +274,9 @@ impl Engine {
                     }
                     (event, _) => machine.handle(event, now, &mut results.actions),
                 }
-                spans.into_iter().for_each(|span| span.end(false));
+                for span in spans {
+                    span.end(false);
+                }
                 summary.events += 1;
                 summary.time_span =
                     summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));

@@ -162,9 +162,9 @@ impl MemberTracker {
         self.last_snapshot_at = now;
         let had_late_tick = self.stall_detector.observe(now);
         let stalled = had_late_tick && now < self.stall_detector.outage_grace_until();
-        inputs.probe_results.iter().for_each(|result| {
+        for result in inputs.probe_results {
             self.confirmed_deaths.handle_probe_result(now, had_late_tick, result)
-        });
+        }
         self.confirmed_deaths.observe(now, inputs.linked);
         let members = self.members(now, stalled, inputs);
         let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);

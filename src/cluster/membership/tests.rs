@@ -277,7 +277,9 @@ async fn an_isolated_node_rediscovers_all_peers_at_the_same_moment() {
         }
         mesh.wait_for_view("abc").await;
         sleep(Duration::from_secs(3)).await;
-        "ab".chars().for_each(|other| mesh.cut_link('c', other));
+        for other in "ab".chars() {
+            mesh.cut_link('c', other);
+        }
         mesh.wait_for('c', |s| members(s) == "c").await;
         sleep(Duration::from_millis(2_000 + 7 * offset_ms)).await;
         mesh.heal();
@@ -295,7 +297,9 @@ async fn with_majority_only_the_larger_side_may_serve() {
             config.partition = Partition::Majority;
         });
     };
-    "abcde".chars().for_each(|name| start(&mut mesh, name));
+    for name in "abcde".chars() {
+        start(&mut mesh, name);
+    }
     mesh.wait_for_view("abcde").await;
     sleep(Duration::from_secs(1)).await;
     let serving = |mesh: &TestCluster| -> String {
@@ -304,7 +308,11 @@ async fn with_majority_only_the_larger_side_may_serve() {
         serving.map(|snapshot| snapshot.me.name.as_str().to_owned()).collect()
     };
     assert_eq!(serving(&mesh), "abcde");
-    "abc".chars().for_each(|one| "de".chars().for_each(|other| mesh.cut_link(one, other)));
+    for one in "abc".chars() {
+        for other in "de".chars() {
+            mesh.cut_link(one, other);
+        }
+    }
     mesh.wait_for('a', |s| view(s) == "abc").await;
     mesh.wait_for('d', |s| view(s) == "de").await;
     sleep(Duration::from_secs(1)).await;

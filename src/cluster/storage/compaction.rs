@@ -105,7 +105,9 @@ impl SegmentIndex {
     /// one.
     pub(super) fn retain_all(&mut self) {
         let first = self.segments.first_key_value().map_or(0, |(first, _)| *first);
-        self.first_segments.values_mut().for_each(|first_segment| *first_segment = first);
+        for first_segment in self.first_segments.values_mut() {
+            *first_segment = first;
+        }
         self.unneeded.clear();
     }
 

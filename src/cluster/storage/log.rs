@@ -96,7 +96,11 @@ impl<F: LogFiles> DiskLog<F> {
                 Err(WriteError { cause, .. }) if !is_disk_full(&cause) => {
                     self.index.unneeded = unneeded
                 }
-                _ => unneeded.into_iter().for_each(|file| self.delete(file)),
+                _ => {
+                    for file in unneeded {
+                        self.delete(file);
+                    }
+                }
             }
         }
         self.write_or_roll_back(records, cluster_time_ms, members)
@@ -202,10 +206,12 @@ impl<F: LogFiles> DiskLog<F> {
         self.written_bytes += length;
         let Some((&last, segment)) = self.index.segments.iter_mut().next_back() else { return };
         segment.bytes += length;
-        written_slots
-            .into_iter()
-            .for_each(|(slot, is_snapshot)| self.index.record_slot(slot, last, is_snapshot));
-        self.index.obsolete().into_iter().for_each(|file| self.delete(file));
+        for (slot, is_snapshot) in written_slots {
+            self.index.record_slot(slot, last, is_snapshot);
+        }
+        for file in self.index.obsolete() {
+            self.delete(file);
+        }
         self.index.free_bytes = self.files.free_bytes();
     }
 

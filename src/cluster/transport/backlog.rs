@@ -187,7 +187,9 @@ mod tests {
         let large = COPY_BYTES_MAX + 1;
         let lens = |frames: Vec<WireFrame>| {
             let (backlog, mut chunks) = (LinkBacklog::new(BacklogLimits::DATA), Vec::new());
-            frames.iter().for_each(|frame| backlog.try_push(frame.clone()).unwrap());
+            for frame in &frames {
+                backlog.try_push(frame.clone()).unwrap();
+            }
             assert_eq!(backlog.take(&mut chunks), frames.len());
             chunks.iter().map(Bytes::len).collect::<Vec<_>>()
         };

@@ -218,7 +218,9 @@ impl Handshake<'_> {
             match registry.install(link, old.as_ref()) {
                 InstallOutcome::Installed(previous) => {
                     self.mesh.mark_linked();
-                    old.iter().for_each(|old| old.close_as_replaced());
+                    if let Some(old) = &old {
+                        old.close_as_replaced();
+                    }
                     return Ok(previous);
                 }
                 InstallOutcome::Conflict => {}

@@ -422,6 +422,8 @@ impl Mesh {
         let code = CloseCode::Shutdown;
         self.endpoint.close(VarInt::from_u32(code as u32), code.to_string().as_bytes());
         // Some links may have an endpoint of their own.
-        self.registry.links().iter().for_each(|link| link.close(code));
+        for link in &self.registry.links() {
+            link.close(code);
+        }
     }
 }

@@ -202,9 +202,9 @@ impl LivenessRegistry {
     /// Drops all connections without notice, as a middlebox might.
     #[cfg(test)]
     pub(super) fn drop_all(&self) {
-        std::mem::take(&mut *lock(&self.connections))
-            .into_values()
-            .for_each(|token| token.cancel());
+        for token in std::mem::take(&mut *lock(&self.connections)).into_values() {
+            token.cancel();
+        }
     }
 
     fn is_full(&self) -> bool {

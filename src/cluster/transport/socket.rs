@@ -158,7 +158,9 @@ impl WriteWaiters {
 impl Wake for WriteWaiters {
     fn wake(self: Arc<Self>) {
         let wakers = std::mem::take(&mut *lock(&self.0));
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

@@ -341,7 +341,9 @@ impl<L: Listener> Gateway<L> {
     /// Stops all shards, closes the remaining connections, and waits until the shards have exited.
     pub async fn stop(mut self) {
         self.servers.0.close();
-        self.servers.1.iter().for_each(|server| server.close());
+        if let Some(server) = &self.servers.1 {
+            server.close();
+        }
         for shard in self.shards.drain(..) {
             let _stopped = shard.send(ShardCommand::Stop).await;
         }

@@ -224,7 +224,9 @@ impl Refusals {
     /// Logs a line for each cause that has suppressed refusals and whose interval has elapsed. A shard calls this
     /// several times per minute.
     pub fn flush_log(&self) {
-        lock(&self.throttle).flush().for_each(|(cause, line)| log(*cause, line));
+        for (cause, line) in lock(&self.throttle).flush() {
+            log(*cause, line);
+        }
     }
 
     /// The log label of each cause, with its number of refusals.

@@ -176,7 +176,9 @@ fn is_large_recovery(message: &ShardMessage) -> bool {
 impl<S: Socket> Shard<S> {
     fn new<T>(parts: &ShardParts<T>, weak_self: WeakShard<S>) -> Self {
         let ShardParts { id, incarnation, rules, stats, load, .. } = parts;
-        rules.compression_threshold.into_iter().for_each(deflate::set_compression_threshold);
+        if let Some(threshold) = rules.compression_threshold {
+            deflate::set_compression_threshold(threshold);
+        }
         Self {
             weak_self,
             rules: rules.clone(),
@@ -207,7 +209,9 @@ impl<S: Socket> Shard<S> {
         {
             self.close(key, code, reason);
         }
-        rules.compression_threshold.into_iter().for_each(deflate::set_compression_threshold);
+        if let Some(threshold) = rules.compression_threshold {
+            deflate::set_compression_threshold(threshold);
+        }
         let (now, old, new) = (self.wheel.now(), &self.rules.client_limits, &rules.client_limits);
         if old.commands_per_second != new.commands_per_second {
             for (_, connection) in &mut self.connections.slab {
@@ -256,11 +260,15 @@ impl<S: Socket> Shard<S> {
             if let ExpectedReply::Publish { since_us, span, .. } = &mut expected_reply {
                 latency_us = Some(ctx.unix_us.saturating_sub(*since_us));
                 let failed = matches!(reply, Reply::Failed(_));
-                span.take().into_iter().for_each(|span| span.end(failed));
+                if let Some(span) = span.take() {
+                    span.end(failed);
+                }
             }
             session.handle_reply(expected_reply, reply, ctx, effects);
         });
-        latency_us.into_iter().for_each(|us| self.requests.publish_latencies.record(us));
+        if let Some(us) = latency_us {
+            self.requests.publish_latencies.record(us);
+        }
         if is_large {
             let bytes = self.connections.reply_bytes(key).saturating_sub(bytes_before);
             let connection = self.connections.get_mut(key);

@@ -139,7 +139,9 @@ mod tests {
         let loads = ShardLoads::new(3, Some(10));
         loads.shards[0].busy.store(true, Ordering::Relaxed);
         assert_eq!(fill(&loads, 3), [0, 3, 0]);
-        loads.shards.iter().for_each(|load| load.busy.store(true, Ordering::Relaxed));
+        for load in &loads.shards {
+            load.busy.store(true, Ordering::Relaxed);
+        }
         assert_eq!(fill(&loads, 6), [3, 3, 3], "spread evenly if all are busy");
     }
 

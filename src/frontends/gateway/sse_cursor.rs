@@ -112,7 +112,9 @@ fn encode(positions: &BTreeMap<u64, Position>) -> String {
     owners.dedup();
     let mut bytes = Vec::with_capacity(16 * (owners.len() + positions.len()) + 2);
     put_varint(&mut bytes, owners.len() as u64);
-    owners.iter().for_each(|owner| bytes.extend({ owner.0 }.to_be_bytes()));
+    for owner in &owners {
+        bytes.extend({ owner.0 }.to_be_bytes());
+    }
     for (hash, Position { epoch: StreamEpoch { epoch, index }, offset }) in positions {
         bytes.extend(&hash.to_be_bytes()[8 - HASH_BYTES..]);
         let owner = owners.binary_search(&epoch.owner).unwrap_or_default();
@@ -216,7 +218,9 @@ mod tests {
         let mut sse_cursor = SseCursor::new(None, &MemoryBudget::default());
         sse_cursor.insert(&channel(0), position(1, 1));
         assert!(id(&mut sse_cursor, 1).is_some() && id(&mut sse_cursor, 1).is_none());
-        (1..=SHORT_ID_CHANNELS_MAX).for_each(|n| sse_cursor.insert(&channel(n), position(1, 1)));
+        for n in 1..=SHORT_ID_CHANNELS_MAX {
+            sse_cursor.insert(&channel(n), position(1, 1));
+        }
         assert!(id(&mut sse_cursor, 1).is_none() && sse_cursor.is_dirty());
         assert!(id(&mut sse_cursor, 2).is_some() && !sse_cursor.is_dirty());
     }

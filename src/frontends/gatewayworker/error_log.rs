@@ -54,7 +54,9 @@ impl ErrorLog {
 
     /// Logs how many errors were suppressed since the last line of each kind. Call it periodically.
     pub(super) fn flush(&mut self) {
-        self.0.flush().for_each(|(kind, line)| log(*kind, line));
+        for (kind, line) in self.0.flush() {
+            log(*kind, line);
+        }
     }
 }
 

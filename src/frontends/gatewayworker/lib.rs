@@ -299,7 +299,7 @@ async fn serve(
                 run_turn(&event_loop, |event_loop| event_loop.set_cluster(current, local_node));
             }
             1.. = envelope_rx.recv_many(&mut envelopes, ENVELOPE_BATCH_LEN) => run_turn(&event_loop, |event_loop| {
-                envelopes.drain(..).for_each(|(from, envelope)| event_loop.handle_envelope(from, &envelope));
+                for (from, envelope) in envelopes.drain(..) { event_loop.handle_envelope(from, &envelope); }
             }),
             Some(direct_link) = direct_links.recv() => serve_direct_link(&event_loop, direct_link),
             command = commands.recv() => match command {

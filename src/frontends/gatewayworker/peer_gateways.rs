@@ -401,7 +401,9 @@ impl PeerGateways {
         let slow =
             self.peers.iter().filter(|(_, it)| it.channel.unacked_bytes() > BACKLOG_BYTES_MAX);
         let slow: Vec<Incarnation> = slow.map(|(node, _)| *node).collect();
-        slow.iter().for_each(|node| self.start_full_sync(*node));
+        for node in &slow {
+            self.start_full_sync(*node);
+        }
         slow
     }
 

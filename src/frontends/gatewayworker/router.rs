@@ -115,7 +115,9 @@ impl WorkerRouter {
     pub(super) fn remove_peer_clients(&mut self, matches_peer: impl Fn(Incarnation) -> bool) {
         let removed: Vec<_> =
             self.peer_clients.extract_if(|_, peer_client| matches_peer(peer_client.peer)).collect();
-        removed.iter().for_each(|(_, peer_client)| self.release(Some(&peer_client.worker)));
+        for (_, peer_client) in &removed {
+            self.release(Some(&peer_client.worker));
+        }
     }
 
     /// Adds a connected worker. Returns the connection that the new one replaces.

@@ -512,7 +512,9 @@ async fn a_client_that_does_not_read_does_not_block_a_drain() {
     let (_browser, client) = connect_client(&fixture, &mut worker);
     // Part of this doesn't fit into the socket buffers.
     let long = "x".repeat(event_loop::CLIENT_BACKLOG_MAX);
-    (0..20).for_each(|_| worker.send(5, client, "", &long));
+    for _ in 0..20 {
+        worker.send(5, client, "", &long);
+    }
     assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:1;");
     let start = std::time::Instant::now();
     let drained = tokio::time::timeout(TIMEOUT, fixture.frontend.drain(Duration::ZERO)).await;

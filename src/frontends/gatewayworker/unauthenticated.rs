@@ -117,7 +117,9 @@ mod tests {
     #[test]
     fn among_equal_hosts_the_oldest_connection_is_evicted() {
         let (mut connections, now) = (Unauthenticated::default(), Instant::now());
-        (0..=UNAUTHENTICATED_MAX).for_each(|id| connections.add(id, host(id), now));
+        for id in 0..=UNAUTHENTICATED_MAX {
+            connections.add(id, host(id), now);
+        }
         assert_eq!(connections.next_to_evict(), Some(0));
         let network = |last: u16| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, last]);
         connections.add(UNAUTHENTICATED_MAX + 1, network(1), now);

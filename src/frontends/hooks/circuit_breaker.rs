@@ -113,14 +113,20 @@ mod tests {
             advance(COOLDOWN / 2).await;
             breaker.record_success();
             advance(COOLDOWN / 2).await;
-            (0..3 * FAILURES_MAX).for_each(|_| breaker.record_failure(sent_at));
+            for _ in 0..3 * FAILURES_MAX {
+                breaker.record_failure(sent_at);
+            }
             assert!(breaker.allows_request());
         }
         let sent_together = Instant::now();
         advance(COOLDOWN).await;
-        (0..3 * FAILURES_MAX).for_each(|_| breaker.record_failure(sent_together));
+        for _ in 0..3 * FAILURES_MAX {
+            breaker.record_failure(sent_together);
+        }
         assert!(breaker.allows_request(), "concurrent failures count as one");
-        (0..FAILURES_MAX).for_each(|_| fail(&breaker));
+        for _ in 0..FAILURES_MAX {
+            fail(&breaker);
+        }
         assert!(!breaker.allows_request(), "all requests fail");
     }
 

@@ -56,14 +56,18 @@ impl PhpWriter {
         mut write: impl FnMut(&mut Self, T),
     ) {
         self.begin(None, entries.len());
-        entries.for_each(|entry| write(self, entry));
+        for entry in entries {
+            write(self, entry);
+        }
         self.end();
     }
 
     /// Writes an array whose entries are already serialized.
     pub fn raw_array<'a>(&mut self, count: u64, serialized: impl Iterator<Item = &'a Bytes>) {
         self.tagged(b'a', count, b":{");
-        serialized.for_each(|entries| self.0.extend_from_slice(entries));
+        for entries in serialized {
+            self.0.extend_from_slice(entries);
+        }
         self.end();
     }
 

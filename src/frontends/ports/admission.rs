@@ -73,7 +73,9 @@ impl<S: PortService> Acceptor<S> {
         }
         // A client in the backlog may have sent its message and exited. It would never notice a connection reset.
         let backlog = std::iter::from_fn(|| listener.accept().now_or_never()?.ok());
-        backlog.take(DRAIN_ACCEPTS_MAX).for_each(|accepted| self.admit(accepted));
+        for accepted in backlog.take(DRAIN_ACCEPTS_MAX) {
+            self.admit(accepted);
+        }
     }
 
     fn admit(&self, AcceptedConnection { socket, address }: AcceptedConnection) {

@@ -106,7 +106,9 @@ impl Ports {
     /// Stops listening, asks all connections to finish their work, and waits until they have closed.
     pub async fn drain(&self) {
         self.0.closing.cancel();
-        lock(&self.0.connections).values().for_each(|state| state.request_close());
+        for state in lock(&self.0.connections).values() {
+            state.request_close();
+        }
         self.0.tasks.close();
         self.0.tasks.wait().await;
     }

@@ -106,7 +106,9 @@ async fn no_row_starts_after_the_lease_has_expired() {
 fn a_large_table_is_paged_up_to_the_row_that_was_newest_at_the_start() {
     let full_batch = |first: i64| {
         let mut rows = rows(&["{}"; ROWS_MAX]);
-        rows.iter_mut().for_each(|row| row.id.number += first);
+        for row in &mut rows {
+            row.id.number += first;
+        }
         rows
     };
     let mut range = RowRange::FULL;

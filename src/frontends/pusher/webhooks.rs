@@ -38,7 +38,9 @@ impl Webhook {
         let mut all = app.webhooks.0.clone();
         if let Some(mut users) = PusherWebhook::for_all_events(app.user_webhooks.clone()) {
             let is_about_members = |event: &String| event.starts_with("member_");
-            all.iter_mut().for_each(|it| it.events.retain(|event| !is_about_members(event)));
+            for it in &mut all {
+                it.events.retain(|event| !is_about_members(event));
+            }
             users.events.retain(is_about_members);
             all.push(users);
         }

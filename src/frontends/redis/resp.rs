@@ -196,7 +196,11 @@ impl Resp {
             }
             Self::Double(text) if is_resp3 => write_line(b',', text, out),
             Self::Verbatim(text) | Self::Double(text) => write_bulk(text.as_bytes(), out),
-            Self::Encoded(parts) => parts.iter().for_each(|part| out.extend_from_slice(part)),
+            Self::Encoded(parts) => {
+                for part in parts {
+                    out.extend_from_slice(part);
+                }
+            }
             Self::Nil | Self::NilArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Nil => out.extend_from_slice(b"$-1\r\n"),
             Self::NilArray => out.extend_from_slice(b"*-1\r\n"),
@@ -207,7 +211,9 @@ impl Resp {
 /// Appends a push that consists only of bulk strings, such as a Pub/Sub message.
 pub fn write_push(parts: &[&[u8]], version: RespVersion, out: &mut BytesMut) {
     write_header(if version == RespVersion::Three { b'>' } else { b'*' }, parts.len(), out);
-    parts.iter().for_each(|part| write_bulk(part, out));
+    for part in parts {
+        write_bulk(part, out);
+    }
 }
 
 fn write_bulk(bytes: &[u8], out: &mut BytesMut) {

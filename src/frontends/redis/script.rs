@@ -231,7 +231,9 @@ impl Scripts {
         let Some(ScriptEffects { reply, messages, unknown_command, written }) = effects else {
             return Ok(ScriptOutcome { reply: None, unknown_command: None });
         };
-        written.iter().for_each(|key| _ = watched.remove(key));
+        for key in &written {
+            watched.remove(key);
+        }
         for message in messages {
             self.bus.wait_for_capacity().await;
             self.bus.publish(message.space, &message.name, &message.payload)?;

@@ -40,7 +40,9 @@ pub fn fuzz_decode(bytes: &[u8]) -> Vec<Vec<u8>> {
     while let Ok(Some(frame)) = frame::decode(&mut input) {
         let Some(body) = body::FrameBody::parse(&frame) else { continue };
         let names = body.channels.and_then(PhpValue::elements);
-        names.into_iter().flatten().for_each(|name| drop(name.name()));
+        for name in names.into_iter().flatten() {
+            drop(name.name());
+        }
         for value in [body.data, body.value, body.step].into_iter().flatten() {
             let Some(standalone) = value.to_standalone() else { continue };
             if let Some(number) = PhpNumber::parse(&standalone) {

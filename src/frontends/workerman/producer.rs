@@ -105,7 +105,9 @@ impl<'a> JobProducer<'a> {
 
     /// Shortens the deadlines of all jobs, because the node is draining.
     pub(super) fn cap_deadlines(&mut self, deadline: Instant) {
-        self.jobs.iter_mut().for_each(|job| job.deadline = job.deadline.min(deadline));
+        for job in &mut self.jobs {
+            job.deadline = job.deadline.min(deadline);
+        }
     }
 
     /// Waits until the oldest job is enqueued or dropped. Cancel-safe.

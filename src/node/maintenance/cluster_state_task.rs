@@ -125,7 +125,9 @@ impl ClusterStateTask {
             conditions.observe(snapshot.me.incarnation, &cluster_state, now);
             let notices =
                 self.replication_monitor.observe(cluster_state.serving, status.replication, now);
-            notices.into_iter().for_each(Notice::log);
+            for notice in notices {
+                notice.log();
+            }
             lost_replicas.observe(&cluster_state, now);
             missing_values.observe(&status.missing_values, now);
         }
@@ -156,7 +158,9 @@ impl ClusterStateTask {
         }
         // Close the links of a dead node only once: if it opens a link afterwards, it is alive.
         let newly_dead = snapshot.dead.iter().filter(|node| !self.dead.contains(node));
-        newly_dead.for_each(|node| self.peers.close_dead_link(node));
+        for node in newly_dead {
+            self.peers.close_dead_link(node);
+        }
         self.dead.clone_from(&snapshot.dead);
         self.peers.set_targets(snapshot.dial_targets.clone());
         self.peers.set_relays(snapshot.relays.clone());

@@ -39,7 +39,9 @@ pub fn import(
     // Each value is valid on its own. If they conflict with each other, the operator has to decide.
     let config = Config::from_toml(&text);
     if let Err(error) = &config {
-        error.to_string().lines().for_each(|problem| draft.note_breaking("the new file", problem));
+        for problem in error.to_string().lines() {
+            draft.note_breaking("the new file", problem);
+        }
     }
     let unneeded = draft.unneeded.into_iter().collect();
     Ok(Imported { text, notes: draft.notes, unneeded, config: config.ok() })

@@ -55,8 +55,12 @@ pub(crate) fn import(
     });
     source.settings.translate(EQUIVALENTS, draft);
     deployment::note_unreadable(&source.unreadable_files, draft);
-    source.unknown.iter().for_each(|setting| note_unknown_key(setting, &source, draft));
-    source.ignored().for_each(|(name, reason, breaking)| draft.note(name, &reason, breaking));
+    for setting in &source.unknown {
+        note_unknown_key(setting, &source, draft);
+    }
+    for (name, reason, breaking) in source.ignored() {
+        draft.note(name, &reason, breaking);
+    }
     addresses::import(&source, draft);
     tokens::import(&source, unix_seconds(), draft);
     api_key::import(&source, draft);

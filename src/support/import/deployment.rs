@@ -128,30 +128,41 @@ pub(crate) fn note_unreadable(files: &[String], draft: &mut Draft) {
         "{} reads more settings from this file: run the import again where the file is readable",
         draft.server
     );
-    files.iter().for_each(|file| draft.note_breaking(file, &reason));
+    for file in files {
+        draft.note_breaking(file, &reason);
+    }
 }
 
 impl Search<'_> {
     fn search(&mut self, key: &str, value: &Value) {
         match value {
             Value::Object(table) => self.search_table(key, table),
-            Value::Array(list) => list.iter().for_each(|each| match each.as_str() {
-                Some(text) if key == "volumes" => {
-                    let mut parts = text.split(':');
-                    self.add_mount(
-                        parts.next().unwrap_or_default(),
-                        parts.next().unwrap_or_default(),
-                    );
+            Value::Array(list) => {
+                for each in list {
+                    match each.as_str() {
+                        Some(text) if key == "volumes" => {
+                            let mut parts = text.split(':');
+                            self.add_mount(
+                                parts.next().unwrap_or_default(),
+                                parts.next().unwrap_or_default(),
+                            );
+                        }
+                        Some(name) if key == "env_file" => self.read_file(&self.dir.join(name)),
+                        Some(text)
+                            if self
+                                .program
+                                .is_variable(text.split('=').next().unwrap_or_default()) =>
+                        {
+                            let (name, value) = text.split_once('=').unzip();
+                            self.add_variable(
+                                name.unwrap_or(text),
+                                value.map(Value::from).as_ref(),
+                            );
+                        }
+                        _ => self.search(key, each),
+                    }
                 }
-                Some(name) if key == "env_file" => self.read_file(&self.dir.join(name)),
-                Some(text)
-                    if self.program.is_variable(text.split('=').next().unwrap_or_default()) =>
-                {
-                    let (name, value) = text.split_once('=').unzip();
-                    self.add_variable(name.unwrap_or(text), value.map(Value::from).as_ref());
-                }
-                _ => self.search(key, each),
-            }),
+            }
             Value::String(name) if key == "env_file" => self.read_file(&self.dir.join(name)),
             Value::String(text) => self.add_embedded_file(key, text),
             _ => {}
@@ -188,7 +199,9 @@ impl Search<'_> {
                     self.add_flags(inner);
                 }
                 _ if helm_secret.is_some() => {
-                    helm_secret.into_iter().for_each(|name| self.add_variable(name, Some(inner)));
+                    if let Some(name) = helm_secret {
+                        self.add_variable(name, Some(inner));
+                    }
                 }
                 Value::Object(data) if is_secret && name == "data" => {
                     self.search_table(name, &decode_secret_data(data));
@@ -269,7 +282,9 @@ impl Search<'_> {
             return self.merge(tree);
         }
         let variables = tree.iter().filter(|(name, _)| program.is_variable(name));
-        variables.for_each(|(name, value)| self.add_variable(name, Some(value)));
+        for (name, value) in variables {
+            self.add_variable(name, Some(value));
+        }
     }
 
     /// Merges a configuration. If several set a key, the first one wins.

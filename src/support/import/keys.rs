@@ -51,7 +51,9 @@ impl OldKeys {
     fn set_nested(&mut self, key: String, value: &Value) {
         match value {
             Value::Object(table) => {
-                table.iter().for_each(|(part, it)| self.set_nested(format!("{key}.{part}"), it));
+                for (part, it) in table {
+                    self.set_nested(format!("{key}.{part}"), it);
+                }
             }
             _ => {
                 self.set(OldSetting { name: self.prefix.clone() + &key, key, value: value.clone() })

@@ -150,9 +150,15 @@ pub(super) fn parse_go_duration(value: &Value) -> Option<Duration> {
 pub(super) fn expand_variables(value: &mut Value, environment: &EnvVars) {
     match value {
         Value::String(text) if text.contains("${") => *text = expand_string(text, environment),
-        Value::Array(list) => list.iter_mut().for_each(|each| expand_variables(each, environment)),
+        Value::Array(list) => {
+            for each in list {
+                expand_variables(each, environment);
+            }
+        }
         Value::Object(tree) => {
-            tree.values_mut().for_each(|each| expand_variables(each, environment))
+            for each in tree.values_mut() {
+                expand_variables(each, environment);
+            }
         }
         _ => {}
     }

@@ -81,7 +81,9 @@ impl<M: Metrics> Metrics for Arc<M> {
 /// An absent component has no metrics.
 impl<M: Metrics> Metrics for Option<M> {
     fn encode(&self, encoder: &mut Encoder<'_>) {
-        self.iter().for_each(|metrics| metrics.encode(encoder));
+        if let Some(metrics) = self {
+            metrics.encode(encoder);
+        }
     }
 }
 

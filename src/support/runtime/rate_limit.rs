@@ -146,9 +146,13 @@ mod tests {
     #[test]
     fn a_negative_balance_causes_a_delay() {
         let (mut bucket, rate) = (TokenBucket::default(), Rate::per_second(10));
-        (0..19).for_each(|_| bucket.take(0, rate));
+        for _ in 0..19 {
+            bucket.take(0, rate);
+        }
         assert_eq!(bucket.delay(0, rate), None);
-        (0..11).for_each(|_| bucket.take(0, rate));
+        for _ in 0..11 {
+            bucket.take(0, rate);
+        }
         assert_eq!(bucket.delay(0, rate), Some(Duration::from_secs(1)));
         assert_eq!(bucket.delay(SECOND + 1, rate), None);
     }
@@ -160,7 +164,9 @@ mod tests {
             [(slow, fast, 90, 10), (fast, slow, 1990, 10), (fast, slow, 0, 100)]
         {
             let mut bucket = TokenBucket::default();
-            (0..taken).for_each(|_| bucket.take(SECOND, old));
+            for _ in 0..taken {
+                bucket.take(SECOND, old);
+            }
             bucket.change_rate(SECOND, old, new);
             assert_eq!(drain(&mut bucket, SECOND, new), left, "{taken} taken at {old:?}");
         }

@@ -85,10 +85,10 @@ mod tests {
     fn sanitized(text: &str) -> String {
         let mut out = Vec::new();
         // Write in chunks, as the formatting macros do.
-        text.split_inclusive(' ').for_each(|chunk| {
+        for chunk in text.split_inclusive(' ') {
             write!(SanitizingWriter { inner: &mut out, previous: ' ' }, "{chunk}")
                 .expect("writing to a vector never fails");
-        });
+        }
         String::from_utf8(out).expect("valid UTF-8")
     }
 

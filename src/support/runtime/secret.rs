@@ -69,7 +69,9 @@ impl Secret {
 
     fn validate(bytes: Vec<u8>) -> Result<Self, SecretError> {
         let mut seen = [false; 256];
-        bytes.iter().for_each(|&byte| seen[usize::from(byte)] = true);
+        for &byte in &bytes {
+            seen[usize::from(byte)] = true;
+        }
         let distinct = seen.iter().filter(|&&seen| seen).count();
         match bytes.len() {
             n if n < SECRET_BYTES_MIN => Err(SecretError::TooShort(n)),

@@ -107,7 +107,9 @@ impl Floor {
         let Some(client) = &mut self.clients[index] else { return Ok(()) };
         if !client.connection.read(&mut self.buffer) {
             let room = client.rooms.and_then(|rooms| self.rooms.get_mut(&rooms.subscribed));
-            room.into_iter().for_each(|members| members.retain(|&member| member != index));
+            if let Some(members) = room {
+                members.retain(|&member| member != index);
+            }
             self.clients[index] = None;
             return Ok(());
         }

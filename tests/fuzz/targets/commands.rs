@@ -38,9 +38,9 @@ pub(crate) fn run(input: &[u8]) -> u64 {
         && values.iter().all(Value::is_object)
     {
         assert_eq!(ids.len(), values.len(), "a command was skipped or parsed twice");
-        ids.iter()
-            .zip(&values)
-            .for_each(|(&(id, refused), value)| check_reply_id(id, refused, value));
+        for (&(id, refused), value) in ids.iter().zip(&values) {
+            check_reply_id(id, refused, value);
+        }
     }
     methods.truncate(8);
     refused.truncate(4);

@@ -201,7 +201,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let serve = || (0..4).flat_map(requests).chain([Step::Wait(5)]);
     let scenario =
         || serve().chain([Step::SetView(3), Step::Wait(30), Step::SetView(7)]).chain(serve());
-    scenario().chain([Step::Wait(60)]).for_each(|step| cluster.apply(step));
+    for step in scenario().chain([Step::Wait(60)]) {
+        cluster.apply(step);
+    }
 
     let encode = |step: &Step| rmp_serde::to_vec(step).expect("a step is serializable");
     let prefix: Vec<u8> = serve().flat_map(|step| encode(&step)).collect();

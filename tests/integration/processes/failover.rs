@@ -33,7 +33,9 @@ fn a_killed_node_loses_no_acknowledged_publication() -> Result<()> {
         ensure!(owner(n1, &channels[2])? == "n3", "the victim doesn't own its channel");
         Ok(())
     })?;
-    clients.iter_mut().for_each(Client::publish_to_each_channel);
+    for client in &mut clients {
+        client.publish_to_each_channel();
+    }
     let status = victim.process.stop_with(Signal::KILL)?;
     assert_eq!(status.signal(), Some(Signal::KILL.as_raw()));
     publish_rounds(&mut clients)?;
@@ -65,7 +67,9 @@ fn owner(node: &Node, channel: &str) -> Result<String> {
 fn publish_rounds(clients: &mut [Client]) -> Result<()> {
     for _ in 0..ROUNDS {
         eventually(|| {
-            clients.iter_mut().for_each(Client::publish_to_each_channel);
+            for client in clients.iter_mut() {
+                client.publish_to_each_channel();
+            }
             let outcomes: Vec<_> = clients.iter_mut().map(Client::await_replies).collect();
             outcomes.into_iter().collect::<Result<()>>()
         })?;

@@ -126,7 +126,9 @@ impl Router {
     /// Starts a sync round and returns its number.
     pub fn start_sync(&mut self) -> u64 {
         self.round += 1;
-        self.peers.values_mut().for_each(|peer| peer.open(&self.table));
+        for peer in self.peers.values_mut() {
+            peer.open(&self.table);
+        }
         self.update_synced_round();
         self.round
     }
@@ -243,7 +245,9 @@ impl Router {
     fn broadcast_count(&mut self, topic: BusTopic<'_>) {
         if !self.peers.is_empty() {
             let message = self.table.count_message(topic);
-            self.peers.values_mut().for_each(|peer| peer.send(message.clone()));
+            for peer in self.peers.values_mut() {
+                peer.send(message.clone());
+            }
         }
     }
 
@@ -252,7 +256,9 @@ impl Router {
         let is_member = |node| self.peers.get(&node).is_some_and(|it| it.missing_since.is_none());
         let mut receivers = 0;
         for (pattern, subscribers) in self.table.matching(message.space(), message.name()) {
-            subscribers.local.iter().for_each(|key| local.deliver(*key, message, pattern));
+            for key in &subscribers.local {
+                local.deliver(*key, message, pattern);
+            }
             receivers += subscribers.count(is_member);
         }
         receivers

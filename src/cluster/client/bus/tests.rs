@@ -162,12 +162,16 @@ async fn messages_to_one_subscriber_are_round_robin_across_nodes() {
     let mut subscribers = vec![subscriber(a, "job"), subscriber(b, "job"), subscriber(b, "job")];
     let last = subscriber(c, "job");
     a.sync().await;
-    (0..8).for_each(|_| assert_eq!(a.publish_to_one(SPACE, b"job", b"x"), Ok(true)));
+    for _ in 0..8 {
+        assert_eq!(a.publish_to_one(SPACE, b"job", b"x"), Ok(true));
+    }
     a.sync().await;
     assert!(subscribers.iter().chain([&last]).all(|it| received(it).len() == 2));
     // A node forwards the messages that are in flight to a subscriber that has left.
     drop(last);
-    (0..4).for_each(|_| assert_eq!(a.publish_to_one(SPACE, b"job", b"x"), Ok(true)));
+    for _ in 0..4 {
+        assert_eq!(a.publish_to_one(SPACE, b"job", b"x"), Ok(true));
+    }
     a.sync().await;
     c.sync().await;
     assert_eq!(subscribers.iter().map(|it| received(it).len()).sum::<usize>(), 4);

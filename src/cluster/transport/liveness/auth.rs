@@ -189,7 +189,9 @@ async fn read_node(stream: &mut (impl AsyncRead + Unpin)) -> Result<NodeId, Auth
 
 fn put_proofs(bytes: &mut Vec<u8>, proofs: Vec<Bytes>) {
     bytes.push(proofs.len() as u8); // one for each secret
-    proofs.iter().for_each(|proof| bytes.extend_from_slice(proof));
+    for proof in &proofs {
+        bytes.extend_from_slice(proof);
+    }
 }
 
 async fn read_proofs(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<Bytes>, AuthError> {

@@ -76,9 +76,9 @@ async fn a_node_with_a_full_event_queue_keeps_its_name() {
     builder.event_capacity = 1;
     let (mut older, mut peer) = (builder.start(), node("a", &secret));
     link(&mut older, &mut peer).await;
-    (0..10_000).for_each(|n| {
+    for n in 0..10_000 {
         assert_eq!(peer.send(&older, Lane::Control, &numbered(n)), SendOutcome::Queued);
-    });
+    }
     let mut newer = node("x", &secret);
     newer.dial(&peer);
     let (reason, fatal) = newer.wait_for_refusal().await;

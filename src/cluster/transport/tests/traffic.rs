@@ -19,9 +19,13 @@ async fn linked_nodes_exchange_frames_in_order_on_every_lane() {
     let [mut a, mut b] = mesh(["a", "b"], &secret).await;
     assert_eq!((a.linked(), b.linked()), (vec![b.id.clone()], vec![a.id.clone()]));
     for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
-        (0..4000).for_each(|n| assert_eq!(a.send(&b, lane, &numbered(n)), SendOutcome::Queued));
+        for n in 0..4000 {
+            assert_eq!(a.send(&b, lane, &numbered(n)), SendOutcome::Queued);
+        }
         assert_eq!(b.receive_numbers(4000).await[&a.id.incarnation], Vec::from_iter(0..4000));
-        (0..100).for_each(|n| assert_eq!(b.send(&a, lane, &numbered(n)), SendOutcome::Queued));
+        for n in 0..100 {
+            assert_eq!(b.send(&a, lane, &numbered(n)), SendOutcome::Queued);
+        }
         assert_eq!(a.receive_numbers(100).await[&b.id.incarnation], Vec::from_iter(0..100));
     }
     let status = &b.peers.links()[0];
@@ -186,7 +190,9 @@ async fn a_node_without_a_link_is_reached_through_a_relay() {
     assert_eq!(a.send(&c, Lane::Data, &numbered(0)), SendOutcome::Unreachable);
     let via = vec![Incarnation(5), b.id.incarnation];
     a.peers.set_relays(Relays::from([(c.id.incarnation, via)]));
-    (0..500).for_each(|n| assert_eq!(a.send(&c, Lane::Data, &numbered(n)), SendOutcome::Relayed));
+    for n in 0..500 {
+        assert_eq!(a.send(&c, Lane::Data, &numbered(n)), SendOutcome::Relayed);
+    }
     assert_eq!(c.receive_numbers(500).await[&a.id.incarnation], Vec::from_iter(0..500));
     assert_eq!(b.peers.links().iter().map(|link| link.relayed).sum::<u64>(), 500);
     assert!(b.events.try_recv().is_err(), "the relay delivered a frame that is not for it");
@@ -229,8 +235,9 @@ async fn gossip_flows_while_the_event_queue_is_full() {
     builder.event_capacity = 1;
     let mut b = builder.start();
     link(&mut a, &mut b).await;
-    (0..10_000)
-        .for_each(|n| assert_eq!(a.send(&b, Lane::Control, &numbered(n)), SendOutcome::Queued));
+    for n in 0..10_000 {
+        assert_eq!(a.send(&b, Lane::Control, &numbered(n)), SendOutcome::Queued);
+    }
     a.gossip.outgoing.send((b.address, "still here".into())).await.unwrap();
     let (_, message) = timeout(TEST_TIMEOUT, b.gossip.incoming.recv()).await.unwrap().unwrap();
     assert_eq!(&message[..], b"still here");

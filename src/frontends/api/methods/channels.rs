@@ -154,7 +154,9 @@ impl Api {
         let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
         let span = self.start_span(&channel, &mut message.message);
         let result = self.publish_to(&channel, skip_history, message).await;
-        span.into_iter().for_each(|span| span.end(result.is_err()));
+        if let Some(span) = span {
+            span.end(result.is_err());
+        }
         result
     }
 
@@ -183,7 +185,9 @@ impl Api {
             }
         });
         let responses = run_buffered(futures).await;
-        span.into_iter().for_each(|span| span.end(false));
+        if let Some(span) = span {
+            span.end(false);
+        }
         Ok(BroadcastResult { responses })
     }
 

@@ -140,7 +140,9 @@ impl Api {
             }
         });
         let users = run_buffered(futures).await.into_iter().collect();
-        span.into_iter().for_each(|span| span.end(false));
+        if let Some(span) = span {
+            span.end(false);
+        }
         Ok(SendResult { users })
     }
 

@@ -233,7 +233,9 @@ mod tests {
     fn a_negative_balance_recovers_even_at_the_lowest_rate() {
         let rate = command_rate(&ClientLimits { commands_per_second: 1, ..ClientLimits::DEFAULT });
         let mut bucket = TokenBucket::default();
-        (0..COMMANDS_BURST + 2).for_each(|_| bucket.take(0, rate));
+        for _ in 0..COMMANDS_BURST + 2 {
+            bucket.take(0, rate);
+        }
         let next = (0..).find(|tick| bucket.delay(tick_ns(*tick), rate).is_none());
         assert_eq!(next, Some(9), "two seconds for the deficit, plus one tick");
     }

@@ -74,7 +74,9 @@ async fn connections_of_a_user_share_its_rates() {
     let quota = Quota { commands_per_second: 5, publications_per_second: 2, ..UNLIMITED };
     let tracker = new_tracker(quota, UNLIMITED, &Channels::default());
     let mut both = [(); 2].map(|()| tracker.admit(ip("10.0.0.1")).expect("no limit"));
-    both.iter_mut().for_each(|each| each.acquire_for_user(&"alice".into()).expect("no limit"));
+    for each in &mut both {
+        each.acquire_for_user(&"alice".into()).expect("no limit");
+    }
     let [one, other] = &both;
     assert!((0..10).all(|n| [one, other][n % 2].count_command().is_ok()));
     assert!(one.count_command().is_err() && other.count_command().is_err());

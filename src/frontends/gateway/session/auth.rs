@@ -228,7 +228,9 @@ impl Context<'_> {
     fn verify(self, token: &str) -> Result<ConnectClaims, TokenError> {
         let claims = self.rules.tokens.verify(token, self.unix_seconds())?;
         self.check_expiry(claims.lifetime.expires_at, self.rules.timeouts.expiry_grace)?;
-        claims.warning.iter().for_each(|reason| self.rules.refusals.log_unused_claim(reason));
+        if let Some(reason) = &claims.warning {
+            self.rules.refusals.log_unused_claim(reason);
+        }
         Ok(claims)
     }
 

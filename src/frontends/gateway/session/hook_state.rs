@@ -187,7 +187,9 @@ impl HookState {
         let other = backend_trace.filter(is_other);
         match other.and_then(|other| ctx.rules.tracer.start_publish_span(Some(other), channel)) {
             Some(new_span) => {
-                span.into_iter().for_each(|span| span.end(false));
+                if let Some(span) = span {
+                    span.end(false);
+                }
                 Some(new_span)
             }
             None => span,

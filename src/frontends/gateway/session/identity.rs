@@ -71,7 +71,9 @@ impl Context<'_> {
             Ok(parsed)
         });
         let parsed = check_hook_result(backend, parsed)?;
-        parsed.claims.warning.iter().for_each(|reason| backend.log_ignored(reason));
+        if let Some(reason) = &parsed.claims.warning {
+            backend.log_ignored(reason);
+        }
         Ok(Some(parsed))
     }
 }

@@ -58,7 +58,9 @@ impl Session {
                 Some(channel) => self.subscriptions.lifetime_mut(channel),
                 None => Some(&mut self.auth.lifetime),
             };
-            lifetime.into_iter().for_each(|lifetime| lifetime.record_renewal_attempt(now));
+            if let Some(lifetime) = lifetime {
+                lifetime.record_renewal_attempt(now);
+            }
             effects.backend_calls.push(BackendCall { backend: backend.clone(), call, subject });
         }
         effects.expiry_changed = true;
@@ -77,7 +79,9 @@ impl Session {
             Ok(Decision::Allowed(Some(result), _)) => {
                 let renewal = check_hook_result(backend, parse_refresh_result(result.get())).ok();
                 let ignored_fields = renewal.iter().flat_map(|renewal| &renewal.warning);
-                ignored_fields.for_each(|reason| backend.log_ignored(reason));
+                for reason in ignored_fields {
+                    backend.log_ignored(reason);
+                }
                 renewal
             }
             // A response without a result doesn't renew anything.

@@ -76,7 +76,9 @@ impl RequestBuilder<'_> {
         let info = Some(subscriptions.info_in(&channel, client));
         let mut message = Arc::new(Message { data, info, tags, time_ms: ctx.unix_ms });
         let span = ctx.rules.tracer.start_publish_span(None, &channel);
-        span.iter().for_each(|span| span.inject(&mut message));
+        if let Some(span) = &span {
+            span.inject(&mut message);
+        }
         dialect.on_publish(&channel, &message);
         let expected_reply = Some(ExpectedReply::Publish { id: 0, since_us: ctx.unix_us, span });
         Ok(OutboundRequest {

@@ -178,7 +178,9 @@ impl Session {
                 );
             }
             (Err(code), _) => {
-                ids.iter().for_each(|id| effects.reply(*id, &ClientReply::Error(code)))
+                for id in &ids {
+                    effects.reply(*id, &ClientReply::Error(code));
+                }
             }
             (Ok(_), None) => {}
         }

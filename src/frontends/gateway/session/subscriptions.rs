@@ -218,7 +218,9 @@ impl ClientSubscriptions {
                         "the server ended the subscription",
                     ),
                 };
-                ids.iter().for_each(|id| effects.refuse(*id, refusal.clone()));
+                for id in &ids {
+                    effects.refuse(*id, refusal.clone());
+                }
                 return None;
             }
         };

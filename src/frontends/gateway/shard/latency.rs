@@ -65,7 +65,9 @@ impl LatencyTracker {
     pub(super) fn batch_written(&mut self, now: impl FnOnce() -> u64) {
         if !self.batch.is_empty() {
             let now = now();
-            self.batch.drain(..).for_each(|sample| self.latencies.record(sample.finish(now)));
+            for sample in self.batch.drain(..) {
+                self.latencies.record(sample.finish(now));
+            }
         }
     }
 
@@ -95,7 +97,9 @@ impl LatencyTracker {
 impl LatencySample {
     /// Ends the span and returns the latency in microseconds; 0 if the publisher's clock is ahead.
     fn finish(self, now: u64) -> u64 {
-        self.span.into_iter().for_each(|span| span.end(false));
+        if let Some(span) = self.span {
+            span.end(false);
+        }
         now.saturating_sub(self.received_ms.saturating_mul(1_000))
     }
 }
@@ -110,9 +114,9 @@ mod tests {
         let (mut tracker, mut large_channels) =
             (LatencyTracker::default(), LargeChannelQueue::default());
         let enqueue = |large_channels: &mut LargeChannelQueue, subscribers: usize| {
-            (0..subscribers).for_each(|index| {
+            for index in 0..subscribers {
                 large_channels.push(0, ConnectionKey { index, generation: 0 }, &mut 0)
-            });
+            }
         };
         enqueue(&mut large_channels, 20);
         tracker.track(LatencySample { received_ms: 1_000, span: None }, Some(0), &large_channels);

@@ -169,9 +169,9 @@ impl MemberLists {
         }
         let watched =
             self.channels.get_mut(channel).filter(|it| !it.pending_members.waiting.is_empty());
-        watched
-            .into_iter()
-            .for_each(|watched| watched.pending_members.last_event = Some(message.clone()));
+        if let Some(watched) = watched {
+            watched.pending_members.last_event = Some(message.clone());
+        }
     }
 
     /// Removes a connection's subscription. The list is dropped with its last subscriber.

@@ -59,7 +59,9 @@ impl<S: Socket> Shard<S> {
                 Some(last_event) => last_event.translated(session).cloned(),
             };
             self.subscriptions.insert(key.index, wire, subscription);
-            std::iter::once(list).chain(trailing).for_each(|frame| self.push_reply(key, frame));
+            for frame in std::iter::once(list).chain(trailing) {
+                self.push_reply(key, frame);
+            }
         }
     }
 }

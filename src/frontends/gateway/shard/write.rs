@@ -96,7 +96,9 @@ impl<S: Socket> Shard<S> {
                 if let Some((connection, shard)) = connection.zip(self.weak_self.upgrade()) {
                     let writer = write_loop(shard, connection.socket.clone(), key);
                     connection.writer = Some(tasks::local::spawn_isolated(writer).abort_handle());
-                    connection.backlog.deliveries().for_each(|frame| self.unsent.track(frame));
+                    for frame in connection.backlog.deliveries() {
+                        self.unsent.track(frame);
+                    }
                 }
             }
             WriteOutcome::Partial => self.queue_large_backlog(key),
@@ -161,7 +163,9 @@ impl<S: Socket> Shard<S> {
             }
             _ => None,
         };
-        counter.into_iter().for_each(|counter| counter.add(1));
+        if let Some(counter) = counter {
+            counter.add(1);
+        }
         self.close_with(key, code.code(), &code.close_reason(reason));
     }
 

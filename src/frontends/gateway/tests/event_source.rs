@@ -176,7 +176,9 @@ async fn an_event_id_is_never_ahead_of_the_delivered_publications() {
         next_id(&mut client).await;
         // More than a client's backlog holds, but less than the backlog and the socket buffer together.
         let data: &'static str = format!("\"{}\"", "x".repeat(60_000)).leak();
-        (0..20).for_each(|_| harness.core.publish("chat:x", data, true));
+        for _ in 0..20 {
+            harness.core.publish("chat:x", data, true);
+        }
         let channel = Channel::parse("chat:x").expect("a channel");
         let (mut received, mut id_offset) = (0, 0);
         while id_offset < 20 {

@@ -280,7 +280,9 @@ impl Client {
             let message = self.message().await;
             if message["id"] == id {
                 // The caller can still read the messages that came before.
-                others.into_iter().rev().for_each(|other| self.messages.push_front(other));
+                for other in others.into_iter().rev() {
+                    self.messages.push_front(other);
+                }
                 return message;
             }
             others.push(message);

@@ -387,7 +387,9 @@ async fn recovered_publications_arrive_in_frames_below_one_megabyte() {
         let epoch = first["subscribe"]["epoch"].clone();
         drop(client);
         for channel in ["#u", "chat:a"] {
-            (0..40).for_each(|_| harness.core.publish(channel, data, true));
+            for _ in 0..40 {
+                harness.core.publish(channel, data, true);
+            }
         }
         let position = json!({"recover": true, "epoch": epoch, "offset": 0});
         let mut client = harness.open("").await;

@@ -117,7 +117,9 @@ impl BackupStore {
     ) -> Vec<(Incarnation, BackupAction)> {
         let last_poll = self.last_poll.replace(now);
         if last_poll.is_some_and(|last_poll| now.duration_since(last_poll) >= STALL_THRESHOLD) {
-            self.nodes.values_mut().for_each(|backup| backup.unreachable_since = None);
+            for backup in self.nodes.values_mut() {
+                backup.unreachable_since = None;
+            }
             for dead_node in self.dead_nodes.values_mut() {
                 dead_node.since = now;
                 dead_node.votes.clear();

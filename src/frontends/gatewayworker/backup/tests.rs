@@ -69,7 +69,9 @@ fn closed_clients_within(
             match action {
                 BackupAction::Wait => {}
                 BackupAction::RequestVotes(nodes, _) => {
-                    nodes.iter().for_each(|node| store.handle_vote(*node, dead, true))
+                    for node in &nodes {
+                        store.handle_vote(*node, dead, true);
+                    }
                 }
                 BackupAction::SendCloseEvents(address, clients) => closed.push((address, clients)),
             }

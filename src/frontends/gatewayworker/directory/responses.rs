@@ -95,7 +95,9 @@ impl PhpResponse {
             (Self::Clients(all), Self::Clients(clients)) => all.extend(clients),
             (Self::Names(all), Self::Names(names)) => all.extend(names),
             (Self::Each(all), Self::Each(each)) => {
-                all.iter_mut().zip(each).for_each(|(result, other)| result.merge(other));
+                for (result, other) in all.iter_mut().zip(each) {
+                    result.merge(other);
+                }
             }
             (
                 Self::Entries { complete, incomplete },
@@ -263,7 +265,11 @@ impl Directory {
             });
         };
         match &select.filter {
-            None => self.clients.iter().for_each(|(id, client)| add(*id, client)),
+            None => {
+                for (id, client) in &self.clients {
+                    add(*id, client);
+                }
+            }
             Some(filter) => {
                 for id in self.matching(filter) {
                     if let Some(client) = self.clients.get(&id) {
@@ -285,7 +291,9 @@ impl Directory {
 
 fn sessions<'a>(clients: impl Iterator<Item = (u32, &'a [u8])>) -> PhpResponse {
     let mut complete = EntryWriter::default();
-    clients.for_each(|(id, session)| complete.add(id, |writer| writer.string(session)));
+    for (id, session) in clients {
+        complete.add(id, |writer| writer.string(session));
+    }
     PhpResponse::Entries { complete: complete.finish(), incomplete: SerializedEntries::default() }
 }
 

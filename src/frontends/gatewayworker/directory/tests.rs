@@ -186,7 +186,9 @@ fn apply(directory: &mut Directory, model: &mut Model, step: &Step) {
         }
         Step::Ungroup(group) => {
             directory.ungroup(&[*group]);
-            model.values_mut().for_each(|(_, groups)| _ = groups.remove(group));
+            for (_, groups) in model.values_mut() {
+                groups.remove(group);
+            }
             return;
         }
         Step::Bind(client, name) => (client, ClientChange::BindUser(from_ref(name))),
@@ -261,6 +263,8 @@ fn many_names_are_split_into_chunks() {
     let pieces = PhpResponse::Names(names.clone()).into_chunks();
     assert!(pieces.len() > 5 && pieces.iter().all(|piece| piece.bytes() < 1 << 20));
     let mut all = PhpResponse::Names(BTreeSet::new());
-    pieces.into_iter().for_each(|piece| all.merge(piece));
+    for piece in pieces {
+        all.merge(piece);
+    }
     assert_eq!(all, PhpResponse::Names(names));
 }

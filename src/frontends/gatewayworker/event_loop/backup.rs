@@ -146,12 +146,12 @@ pub(crate) async fn watch_for_dead_nodes(
             match action {
                 BackupAction::Wait => {}
                 BackupAction::RequestVotes(nodes, generation) => {
-                    nodes.into_iter().for_each(|node| {
+                    for node in nodes {
                         tasks::local::spawn_background(
                             "GatewayWorker close approval",
                             request_vote(event_loop.clone(), node, dead, generation),
                         );
-                    })
+                    }
                 }
                 BackupAction::SendCloseEvents(address, clients) => {
                     tracing::info!(node = %address, clients = clients.len(), "gatewayworker.node_died");

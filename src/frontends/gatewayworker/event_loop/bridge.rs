@@ -24,7 +24,9 @@ pub(crate) async fn receive_from_state_machines(
     while mailbox.recv_many(&mut batch, BATCH_LEN).await > 0 {
         let overflowed = mailbox.take_overflowed();
         run_turn(&event_loop, |event_loop| {
-            batch.drain(..).for_each(|message| event_loop.handle_shard_message(message));
+            for message in batch.drain(..) {
+                event_loop.handle_shard_message(message);
+            }
             if overflowed && let Some(bridge) = &mut event_loop.bridge {
                 bridge.resubscribe_all();
             }

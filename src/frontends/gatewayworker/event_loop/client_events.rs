@@ -305,6 +305,8 @@ impl EventLoop {
     /// Closes the connections of all clients at once.
     pub(crate) fn drop_all_clients(&mut self) {
         let clients: Vec<u32> = self.clients.by_id.keys().copied().collect();
-        clients.into_iter().for_each(|client| self.drop_client(client));
+        for client in clients {
+            self.drop_client(client);
+        }
     }
 }

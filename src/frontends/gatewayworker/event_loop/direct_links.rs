@@ -111,7 +111,9 @@ impl DirectLinks {
         let is_stalled =
             |node: &Incarnation| !self.rerouted.contains(node) && peers.is_stalled(*node, now);
         let stalled: Vec<Incarnation> = self.by_node.keys().copied().filter(is_stalled).collect();
-        stalled.into_iter().for_each(|node| self.close(node, writes));
+        for node in stalled {
+            self.close(node, writes);
+        }
     }
 
     /// Sends an envelope to a peer gateway. It may be lost. Returns false if there is no direct link to that node.
@@ -152,7 +154,9 @@ impl EventLoop {
             .read(&mut self.read_buffer)
         {
             Ok((envelopes, drained)) => {
-                envelopes.iter().for_each(|envelope| self.handle_envelope(node, envelope));
+                for envelope in &envelopes {
+                    self.handle_envelope(node, envelope);
+                }
                 Some(drained)
             }
             Err(error) => {

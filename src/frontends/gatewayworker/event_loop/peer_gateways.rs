@@ -98,7 +98,9 @@ impl EventLoop {
         peers.sync_names(directory);
         let now = Instant::now();
         direct_links.close_stalled(peers, now, writes);
-        direct_links.rerouted.drain(..).for_each(|node| peers.retransmit(node));
+        for node in direct_links.rerouted.drain(..) {
+            peers.retransmit(node);
+        }
         for (to, packet) in peers.due_packets(now, |node| direct_links.by_node.contains_key(&node))
         {
             let envelope = Envelope::Packet(packet).encode();

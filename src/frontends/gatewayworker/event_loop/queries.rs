@@ -130,10 +130,9 @@ impl EventLoop {
     pub(super) fn finish_query_if_complete(&mut self, id: u64) {
         let Some(pending) = self.queries.take_completed(id) else { return };
         let PendingQuery { connection: id, frame, local_result: mut result, responses } = pending;
-        responses
-            .into_values()
-            .filter_map(|response| response.result)
-            .for_each(|it| result.merge(it));
+        for it in responses.into_values().filter_map(|response| response.result) {
+            result.merge(it);
+        }
         let Some(connection) = self.php_connections.by_id.get_mut(&id) else { return };
         connection.pending_query = None;
         connection.query_done.notify_one();

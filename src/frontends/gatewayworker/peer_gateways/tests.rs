@@ -99,7 +99,9 @@ impl Cluster {
     fn run_until_stable(&mut self) {
         for _ in 0..20 {
             self.now += std::time::Duration::from_millis(300);
-            (0..COUNT).for_each(|node_index| self.flush(node_index));
+            for node_index in 0..COUNT {
+                self.flush(node_index);
+            }
             while !self.in_flight.is_empty() {
                 self.deliver(0);
             }
@@ -130,7 +132,7 @@ proptest! {
     fn group_messages_reach_the_nodes_with_members(steps in vec((0..COUNT, 0..COUNT, 0..9_u8, any::<prop::sample::Index>()), 0..150)) {
         let mut cluster = Cluster::new();
         // Otherwise the nodes don't know each other's blocks of client IDs.
-        (0..COUNT).for_each(|node_index| cluster.connect(node_index));
+        for node_index in 0..COUNT { cluster.connect(node_index); }
         cluster.run_until_stable();
         for (node_index, other, step, index) in steps {
             let client = cluster.nodes[other].clients.last().copied();

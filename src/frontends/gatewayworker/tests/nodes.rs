@@ -64,7 +64,9 @@ fn peer_gateways<const COUNT: usize>(nodes: [u128; COUNT]) -> [Fixture; COUNT] {
             settings.node_address = SHARED_ADDRESS
         })
     });
-    fixtures.iter().for_each(|fixture| _ = fixture.cluster.send_replace(at_one_address(nodes)));
+    for fixture in &fixtures {
+        fixture.cluster.send_replace(at_one_address(nodes));
+    }
     fixtures
 }
 
@@ -93,7 +95,9 @@ fn workers_of_a_draining_node_get_no_clients_of_peers() {
     let [draining, mut staying] = [0, 1].map(|index| PhpProcess::worker(&fixtures[index]));
     let mut cluster = at_one_address([1, 2, 3]);
     cluster.nodes.entry(Incarnation(1)).and_modify(|node| node.is_draining = true);
-    fixtures.iter().for_each(|fixture| _ = fixture.cluster.send_replace(cluster.clone()));
+    for fixture in &fixtures {
+        fixture.cluster.send_replace(cluster.clone());
+    }
     // After the response, the third node knows the workers.
     while PhpProcess::caller(&fixtures[2]).query(24, 0, "") != "i:0;" {}
     let _browsers: Vec<_> = (0..4).map(|_| connect_client(&fixtures[2], &mut staying)).collect();
@@ -159,9 +163,9 @@ fn nodes_at_one_address_are_one_gateway() {
     assert_eq!(local_caller.query(15, 0, "bob"), format!("a:1:{{i:0;i:{second};}}"));
     assert_eq!(querier.query(24, 0, ""), "i:2;");
     // Without the third node, the others answer on their own.
-    fixtures[..2]
-        .iter()
-        .for_each(|fixture| _ = fixture.cluster.send_replace(at_one_address([1, 2])));
+    for fixture in &fixtures[..2] {
+        fixture.cluster.send_replace(at_one_address([1, 2]));
+    }
     while querier.query(24, 0, "") != "i:1;" {}
     assert_eq!(querier.query(11, second, ""), "i:0;");
 }

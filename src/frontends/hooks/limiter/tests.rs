@@ -148,7 +148,9 @@ async fn timeouts_halve_the_window_but_an_outlier_does_not() {
     let mut window = Window::new(256, TIMEOUT / 8);
     let sent_at = Instant::now();
     tokio::time::advance(TIMEOUT).await;
-    (0..4).for_each(|_| window.record_failure(sent_at));
+    for _ in 0..4 {
+        window.record_failure(sent_at);
+    }
     assert_eq!(window.size, INITIAL_SIZE / 2, "they were in flight together");
     let outlier = Instant::now();
     tokio::time::advance(TIMEOUT / 2).await;

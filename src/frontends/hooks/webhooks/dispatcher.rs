@@ -91,9 +91,9 @@ impl<'a> Dispatcher<'a> {
     /// Runs until the state machines stop.
     pub(super) async fn run(mut self) {
         while self.step().await.is_ok() {
-            self.senders
-                .iter_mut()
-                .for_each(|handle| handle.flush_local_events(&self.local_events));
+            for handle in &mut self.senders {
+                handle.flush_local_events(&self.local_events);
+            }
         }
     }
 
@@ -137,10 +137,9 @@ impl<'a> Dispatcher<'a> {
         CompletedBatch { slot, number }: CompletedBatch,
     ) -> Result<(), Stopped> {
         if slot == LOCAL_SLOT {
-            self.senders
-                .get_mut(sender)
-                .into_iter()
-                .for_each(|handle| handle.is_local_batch_pending = false);
+            if let Some(handle) = self.senders.get_mut(sender) {
+                handle.is_local_batch_pending = false;
+            }
             return Ok(());
         }
         // An older number belongs to a batch that has been resent since. The sender acknowledges the new one, too.

@@ -24,7 +24,9 @@ fn read(bytes: &[u8]) -> Vec<String> {
         requests
     };
     let whole = in_chunks(bytes.len());
-    (1..8).for_each(|size| assert_eq!(in_chunks(size), whole, "in chunks of {size}"));
+    for size in 1..8 {
+        assert_eq!(in_chunks(size), whole, "in chunks of {size}");
+    }
     whole
 }
 

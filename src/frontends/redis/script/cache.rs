@@ -71,7 +71,9 @@ mod tests {
         for (count, bytes) in [(CACHED_SCRIPTS_MAX, 10), (large_count, 60_000)] {
             let hash = |number| script(number, bytes).script.hash;
             let mut cache = ScriptCache::default();
-            (0..count).for_each(|number| cache.insert(script(number, bytes)));
+            for number in 0..count {
+                cache.insert(script(number, bytes));
+            }
             assert!(cache.get(hash(0)).is_some());
             cache.insert(script(count, bytes));
             let is_cached = [0, 1, 2, count].map(|number| cache.get(hash(number)).is_some());

@@ -50,14 +50,18 @@ pub(super) async fn commit(
     for (position, SlotBatch { transaction, indexes }) in batches.into_iter().enumerate() {
         match store.run(transaction).await {
             Ok(Some(outcomes)) => {
-                indexes.into_iter().zip(outcomes).for_each(|(index, it)| results[index] = Ok(it));
+                for (index, it) in indexes.into_iter().zip(outcomes) {
+                    results[index] = Ok(it);
+                }
             }
             Ok(None) if position == 0 => return Ok(None),
             Err(error) if position == 0 => return Err(error.into()),
             Ok(None) => break,
             Err(error) => {
                 let not_run = results.iter_mut().filter(|result| result.is_err());
-                not_run.for_each(|result| *result = Err(error.into()));
+                for result in not_run {
+                    *result = Err(error.into());
+                }
                 break;
             }
         }

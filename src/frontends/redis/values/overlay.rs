@@ -119,7 +119,9 @@ impl ValueOverlay {
 
     /// Accounts for the members that a command is about to combine.
     pub(super) fn charge_members(&mut self, members: usize) -> Result<(), Resp> {
-        self.members_left.iter_mut().for_each(|left| *left -= members as i64);
+        if let Some(left) = &mut self.members_left {
+            *left -= members as i64;
+        }
         if self.is_over_budget() { Err(Resp::static_error("ERR too many members")) } else { Ok(()) }
     }
 

@@ -44,7 +44,9 @@ fn write_table_array(file: &mut TomlWriter, draft: &Draft, list: &str, names: [&
         file.line(format_args!("\n[[{list}]]"));
         let first = names.iter().filter_map(|name| entry.get_key_value(*name));
         let others = entry.iter().filter(|(name, _)| !names.contains(&name.as_str()));
-        first.chain(others).for_each(|(name, it)| file.value(name, it, None::<&String>));
+        for (name, it) in first.chain(others) {
+            file.value(name, it, None::<&String>);
+        }
     }
 }
 

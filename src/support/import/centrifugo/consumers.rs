@@ -70,9 +70,9 @@ fn import_outbox_table(name: &str, consumer: &Tree, draft: &mut Draft) {
         draft.set("outbox.database", url.into(), &dsn.name);
     }
     let table = keys.enabled("outbox_table_name");
-    table
-        .into_iter()
-        .for_each(|it| draft.import_value("outbox.table", &it.name, &it.value, ValueKind::String));
+    if let Some(it) = table {
+        draft.import_value("outbox.table", &it.name, &it.value, ValueKind::String);
+    }
     let table = table.and_then(|table| parse_string(&table.value)).unwrap_or_default();
     draft.note_breaking(
         name,

@@ -54,9 +54,9 @@ impl OldConfig {
                 environment.entry(name).or_insert(value);
             }
         }
-        tree.values_mut()
-            .chain(variables.values_mut())
-            .for_each(|value| expand_variables(value, &environment));
+        for value in tree.values_mut().chain(variables.values_mut()) {
+            expand_variables(value, &environment);
+        }
         Ok(Self { unreadable_files: missing, ..Self::new(version, tree, &variables) })
     }
 

@@ -29,7 +29,9 @@ pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<OldKeys, String> {
         return Err("it is PHP, but returns no literal array of settings".to_owned());
     };
     let mut keys = OldKeys::default();
-    entries.into_iter().for_each(|(key, entry)| entry.add_to(key, &mut keys));
+    for (key, entry) in entries {
+        entry.add_to(key, &mut keys);
+    }
     Ok(keys)
 }
 

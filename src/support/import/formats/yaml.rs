@@ -57,11 +57,17 @@ impl Size {
         let mut size = Self { values: 1, text_bytes: 0 };
         match value {
             Value::String(text) => size.text_bytes = text.len(),
-            Value::Array(list) => list.iter().for_each(|each| size.add(Self::of(each))),
-            Value::Object(table) => table.iter().for_each(|(key, each)| {
-                size.text_bytes += key.len();
-                size.add(Self::of(each));
-            }),
+            Value::Array(list) => {
+                for each in list {
+                    size.add(Self::of(each));
+                }
+            }
+            Value::Object(table) => {
+                for (key, each) in table {
+                    size.text_bytes += key.len();
+                    size.add(Self::of(each));
+                }
+            }
             _ => {}
         }
         size
@@ -274,7 +280,9 @@ mod tests {
             )
         };
         let mut text = "a: &a [1]\n".to_owned();
-        ('b'..='j').zip('a'..).for_each(|(name, of)| text.push_str(&many(name, of)));
+        for (name, of) in ('b'..='j').zip('a'..) {
+            text.push_str(&many(name, of));
+        }
         assert!(parse(&text, false).expect_err("ten to the ninth").contains("values"));
         let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(1_000));
         assert!(parse(&long, false).expect_err("a hundred megabytes").contains("bytes of text"));

@@ -17,7 +17,9 @@ pub(super) fn read(text: &str, prefix: &str, environment: &EnvVars) -> Result<En
 pub(super) fn keys(variables: &EnvVars, prefix: &str) -> OldKeys {
     let mut keys = OldKeys::default();
     let own = variables.iter().filter(|(name, _)| name.starts_with(prefix));
-    own.for_each(|(name, text)| keys.push(setting(name, text)));
+    for (name, text) in own {
+        keys.push(setting(name, text));
+    }
     keys
 }
 

@@ -99,7 +99,9 @@ fn import_app(keys: &OldKeys, index: usize, draft: &mut Draft) -> App {
         draft.note("user_hook", reason, false);
     }
     for (field, hook) in [("webhooks", channels), ("user_webhooks", users)] {
-        hook.into_iter().for_each(|hook| app.set(field, hook, &name, draft));
+        if let Some(hook) = hook {
+            app.set(field, hook, &name, draft);
+        }
     }
     app
 }

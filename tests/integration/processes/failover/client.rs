@@ -189,7 +189,9 @@ impl Client {
     fn disconnect(&mut self, error: anyhow::Error) {
         self.socket = None;
         self.pending.clear();
-        self.channels.values_mut().for_each(|channel| channel.is_subscribed = false);
+        for channel in self.channels.values_mut() {
+            channel.is_subscribed = false;
+        }
         self.error.get_or_insert(error);
     }
 }

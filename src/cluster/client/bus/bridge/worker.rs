@@ -163,7 +163,9 @@ impl BridgeWorker {
         for shared in self.namespace.spaces {
             let (topic, state) =
                 (BusTopic::name(shared.space, channel.as_str().as_bytes()), &mut *self.bus.state());
-            state.router.local_subscribers(topic).for_each(|key| state.queues.report_gap(key));
+            for key in state.router.local_subscribers(topic) {
+                state.queues.report_gap(key);
+            }
         }
         self.unsubscribe(channel).await;
     }

@@ -103,7 +103,9 @@ impl Router {
         let mut peer = BusPeer::new(self.last_generation);
         if self.round > 0 {
             peer.open(&self.table);
-            self.startup_buffer.replay(now).for_each(|message| peer.send(message));
+            for message in self.startup_buffer.replay(now) {
+                peer.send(message);
+            }
         }
         peer
     }

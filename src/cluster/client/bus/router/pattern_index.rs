@@ -146,7 +146,9 @@ mod tests {
     #[test]
     fn patterns_that_differ_only_in_wildcards_are_limited() {
         let mut index = PatternIndex::new(SYNTAX);
-        (0..SIMILAR_PATTERNS_MAX).for_each(|n| index.insert(format!("a{}", "*".repeat(n)).into()));
+        for n in 0..SIMILAR_PATTERNS_MAX {
+            index.insert(format!("a{}", "*".repeat(n)).into());
+        }
         assert!(!index.has_room_for(b"*a") && index.has_room_for(b"a*b"));
         index.remove(b"a*");
         assert!(index.has_room_for(b"*a"));
@@ -159,8 +161,8 @@ mod tests {
             name in "[ab]{0,24}",
         ) {
             let mut index = PatternIndex::new(SYNTAX);
-            patterns.iter().for_each(|it| index.insert(it.clone().into()));
-            patterns.iter().step_by(2).for_each(|it| index.remove(it.as_bytes()));
+            for it in &patterns { index.insert(it.clone().into()); }
+            for it in patterns.iter().step_by(2) { index.remove(it.as_bytes()); }
             let kept = patterns.iter().skip(1).step_by(2).map(String::as_bytes);
             let expected: Vec<_> = kept.filter(|it| (SYNTAX.matches)(it, name.as_bytes())).collect();
             let found: Vec<_> = index.matching(name.as_bytes()).into_iter().map(|it| &it[..]).collect();

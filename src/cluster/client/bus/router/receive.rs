@@ -52,7 +52,9 @@ impl Router {
                 }
                 if dropped_messages && !is_disabled(Rule::BusReportsGaps) {
                     tracing::warn!(node = %from, "bus.messages_missed");
-                    self.table.local_subscribers().for_each(|key| local.report_gap(key));
+                    for key in self.table.local_subscribers() {
+                        local.report_gap(key);
+                    }
                 }
             }
             PeerMessage::Count { space, kind, name, subscribers } => {

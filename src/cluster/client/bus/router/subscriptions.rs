@@ -91,7 +91,9 @@ impl SubscriptionTable {
     /// Sets the syntax of a topic space, and indexes the patterns that peers have already sent.
     pub(super) fn set_syntax(&mut self, space: BusSpace, syntax: PatternSyntax) {
         let mut index = PatternIndex::new(syntax);
-        self.by_name(space, TopicKind::Pattern).keys().for_each(|it| index.insert(it.clone()));
+        for it in self.by_name(space, TopicKind::Pattern).keys() {
+            index.insert(it.clone());
+        }
         self.patterns[space as usize] = index;
     }
 

@@ -119,7 +119,9 @@ mod tests {
         let packet = BusPacket(channel.next_packet(Instant::now()).unwrap());
         let bytes = packet.encode().unwrap();
         let mut hex = String::new();
-        bytes.iter().for_each(|byte| write!(hex, "{byte:02x}").unwrap());
+        for byte in &bytes {
+            write!(hex, "{byte:02x}").unwrap();
+        }
         assert_eq!(hex, include_str!("../../../../../tests/fixtures/golden/bus-4.txt").trim());
         assert_eq!(BusPacket::decode(&bytes).unwrap(), packet);
     }

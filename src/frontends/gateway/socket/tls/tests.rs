@@ -246,7 +246,9 @@ fn write_all(frames: &[Vec<u8>], buffer_bytes: usize) -> (Vec<u8>, Vec<u8>) {
                 assert_eq!(error.kind(), ErrorKind::WouldBlock);
                 // Replace the queued frames.
                 let from = usize::from(partially_written);
-                remaining.iter_mut().skip(from).for_each(|frame| frame.fill(b'n'));
+                for frame in remaining.iter_mut().skip(from) {
+                    frame.fill(b'n');
+                }
                 received.extend(client.exchange());
             }
         }

@@ -91,7 +91,9 @@ impl Exec<'_> {
             run_plans(&self.session.service.context.store, &plans, &guards, &mut self.memory).await;
         let PlanReplies { replies, failure, written } =
             result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
-        written.iter().for_each(|key| _ = self.watched.remove(key));
+        for key in &written {
+            self.watched.remove(key);
+        }
         let mut plan_replies = replies.into_iter();
         for queued in segment {
             yield_if_due().await;

@@ -58,7 +58,9 @@ impl Cluster {
                 if let RebalanceAction::Move { clients, .. } =
                     self.policies[node].observe(Some(distribution))
                 {
-                    (0..clients).for_each(|_| self.reconnect(node));
+                    for _ in 0..clients {
+                        self.reconnect(node);
+                    }
                 }
             }
         }

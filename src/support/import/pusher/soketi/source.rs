@@ -125,9 +125,9 @@ pub(super) fn read(
     };
     variables
         .extend(environment.iter().filter(is_own).map(|(name, it)| (name.clone(), (**it).into())));
-    tree.values_mut()
-        .chain(variables.values_mut())
-        .for_each(|it| expand_variables(it, &references));
+    for it in tree.values_mut().chain(variables.values_mut()) {
+        expand_variables(it, &references);
+    }
     let mut keys = OldKeys::of_table("", &tree.into());
     // The application's credentials are the app's, unless soketi's own variables set them.
     for field in ["id", "key", "secret"] {
