@@ -34,7 +34,7 @@ const BOUNDARY_VALUES: [u64; 16] = [
 pub(crate) enum InputFormat {
     /// Binary data with length fields.
     Bytes,
-    /// Text.
+    /// Data whose numbers are written in decimal digits.
     Text,
     /// A sequence of MessagePack values.
     MessagePack,

@@ -39,7 +39,7 @@ pub(crate) struct Target {
     run: fn(&[u8]) -> u64,
     /// Returns the initial corpus.
     pub(crate) seeds: fn() -> Vec<Vec<u8>>,
-    /// The format of its inputs.
+    /// Decides how inputs are mutated.
     pub(crate) form: InputFormat,
 }
 

@@ -28,7 +28,6 @@ pub(super) struct DemoSetup {
     pub(super) api_key: String,
 }
 
-/// A node of the demo.
 pub(super) struct DemoNode {
     pub(super) plan: NodePlan,
     child: Option<Child>,

@@ -27,7 +27,7 @@ const NO_CONFIGURATION: &str = "there is no key to check the token with: pass yo
 pub(super) struct CheckFlags {
     #[command(flatten)]
     file: ConfigFlag,
-    /// The token
+    /// The JWT to check
     #[arg(value_name = "TOKEN")]
     token: String,
 }

@@ -88,7 +88,7 @@ pub enum ShardMessage {
     Reply {
         /// The number that the shard assigned to the request.
         number: u64,
-        /// The reply.
+        /// The result of the request, or why it failed.
         reply: Reply,
     },
     /// A delivery for all subscribers of its channel on the shard.
@@ -96,7 +96,7 @@ pub enum ShardMessage {
     /// An ordering barrier. After all earlier messages, the shard must respond with
     /// [`RequestKind::Barrier`](orbweb_delivery::event::RequestKind::Barrier) for this channel.
     Barrier {
-        /// The channel.
+        /// The channel whose earlier deliveries the shard must have handled.
         channel: Channel,
         /// The id to return in the response.
         remote_id: RemoteRequestId,

@@ -27,9 +27,9 @@ const SPANS_MAX: usize = 4_096;
 /// A W3C Trace Context, which identifies a span within its trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TraceContext {
-    /// The trace id.
+    /// The same in all spans of a trace.
     pub trace_id: u128,
-    /// The span id.
+    /// Child spans name it as their parent.
     pub span_id: u64,
     /// Whether the sender records the trace. If not, no node should.
     pub sampled: bool,
@@ -82,13 +82,13 @@ orbweb_protocol::named_enum! {
 /// A finished span. Times are in microseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TraceSpan {
-    /// Its trace context.
+    /// Identifies the span and its trace.
     pub context: TraceContext,
     /// The id of its parent span in the same trace; 0 = none.
     pub parent_id: u64,
     /// The stage that it covers.
     pub kind: SpanKind,
-    /// The channel.
+    /// Where the traced message was published.
     pub channel: Channel,
     /// When the span started.
     pub start_us: u64,

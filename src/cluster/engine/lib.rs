@@ -65,9 +65,9 @@ pub enum LinkNotification {
     Refused(String),
     /// A peer sent a frame that isn't for the state machine; see [`PeerFrame::is_for_io_layer`].
     Frame {
-        /// The sender.
+        /// The node to which a response goes.
         from: Incarnation,
-        /// The frame.
+        /// Boxed, so that the queue's entries stay small.
         frame: Box<PeerFrame>,
     },
 }
@@ -103,7 +103,7 @@ impl EngineHandle {
 
 /// The state machine, with all its inputs and outputs.
 pub struct Engine {
-    /// The state machine.
+    /// Shared with the store, which reads local values from it.
     pub state_machine: SharedStateMachine,
     /// Events from the frontends and the node.
     pub mailbox: mpsc::Receiver<Event>,
@@ -117,7 +117,7 @@ pub struct Engine {
     pub status: Arc<ArcSwap<StateMachineStatus>>,
     /// Counts the time that the engine works.
     pub busy_time: Arc<BusyTime>,
-    /// The clock.
+    /// Returns the monotonic time that the state machine gets with each event.
     pub clock: fn() -> Millis,
     /// The node's memory accounting.
     pub memory: MemoryBudget,

@@ -57,7 +57,6 @@ pub(super) struct GossipContext {
     pub(super) stop: CancellationToken,
 }
 
-/// The gossip task.
 pub(super) struct GossipTask {
     context: GossipContext,
     state: watch::Receiver<MemberState>,

@@ -63,7 +63,7 @@ pub(super) fn advance_state(state: &watch::Sender<MemberState>, new_state: Membe
 /// identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberMetadata {
-    /// Its incarnation.
+    /// Distinguishes this run of the node from other runs under its name.
     pub incarnation: Incarnation,
     /// The URL at which clients reach it.
     pub client_url: String,

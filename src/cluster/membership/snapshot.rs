@@ -66,7 +66,7 @@ impl KnownMembers {
 /// The cluster as membership sees it at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
-    /// This node.
+    /// The node that made this snapshot.
     pub me: NodeId,
     /// All live members, including this node, sorted by name. There is one incarnation per name.
     pub members: Vec<Arc<LiveMember>>,

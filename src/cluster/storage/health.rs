@@ -25,7 +25,7 @@ enum LastWrite {
 /// The state and statistics of a node's disk writes.
 #[derive(Debug)]
 pub struct DiskHealth {
-    /// The cluster clock.
+    /// Measures cluster time: the total uptime of the cluster.
     pub clock: Arc<ClusterClock>,
     /// The name of the node that wrote the directory before, if it differs from this node's.
     pub former_name: Option<NodeName>,

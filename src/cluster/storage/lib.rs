@@ -120,7 +120,7 @@ pub enum DataDirError {
         "`data_dir` {} belongs to the cluster {cluster:?} with {slots} slots: use another directory, or delete it", .path.display()
     )]
     OtherCluster {
-        /// The directory.
+        /// The value of `data_dir`.
         path: PathBuf,
         /// The name of that cluster.
         cluster: String,
@@ -135,7 +135,7 @@ pub enum DataDirError {
     /// The node has stopped, and its last write has failed.
     #[error("`data_dir` {} is missing the latest changes, because a write failed: {cause}", .path.display())]
     Incomplete {
-        /// The directory.
+        /// The value of `data_dir`.
         path: PathBuf,
         /// The I/O error.
         cause: io::Error,
@@ -143,7 +143,7 @@ pub enum DataDirError {
     /// A newer version wrote it.
     #[error("`data_dir` {}: {error}", .path.display())]
     UnsupportedFormat {
-        /// The file.
+        /// The file in `data_dir` that has the newer format.
         path: PathBuf,
         /// The error, which names the format version.
         error: SegmentError,

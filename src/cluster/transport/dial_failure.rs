@@ -27,7 +27,7 @@ const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// An address with which no link can be established.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DialFailure {
-    /// The address.
+    /// The UDP address that this node dials.
     pub address: SocketAddr,
     /// Dials since a node last responded there, or since the start.
     pub attempts: u32,

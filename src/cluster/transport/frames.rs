@@ -28,9 +28,9 @@ pub enum FrameError {
     /// The frame exceeds the size limit.
     #[error("a frame of {bytes} bytes is over the limit of {limit}")]
     TooLong {
-        /// Its length.
+        /// The size of the refused frame.
         bytes: usize,
-        /// The limit.
+        /// The largest size that is allowed, in bytes.
         limit: usize,
     },
     /// An empty frame, or a kind that this version doesn't have.
@@ -148,7 +148,6 @@ impl LaneFrame {
     }
 }
 
-/// Decodes a peer frame.
 pub(super) fn decode(bytes: &[u8]) -> Result<PeerFrame, FrameError> {
     Ok(PeerFrame::decode(bytes)?)
 }

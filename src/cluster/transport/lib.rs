@@ -113,7 +113,7 @@ pub enum PeersError {
 pub enum PeerEvent {
     /// A link was established.
     Up {
-        /// The peer.
+        /// The node at the other end, as it has authenticated itself.
         id: NodeId,
         /// The negotiated peer protocol version.
         version: u16,
@@ -124,7 +124,7 @@ pub enum PeerEvent {
     },
     /// A link was closed.
     Down {
-        /// The peer.
+        /// The node that was at the other end.
         id: NodeId,
         /// Why the link was closed.
         reason: LinkCloseReason,

@@ -20,7 +20,7 @@ pub(super) struct LinkCounters {
 /// The status and statistics of one link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
-    /// The peer.
+    /// The node at the other end.
     pub id: NodeId,
     /// The peer's advertised address.
     pub address: SocketAddr,

@@ -19,7 +19,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(200);
 const PACKET_BYTES: usize = 1200;
 /// A reserved QUIC version. Every node responds with a Version Negotiation packet, and keeps no state.
 const RESERVED_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
-/// Bytes of a connection id.
 const CONNECTION_ID_BYTES: usize = 8;
 
 impl Peers {

@@ -33,7 +33,7 @@ struct DemoNode {
     state: NodeState,
 }
 
-/// `/demo`.
+/// Handles `GET /demo`.
 pub(super) async fn page(State(api): State<Arc<Api>>) -> Response {
     if !api.owners.channels.dev {
         return (StatusCode::NOT_FOUND, "the demo page needs development mode: orbweb --dev\n")

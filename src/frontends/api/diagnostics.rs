@@ -39,7 +39,7 @@ pub struct Diagnostics {
 /// One link, as seen by the reporting node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LinkDiagnostics {
-    /// The peer.
+    /// The node at the other end.
     pub to: NodeName,
     /// The round-trip time in microseconds.
     pub rtt_us: u64,

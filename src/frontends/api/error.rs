@@ -73,7 +73,6 @@ pub(super) struct ErrorBody {
     message: String,
 }
 
-/// An error reply.
 #[derive(Serialize)]
 pub(super) struct ErrorReply {
     pub(super) error: ErrorBody,

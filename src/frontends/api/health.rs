@@ -39,7 +39,7 @@ pub(super) async fn readyz(State(api): State<Arc<Api>>) -> (StatusCode, Json<Rea
     }
 }
 
-/// `/metrics`.
+/// Handles `GET /metrics`.
 pub(super) async fn metrics(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
     let format = MetricsFormat::negotiate(&headers);
     let registry = api.context.metrics();

@@ -52,7 +52,7 @@ pub struct Command<'a> {
     pub(super) sub_refresh: Option<SubRefreshRequest<'a>>,
 }
 
-/// A malformed command.
+/// Why a command can't be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MalformedCommand {
     /// The command's id; 0 = none could be found.
@@ -184,7 +184,7 @@ impl<'de> FieldType<'de> for BTreeMap<String, SubscribeRequest<'de>> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ChannelRequest<'a> {
-    /// The channel.
+    /// The name as the client sent it; empty if it is missing.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
 }
@@ -193,10 +193,10 @@ pub struct ChannelRequest<'a> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PublishRequest<'a> {
-    /// The channel.
+    /// The name as the client sent it; empty if it is missing.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
-    /// The payload.
+    /// What the subscribers receive; `None` if it is missing.
     #[serde(borrow, deserialize_with = "publication_payload")]
     pub data: Option<Payload<'a>>,
     /// The entry of a map that the publication would set; not supported.
@@ -208,7 +208,7 @@ pub struct PublishRequest<'a> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct HistoryRequest<'a> {
-    /// The channel.
+    /// The name as the client sent it; empty if it is missing.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
     /// Maximum number of publications; 0 = only the position, negative = as many as allowed.
@@ -263,7 +263,7 @@ impl<'de> FieldType<'de> for Option<Since<'de>> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SendRequest<'a> {
-    /// The payload.
+    /// Any JSON value; `None` if it is missing.
     #[serde(borrow, deserialize_with = "payload")]
     pub data: Option<&'a RawValue>,
 }
@@ -284,7 +284,7 @@ pub struct RpcRequest<'a> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct RefreshRequest<'a> {
-    /// JWT.
+    /// The JWT that replaces the connection's token.
     #[serde(borrow, deserialize_with = "optional")]
     pub token: Cow<'a, str>,
 }
@@ -293,10 +293,10 @@ pub struct RefreshRequest<'a> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SubRefreshRequest<'a> {
-    /// The channel.
+    /// The name as the client sent it; empty if it is missing.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
-    /// JWT.
+    /// The JWT that replaces the subscription's token.
     #[serde(borrow, deserialize_with = "optional")]
     pub token: Cow<'a, str>,
 }

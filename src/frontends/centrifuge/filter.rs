@@ -23,7 +23,7 @@ pub struct FilterNode {
     pub key: String,
     /// The comparison operator.
     pub cmp: String,
-    /// The operand.
+    /// What `cmp` compares the tag's value with.
     pub val: String,
     /// The operands for `in` and `nin`.
     pub vals: Vec<String>,
@@ -39,7 +39,7 @@ pub enum FilterError {
     Unknown {
         /// The field that contains the operator.
         field: &'static str,
-        /// The operator.
+        /// What the client wrote there.
         operator: String,
     },
     /// A condition has no tag name.

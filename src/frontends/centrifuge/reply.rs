@@ -70,13 +70,13 @@ pub enum ClientReply<'a> {
         /// Whether SDKs retry automatically.
         temporary: bool,
     },
-    /// Connected.
+    /// The client is admitted, and may send other commands.
     Connect(ConnectResult<'a>),
-    /// Subscribed.
+    /// The subscription is active: pushes follow.
     Subscribe(SubscribeResult<'a>),
-    /// Unsubscribed.
+    /// The subscription has ended. The result has no fields.
     Unsubscribe,
-    /// Published.
+    /// The publication is accepted. The result has no fields.
     Publish,
     /// How many clients are present.
     PresenceStats {
@@ -91,7 +91,7 @@ pub enum ClientReply<'a> {
     Rpc(&'a [u8]),
     /// The new token is accepted.
     Refresh {
-        /// The connection.
+        /// The same id as in the connect reply.
         client: ClientId,
         /// The server's version.
         version: &'a str,
@@ -108,7 +108,7 @@ pub enum ClientReply<'a> {
 /// Fields of a connect reply.
 #[derive(Debug)]
 pub struct ConnectResult<'a> {
-    /// The connection.
+    /// The id under which others see this connection.
     pub client: ClientId,
     /// The server's version.
     pub version: &'a str,
@@ -152,30 +152,30 @@ pub struct SubscribeResult<'a> {
 /// A message that the gateway sends without a command.
 #[derive(Debug)]
 pub enum Push<'a> {
-    /// A publication.
+    /// A message was published to a subscribed channel.
     Publication {
-        /// The channel.
+        /// Selects the SDK's subscription.
         channel: &'a str,
-        /// The publication.
+        /// The message, with its position in the stream.
         publication: PublicationFields<'a>,
     },
     /// A client has subscribed.
     Join {
-        /// The channel.
+        /// Selects the SDK's subscription.
         channel: &'a str,
-        /// The client.
+        /// The new subscriber.
         info: &'a ClientInfo,
     },
     /// A client has left.
     Leave {
-        /// The channel.
+        /// Selects the SDK's subscription.
         channel: &'a str,
-        /// The client.
+        /// The former subscriber.
         info: &'a ClientInfo,
     },
     /// The client was unsubscribed.
     Unsubscribe {
-        /// The channel.
+        /// Selects the SDK's subscription.
         channel: &'a str,
         /// The reason, from which the SDK decides whether to resubscribe.
         reason: UnsubscribeCode,
@@ -183,7 +183,7 @@ pub enum Push<'a> {
     /// A unidirectional (receive-only) client, which gets no replies, may not subscribe to a channel that it requested.
     /// The client receives this as an unsubscribe push.
     Refused {
-        /// The channel.
+        /// The name that the client requested.
         channel: &'a str,
         /// The error that a bidirectional client would get.
         code: ErrorCode,
@@ -192,7 +192,7 @@ pub enum Push<'a> {
     },
     /// A server-side subscription, or its new position.
     Subscribe {
-        /// The channel.
+        /// The name under which the SDK keeps the subscription.
         channel: &'a str,
         /// The position and data of the subscription. Publications follow in separate pushes.
         result: SubscribeResult<'a>,
@@ -209,7 +209,7 @@ pub enum Push<'a> {
 /// Fields of a publication.
 #[derive(Debug, Clone, Copy)]
 pub struct PublicationFields<'a> {
-    /// The message.
+    /// The payload, with its publisher, tags and time.
     pub message: &'a Message,
     /// The offset; 0 = the channel has no stream.
     pub offset: u64,

@@ -81,7 +81,7 @@ pub trait Dialect: fmt::Debug + Send + Sync {
     /// Encodes the confirmation of a connection.
     fn encode_connected(&self, client: ClientId, ping_interval: Duration) -> Vec<u8>;
 
-    /// Decodes a client message.
+    /// Translates a text message of this client into what the gateway must do.
     fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction;
 
     /// Encodes the confirmation of a subscription. `last` has the publications that follow immediately, or is `None` if
@@ -129,20 +129,20 @@ pub enum ClientAction {
     Publish(ClientPublication),
     /// The client has authenticated as a user, and gets this reply.
     SignIn {
-        /// The user.
+        /// The user id that the connection has from now on.
         user: Arc<str>,
         /// JSON about the user that other clients see; empty = none.
         info: Bytes,
-        /// The reply.
+        /// The confirmation, encoded in the dialect.
         reply: Vec<u8>,
     },
     /// Refuse the request with this reply. The cause and the detail are for the operator.
     Refuse {
-        /// The cause.
+        /// Selects the counter and the label in the log.
         cause: Cause,
         /// The detail for the log.
         detail: String,
-        /// The reply.
+        /// The error for the client, encoded in the dialect.
         reply: Vec<u8>,
     },
     /// Close the connection.
@@ -152,7 +152,7 @@ pub enum ClientAction {
 /// A channel to which a client may subscribe.
 #[derive(Debug, PartialEq, Eq)]
 pub struct GrantedChannel {
-    /// The channel.
+    /// Orbweb's name for it, which may differ from the client's.
     pub channel: Channel,
     /// The client's permissions in the channel, besides the subscription.
     pub grant: Grant,
@@ -165,10 +165,10 @@ pub struct GrantedChannel {
 /// A publication from a client.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ClientPublication {
-    /// The channel.
+    /// Orbweb's name for the channel, which may differ from the client's.
     pub channel: Channel,
     /// The payload, in JSON.
     pub data: Bytes,
-    /// Its tags.
+    /// They travel with the payload to all subscribers.
     pub tags: BTreeMap<String, String>,
 }

@@ -15,7 +15,7 @@ pub(super) const BODY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX + 1024;
 /// Commands on their way to a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardedCommands {
-    /// The connection.
+    /// The connection that runs the commands.
     pub client: ClientId,
     /// The secret session id that the client received in its connect reply. Its low 16 bits identify the shard.
     pub session: ClientId,

@@ -315,7 +315,7 @@ impl<L: Listener> Gateway<L> {
         self.frontend.clone()
     }
 
-    /// The counters.
+    /// The counters that all shards update.
     pub fn stats(&self) -> Arc<GatewayStats> {
         self.stats.clone()
     }

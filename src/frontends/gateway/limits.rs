@@ -292,7 +292,7 @@ impl ConnectionQuota {
         Ok(())
     }
 
-    /// Counts a command.
+    /// Counts a command against the limits of the client's user and address.
     pub fn count_command(&self) -> Result<(), LimitExceeded> {
         let Some(handles) = &self.0 else { return Ok(()) };
         handles.count(
@@ -316,7 +316,7 @@ impl ConnectionQuota {
         handles.tracker.count_in_namespace(channel, false)
     }
 
-    /// Counts a publication.
+    /// Counts a publication against the limits of the client's user and address, and of the channel's namespace.
     pub fn count_publication(&self, channel: &str) -> Result<(), LimitExceeded> {
         let Some(handles) = &self.0 else { return Ok(()) };
         let per_second = |quota: &Quota| quota.publications_per_second;

@@ -55,7 +55,7 @@ pub struct BridgeContext {
     pub state_machines: EngineSender,
     /// Receives replies and publications.
     pub mailbox: ShardReceiver,
-    /// This node.
+    /// The node on which the bridge runs.
     pub node: NodeId,
     /// The clock for timestamps, which are only displayed.
     pub wall_clock: WallClock,

@@ -110,7 +110,7 @@ pub struct Sockets {
 
 /// The components of the node that this frontend uses.
 pub struct Dependencies {
-    /// This node.
+    /// Identifies this node to the others that serve GatewayWorker applications.
     pub local_node: Incarnation,
     /// Admission control for clients.
     pub admission: AdmissionControl,

@@ -49,7 +49,7 @@ pub trait WebhookFormat: fmt::Debug + Send + Sync {
 /// A backend that receives webhooks.
 #[derive(Debug, Clone)]
 pub struct WebhookEndpoint {
-    /// The backend.
+    /// Makes the HTTP calls.
     pub backend: Arc<Backend>,
     /// The format of its events.
     pub format: Arc<dyn WebhookFormat>,

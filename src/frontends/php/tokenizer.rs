@@ -6,7 +6,7 @@ use crate::number::PhpNumber;
 /// A value that contains no others.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum PhpScalar<'a> {
-    /// `N;`
+    /// Serialized as `N;`.
     Null,
     /// `b:0;` or `b:1;`
     Bool(bool),

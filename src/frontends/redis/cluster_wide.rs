@@ -18,11 +18,11 @@ const NAME_OVERHEAD_BYTES: usize = 8;
 /// A command that queries all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClusterWideCommand {
-    /// `SCAN`.
+    /// `SCAN`: one page of a database's keys.
     Scan,
-    /// `KEYS`.
+    /// `KEYS`: all keys of a database that match a pattern.
     Keys,
-    /// `DBSIZE`.
+    /// `DBSIZE`: the number of keys in a database.
     DbSize,
     /// `FLUSHDB` or `FLUSHALL`.
     Flush {

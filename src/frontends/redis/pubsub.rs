@@ -18,11 +18,11 @@ const RETAINED_CAPACITY: usize = 64;
 /// The three types of subscription, each with its own commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PubSubType {
-    /// `SUBSCRIBE`.
+    /// By exact name, with `SUBSCRIBE`.
     Channels,
-    /// `PSUBSCRIBE`.
+    /// By glob pattern, with `PSUBSCRIBE`.
     Patterns,
-    /// `SSUBSCRIBE`.
+    /// By the name of a shard channel, with `SSUBSCRIBE`.
     Sharded,
 }
 

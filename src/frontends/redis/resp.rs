@@ -55,7 +55,7 @@ pub enum Resp {
     Status(Cow<'static, str>),
     /// An error. It starts with an error code, such as `ERR`.
     Error(Cow<'static, str>),
-    /// An integer.
+    /// Sent as `:N` in RESP2 and RESP3.
     Integer(i64),
     /// A bulk string of arbitrary bytes.
     Bulk(Bytes),
@@ -88,7 +88,7 @@ impl From<Option<Bytes>> for Resp {
 }
 
 impl Resp {
-    /// `+OK`.
+    /// The reply of a command that has no result.
     pub const OK: Self = Self::status("OK");
 
     /// Creates a simple string.

@@ -143,7 +143,7 @@ impl EventLog {
 
 /// The state that the task observes.
 pub struct Sources {
-    /// This node's name.
+    /// The node that observes the events.
     pub node: NodeName,
     /// Membership snapshots, unless the node is standalone.
     pub snapshots: Option<watch::Receiver<Arc<Snapshot>>>,

@@ -43,7 +43,7 @@ pub struct ApiKey {
     pub name: String,
     /// The rights that the key grants.
     pub rights: Vec<ApiRight>,
-    /// The hash of the key.
+    /// A caller's key is hashed, and compared with this.
     pub hash: KeyHash,
     /// The key itself, unless only its hash is configured.
     secret: Option<SecretString>,

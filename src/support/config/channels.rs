@@ -139,7 +139,7 @@ pub enum Table<'a> {
     WithoutNamespace,
     /// `namespaces.NAME`, which might not be configured.
     Named(&'a str),
-    /// `inbox`.
+    /// The table `[inbox]`.
     Inbox,
     /// Status channels have no table: `client.allow_status` is their only option.
     Status,

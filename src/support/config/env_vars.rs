@@ -28,7 +28,7 @@ pub(super) enum Resolved {
 pub struct ProcessEnv {
     /// Environment variables.
     pub environment: BTreeMap<String, String>,
-    /// The hostname.
+    /// The default name of the node is derived from it.
     pub hostname: String,
 }
 

@@ -41,7 +41,7 @@ pub struct Flag {
     pub key: String,
     /// The flag as the operator wrote it, for error messages.
     pub flag: String,
-    /// The value.
+    /// The text from the command line, not yet parsed.
     pub value: String,
 }
 

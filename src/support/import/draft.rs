@@ -36,7 +36,7 @@ impl fmt::Display for Difference {
 /// A value for the new file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Assignment {
-    /// The value.
+    /// Already converted to the type of the new setting.
     pub value: toml::Value,
     /// The old name of the setting, if it differs.
     pub old_name: Option<String>,

@@ -14,17 +14,17 @@ pub(super) type EnvVars = BTreeMap<String, String>;
 pub(super) enum ValueKind {
     /// True or false.
     Bool,
-    /// An integer.
+    /// A whole number, which may be given as a string.
     Integer,
-    /// A duration.
+    /// A duration in Go's syntax, such as `1h30m`.
     Duration,
     /// A duration, given as a number of seconds.
     Seconds,
     /// A size in bytes, given as a number of KiB.
     Kibibytes,
-    /// A string.
+    /// Text, which may be given as a number.
     String,
-    /// A list of strings.
+    /// A list of strings, which may be given as one string with spaces.
     StringList,
 }
 

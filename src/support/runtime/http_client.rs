@@ -150,7 +150,7 @@ impl Request {
 
 /// A response with any status. [`Read`] returns its body as it arrives.
 pub struct Response {
-    /// The status code.
+    /// The caller must check it: a failure status isn't an error here.
     pub status: StatusCode,
     headers: HeaderMap,
     body: BodyDataStream,

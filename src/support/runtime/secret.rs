@@ -26,7 +26,7 @@ const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
 /// Why a secret is invalid. The message never contains the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SecretError {
-    /// Not base64.
+    /// The text can't be decoded.
     #[error("the secret is not base64; generate one with `orbweb secret`")]
     NotBase64,
     /// Too few bits.

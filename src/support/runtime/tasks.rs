@@ -29,7 +29,6 @@ const EXITS_MAX: usize = 1_000;
 static EXITS: Mutex<VecDeque<TaskExit>> = Mutex::new(VecDeque::new());
 /// Wakes the caller of [`next_exit`].
 static EXIT_NOTIFY: Notify = Notify::const_new();
-/// The critical tasks.
 static CRITICAL_TASKS: Mutex<Vec<(&'static str, AbortHandle)>> = Mutex::new(Vec::new());
 
 /// A critical task has exited, or a background task has panicked. The node can't continue.

@@ -58,7 +58,7 @@ fn receive(browsers: &mut [WebSocket]) -> Result<()> {
     Ok(())
 }
 
-/// A BusinessWorker.
+/// The connection of a simulated BusinessWorker to a node.
 struct Worker(BufReader<TcpStream>);
 
 impl Worker {

@@ -148,7 +148,7 @@ impl BusMessage {
         &self.0[HEADER_BYTES..self.name_end()]
     }
 
-    /// The payload.
+    /// The bytes that the publisher sent, without the topic's name.
     pub fn payload(&self) -> &[u8] {
         &self.0[self.name_end()..]
     }

@@ -27,7 +27,7 @@ const RETAINED_CAPACITY: usize = 256;
 /// A message queued for one subscriber.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BusDelivery {
-    /// The message.
+    /// Its bytes are shared with the other subscribers' queues.
     pub message: BusMessage,
     /// The pattern that matched; `None` for a subscription to the exact name.
     pub pattern: Option<Bytes>,

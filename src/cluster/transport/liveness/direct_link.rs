@@ -50,7 +50,7 @@ const READ_BYTES: usize = 4096;
 /// A newly established direct link. It replaces an earlier one to the same node.
 #[derive(Debug)]
 pub struct DirectLink {
-    /// The peer.
+    /// The node at the other end.
     pub node: Incarnation,
     /// The non-blocking socket.
     pub socket: std::net::TcpStream,

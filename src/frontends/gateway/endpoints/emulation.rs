@@ -44,7 +44,6 @@ struct JsonRequest<'a> {
 /// The node and session of the [`EmulationAddress`](crate::forwarding::EmulationAddress), and the commands.
 type ParsedRequest = (String, String, Bytes);
 
-/// Parses a request.
 fn parse_request(protobuf: bool, body: &[u8]) -> Result<ParsedRequest, RefusedRequest> {
     if protobuf {
         let EmulationRequest { node, session, data } =

@@ -29,7 +29,7 @@ pub(crate) struct HookState(Option<Box<Inner>>);
 /// The lazily allocated part of [`HookState`].
 #[derive(Debug, Default)]
 struct Inner {
-    /// The client's headers.
+    /// The HTTP headers that hook calls pass on to the backend.
     headers: Option<Box<ClientHeaders>>,
     /// Accounts for the memory of the headers.
     header_memory: Option<MemoryTracker>,

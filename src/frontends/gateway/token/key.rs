@@ -30,7 +30,7 @@ pub enum KeyError {
     /// RFC 7518, section 3.2, requires a secret at least as long as the hash output.
     #[error("{algorithm} needs a secret of at least {needed} bytes, and this one has {bytes}")]
     SecretTooShort {
-        /// The algorithm.
+        /// Its name in JWTs, such as `HS256`.
         algorithm: &'static str,
         /// The minimum size in bytes.
         needed: usize,

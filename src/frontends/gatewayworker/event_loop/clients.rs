@@ -57,7 +57,7 @@ pub(super) struct Client {
     pub(super) idle_checks: u32,
     /// The size of a partially received message.
     partial_bytes: usize,
-    /// Its admission permit.
+    /// Counts the client towards the connection limits until it is dropped.
     pub(super) permit: AdmissionPermit,
     pub(super) reader: Option<AbortHandle>,
 }

@@ -20,7 +20,7 @@ const EVENTS: [&str; 6] = [
 /// A hook, and the events that it receives.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PusherWebhook {
-    /// The hook.
+    /// The name of one of the `hooks`.
     pub hook: HookName,
     /// Pusher's names of the events.
     pub events: Vec<String>,

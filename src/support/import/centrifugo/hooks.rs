@@ -23,7 +23,7 @@ const DEFAULT: &str = "default";
 /// The Orbweb setting for each event that isn't about a channel.
 const CLIENT_EVENTS: [(&str, &str); 2] =
     [("connect", "client.connect_hook"), ("refresh", "client.refresh_hook")];
-/// Channel events.
+/// The events whose hooks are set for each namespace.
 const CHANNEL_EVENTS: [&str; 3] = ["subscribe", "sub_refresh", "publish"];
 /// The range of hook timeouts.
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);

@@ -22,7 +22,7 @@ struct Computed;
 impl Metrics for Computed {
     fn encode(&self, encoder: &mut Encoder<'_>) {
         crate::metrics! { encoder,
-            /// A limit
+            /// A configured limit
             "max" => gauge(u64::MAX),
             /// Seconds left
             "left" => labelled([([("of", "node")], gauge(-5))]),
@@ -43,7 +43,7 @@ fn a_row_gives_the_name_help_type_and_current_value() {
     encode(&mut text, &registry).expect("text");
     let expected = "# HELP calls Calls. Many: add nodes\n# TYPE calls counter\ncalls_total 3\n\
                     # HELP open Open calls\n# TYPE open gauge\nopen 2\n\
-                    # HELP max A limit\n# TYPE max gauge\nmax 9223372036854775807\n\
+                    # HELP max A configured limit\n# TYPE max gauge\nmax 9223372036854775807\n\
                     # HELP left Seconds left\n# TYPE left gauge\nleft{of=\"node\"} -5\n# EOF\n";
     assert_eq!(text, expected);
 }

@@ -14,7 +14,7 @@ use crate::identity::OperatorPem;
 /// A root or intermediate certificate authority (CA).
 pub(super) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate.
+    /// The certificate that nodes must trust.
     pub(super) pem: Vec<u8>,
     /// The intermediate certificates up to the root; empty if this CA is a root.
     intermediates: Vec<u8>,

@@ -14,7 +14,6 @@ const PUBLICATIONS_MAX: u32 = 5;
 /// Maximum total size of the publications, unless a single one is larger.
 const BYTES_MAX: u32 = 64 * 1024;
 
-/// The tail of a history.
 #[derive(Serialize)]
 pub(super) struct HistoryTail {
     /// The offset of the last publication.
