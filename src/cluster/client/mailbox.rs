@@ -81,7 +81,7 @@ impl EngineSender {
     }
 }
 
-/// A message to a shard: an event loop of the gateway, or another requester with its own mailbox, such as the store.
+/// A message to a shard: an event loop of the gateway, or another component with its own mailbox, such as the store.
 #[derive(Debug)]
 pub enum ShardMessage {
     /// The reply to a request.

@@ -1,6 +1,7 @@
 //! Serves applications built on GatewayWorker, a PHP framework, and replaces its Register and Gateway processes.
 //! Clients connect over WebSocket; workers (its BusinessWorker processes) and GatewayClients (other PHP code that sends
-//! commands) connect to a second address.
+//! commands) connect to a second address. In this crate, a *gateway* is a GatewayWorker gateway: a `Gateway` process,
+//! or the nodes that replace one.
 //!
 //! - Without I/O: [`frame`] and `request` (the protocol that PHP speaks), [`directory`] (users, groups, and the
 //!   recipients of a message), `router` (which worker gets a client's events), `register` (the addresses of all

@@ -18,8 +18,8 @@ declare_settings! {
         /// unencrypted and gives full control over all clients, so make this address reachable only for them.
         pub workers_listen: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1236);
         /// The address at which BusinessWorkers and GatewayClients reach this node. Client ids contain it. Nodes that
-        /// share one address appear to PHP as one gateway. Default: `gatewayworker.workers_listen`; if that is 0.0.0.0,
-        /// its port on the address advertised to other nodes.
+        /// share one address appear to PHP as one `Gateway`. Default: `gatewayworker.workers_listen`; if that is
+        /// 0.0.0.0, its port on the address advertised to other nodes.
         pub workers_advertise: Option<SocketAddrV4> =>
             allowed("an IPv4 address with a port, such as 10.0.0.1:1236"),
             check(|address| address.is_none_or(|address| !address.ip().is_unspecified()));
@@ -30,7 +30,7 @@ declare_settings! {
             allowed("a string without quotes or backslashes"),
             check(|secret| secret.as_ref().is_none_or(|it| !it.expose().contains(['"', '\\']))),
             secret, keeps_quotes;
-        /// PHP Register processes with which this node registers as a gateway, so that their workers also serve its
+        /// PHP Register processes with which this node registers as a `Gateway`, so that their workers also serve its
         /// clients. Only needed [during a migration](from-gatewayworker.md#rolling-migration-without-downtime).
         pub registers: Vec<SocketAddr> =>
             allowed("a list of IP addresses with ports, such as 10.0.0.9:1236");

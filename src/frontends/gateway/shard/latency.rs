@@ -1,5 +1,5 @@
 //! Measures delivery latency: the time from publishing on any node to the write to this shard's sockets. The start time
-//! comes from the gateway that received the message, so the result includes clock skew between nodes.
+//! comes from the node that received the message, so the result includes clock skew between nodes.
 use std::collections::VecDeque;
 
 use super::large_channels::{LargeChannelQueue, SIZE_CLASSES};
