@@ -1,0 +1,144 @@
+//! Checks the dependency rule of `docs/architecture.md` against the Cargo manifests. Dev-dependencies count, too.
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{read_dir, read_to_string};
+use std::path::Path;
+
+use toml::{Table, Value};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// A layer may depend on itself and on later ones. `orbweb` is the root crate, and the others are directories of `src`.
+const LAYERS: [&str; 5] = ["orbweb", "frontends", "cluster", "support", "core"];
+/// Each may depend only on later ones.
+const CORE_CRATES: [&str; 3] = ["delivery", "ownership", "protocol"];
+const HIDDEN_FROM_FRONTENDS: [&str; 4] = ["engine", "membership", "storage", "ownership"];
+const FRONTENDS_WITH_TRANSPORT: [&str; 2] = ["gateway", "gatewayworker"];
+
+struct Crate {
+    layer: &'static str,
+    /// Only those in this workspace.
+    dependencies: BTreeSet<String>,
+}
+
+/// The crates by their names without `orbweb-`.
+type Crates = BTreeMap<String, Crate>;
+
+fn short_name(package: &str) -> &str {
+    package.strip_prefix("orbweb-").unwrap_or(package)
+}
+
+/// The packages in all dependency tables of a manifest, including those for one target.
+fn dependencies(manifest: &Table) -> Vec<&str> {
+    let tables = ["dependencies", "dev-dependencies", "build-dependencies"];
+    let entries = tables.into_iter().filter_map(|name| manifest.get(name)?.as_table()).flatten();
+    let mut packages: Vec<&str> = entries
+        .map(|(key, entry)| entry.get("package").and_then(Value::as_str).unwrap_or(key))
+        .collect();
+    if let Some(targets) = manifest.get("target").and_then(Value::as_table) {
+        packages.extend(targets.values().filter_map(Value::as_table).flat_map(dependencies));
+    }
+    packages
+}
+
+fn read_crate(layer: &'static str, directory: &Path) -> (String, Crate) {
+    let text = read_to_string(directory.join("Cargo.toml")).expect("a manifest");
+    let manifest: Table = text.parse().expect("TOML");
+    let name = short_name(manifest["package"]["name"].as_str().expect("a name"));
+    let own = dependencies(&manifest).into_iter().filter(|it| it.starts_with("orbweb"));
+    (name.to_owned(), Crate { layer, dependencies: own.map(|it| short_name(it).into()).collect() })
+}
+
+fn read_crates() -> Crates {
+    let mut crates = Crates::from([read_crate(LAYERS[0], Path::new(ROOT))]);
+    for layer in &LAYERS[1..] {
+        for entry in read_dir(Path::new(ROOT).join("src").join(layer)).expect("a layer") {
+            let directory = entry.expect("an entry").path();
+            if directory.is_dir() {
+                crates.extend([read_crate(layer, &directory)]);
+            }
+        }
+    }
+    crates
+}
+
+/// Whether `from` depends on `to`, directly or through other crates.
+fn reaches(crates: &Crates, from: &str, to: &str) -> bool {
+    let (mut seen, mut unvisited) = (BTreeSet::new(), vec![from]);
+    while let Some(name) = unvisited.pop() {
+        let dependencies = crates.get(name).into_iter().flat_map(|it| &it.dependencies);
+        unvisited.extend(dependencies.map(String::as_str).filter(|it| seen.insert(*it)));
+    }
+    seen.contains(to)
+}
+
+/// The part of the rule that forbids `from` to depend on `to`, if any.
+fn broken_rule(crates: &Crates, from: &str, to: &str) -> Option<&'static str> {
+    let position = |order: &[&str], name: &str| order.iter().position(|it| *it == name);
+    let (layer, to_layer) = (crates[from].layer, crates.get(to).map_or("", |it| it.layer));
+    if position(&LAYERS, to_layer) < position(&LAYERS, layer) {
+        return Some("a layer depends only on the layers to its right");
+    }
+    match layer {
+        "core" if position(&CORE_CRATES, to) <= position(&CORE_CRATES, from) => {
+            Some("the order within core is delivery, ownership, protocol")
+        }
+        "frontends" if HIDDEN_FROM_FRONTENDS.contains(&to) => {
+            Some("frontends reach the state machines only through client")
+        }
+        "frontends" if to == "transport" && !FRONTENDS_WITH_TRANSPORT.contains(&from) => {
+            Some("only gateway and gatewayworker use transport")
+        }
+        _ => reaches(crates, to, from).then_some("crates don't depend on each other in a circle"),
+    }
+}
+
+#[test]
+fn the_manifests_obey_the_dependency_rule() {
+    let (crates, mut violations) = (read_crates(), Vec::new());
+    for (from, Crate { dependencies, .. }) in &crates {
+        for to in dependencies {
+            let rule = broken_rule(&crates, from, to);
+            violations.extend(rule.map(|rule| format!("{from} depends on {to}, but {rule}")));
+        }
+    }
+    // One wrong dependency can put many others on a circle, so those come last.
+    violations.sort_by_key(|violation| violation.contains("circle"));
+    assert!(violations.is_empty(), "see docs/architecture.md:\n{}", violations.join("\n"));
+}
+
+#[test]
+fn the_layers_and_dependencies_that_the_manual_names_exist() {
+    let page = read_to_string(Path::new(ROOT).join("docs/architecture.md")).expect("a page");
+    assert!(page.contains(&format!("\n{}\n", LAYERS.join(" → "))));
+    let crates = read_crates();
+    for (from, to) in [
+        ("delivery", "ownership"),
+        ("delivery", "protocol"),
+        ("ownership", "protocol"),
+        ("gateway", "transport"),
+        ("gatewayworker", "transport"),
+        ("pusher", "gateway"),
+        ("pusher", "api"),
+        ("redis", "ports"),
+    ] {
+        assert!(crates[from].dependencies.contains(to), "{from} doesn't depend on {to}");
+    }
+}
+
+#[test]
+fn each_part_of_the_rule_forbids_a_dependency() {
+    let crates = read_crates();
+    for (from, to, rule) in [
+        ("runtime", "gateway", "to its right"),
+        ("api", "orbweb", "to its right"),
+        ("orbweb", "simulations", "to its right"),
+        ("protocol", "ownership", "within core"),
+        ("redis", "engine", "through client"),
+        ("hooks", "ownership", "through client"),
+        ("api", "transport", "use transport"),
+        ("centrifuge", "pusher", "in a circle"),
+    ] {
+        let broken = broken_rule(&crates, from, to).unwrap_or_default();
+        assert!(broken.contains(rule), "{from} on {to}: {broken:?}");
+    }
+}
