@@ -1,4 +1,5 @@
 //! The command line of the deterministic simulations.
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -41,9 +42,12 @@ pub(crate) struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     pub(crate) from: u64,
-    /// Run random seeds for this many minutes.
+    /// Run random seeds for this many minutes. The scenarios take turns.
     #[arg(long)]
     pub(crate) minutes: Option<f64>,
+    /// The number of runs at a time. The default is one for each CPU core.
+    #[arg(long)]
+    threads: Option<NonZeroUsize>,
     /// Disable a protocol rule; a check must then fail. Needs a build with `--cfg mutants`.
     #[arg(long)]
     pub(crate) without: Option<String>,
@@ -87,9 +91,15 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
+    /// The number of runs at a time.
+    pub(crate) fn threads(&self) -> usize {
+        self.threads.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from)
+    }
+
     pub(crate) fn plan_options(&self) -> PlanOptions {
         let Self { seed, from, sample, keep_going, trace, .. } = *self;
-        PlanOptions { seed, from, sample, keep_going, trace, without: self.without.clone() }
+        let (threads, without) = (self.threads(), self.without.clone());
+        PlanOptions { seed, from, sample, keep_going, threads, trace, without }
     }
 
     /// Whether an option is given that applies only to whole-node runs.
@@ -103,17 +113,37 @@ fn size_parser(within: Range<u64>) -> impl TypedValueParser<Value = usize> {
     value_parser!(u64).range(within).map(|number| number as usize)
 }
 
-/// The seeds to run: the requested ones, or random ones until the time is up.
-pub(crate) fn seeds(args: &Arguments) -> Box<dyn Iterator<Item = u64> + Send> {
-    if let Some(seed) = args.seed {
-        return Box::new(std::iter::once(seed));
-    }
+/// The runs, as seed and scenario: each scenario with the requested seeds, or random seeds until the time is up.
+pub(crate) fn runs<'a>(
+    args: &Arguments,
+    scenarios: &'a [Scenario],
+) -> Box<dyn Iterator<Item = (u64, Scenario)> + Send + 'a> {
     if let Some(minutes) = args.minutes {
-        let first: u32 = rand::random();
-        println!("random seeds from {first}");
         let started_at = Instant::now();
-        let has_time_left = move |_: &u64| started_at.elapsed().as_secs_f64() / 60.0 < minutes;
-        return Box::new((u64::from(first)..).take_while(has_time_left));
+        // The time may not suffice for all scenarios, so any of them may be the first.
+        let turns = scenarios.iter().cycle().skip(rand::random_range(0..scenarios.len()));
+        let turns = turns.take_while(move |_| started_at.elapsed().as_secs_f64() / 60.0 < minutes);
+        // Whole-node scenarios with the same seed have the same cluster, so each run gets its own seed.
+        return Box::new(turns.map(|scenario| (rand::random::<u32>().into(), *scenario)));
     }
-    Box::new(args.from..args.from + args.seeds)
+    let (first, count) = args.seed.map_or((args.from, args.seeds), |seed| (seed, 1));
+    let seeds = (first..=u64::MAX).take(count as usize);
+    Box::new(seeds.flat_map(|seed| scenarios.iter().map(move |scenario| (seed, *scenario))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_runs_cover_all_scenarios_with_their_own_seeds_until_the_time_is_up() {
+        let draw = |minutes| -> Vec<_> {
+            let args = Arguments::parse_from(["simulations", "--whole", "--minutes", minutes]);
+            runs(&args, &Scenario::WHOLE_NODE).take(Scenario::WHOLE_NODE.len()).collect()
+        };
+        let drawn = draw("600");
+        assert!(Scenario::WHOLE_NODE.iter().all(|it| drawn.iter().any(|(_, drawn)| drawn == it)));
+        assert!(drawn.iter().any(|(seed, _)| *seed != drawn[0].0), "{drawn:?}");
+        assert_eq!(draw("0"), []);
+    }
 }

@@ -15,11 +15,6 @@ pub(crate) struct FailedRun {
     pub(crate) error: anyhow::Error,
 }
 
-/// The number of threads that uses all CPU cores.
-pub(crate) fn available_threads() -> usize {
-    thread::available_parallelism().map_or(1, usize::from)
-}
-
 /// Executes all runs on `threads` threads. Calls `on_success` with the result of each passing run, in any order. Starts
 /// no more runs after a failure.
 pub(crate) fn run_all<T: Send>(

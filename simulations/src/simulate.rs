@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::options::{Arguments, seeds};
+use crate::options::{Arguments, runs};
 use crate::parallel::{self, FailedRun};
 use crate::replay::replay_command;
 use crate::scenario::Scenario;
@@ -54,14 +54,14 @@ pub fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let mut totals = Outcome::default();
-    let runs = seeds(&args).flat_map(|seed| scenarios.iter().map(move |s| (seed, *s)));
+    let runs = runs(&args, &scenarios);
     let run = |scenario, seed| {
         if args.seed.is_some() {
             println!("{}", title(scenario, seed));
         }
         run(scenario, seed, args.trace)
     };
-    let threads = if args.seed.is_some() { 1 } else { parallel::available_threads() };
+    let threads = if args.seed.is_some() { 1 } else { args.threads() };
     if let Err(failed) = parallel::run_all(threads, runs, run, |outcome| totals.add(&outcome)) {
         let FailedRun { scenario, seed, error } = failed;
         println!("{error}");

@@ -36,6 +36,8 @@ pub(crate) struct PlanOptions {
     pub(crate) sample: u64,
     /// Whether to continue after a plan has failed.
     pub(crate) keep_going: bool,
+    /// The number of plans that run at a time.
+    pub(crate) threads: usize,
     /// 1 prints the timeline, and 2 also every frame.
     pub(crate) trace: u8,
     /// The disabled rule, which the replay command must repeat.
@@ -73,8 +75,7 @@ pub(crate) fn run_all(depth: usize, options: &PlanOptions) -> anyhow::Result<()>
                 .insert(seed, evidence);
         }
     };
-    parallel::run_all(parallel::available_threads(), runs, run_one, collect)
-        .map_err(|failed| failed.error)?;
+    parallel::run_all(options.threads, runs, run_one, collect).map_err(|failed| failed.error)?;
     for ((anomaly, majority), runs) in &found {
         let Some((seed, evidence)) = runs.first_key_value() else { continue };
         let partition = if *majority { "majority" } else { "serve" };

@@ -14,11 +14,10 @@ const META_SEED: u64 = 1;
 pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
     let without = args.without.as_deref();
     let mut runs = 0_u64;
-    let seeds = match args.seed {
-        None if args.meta => Box::new(std::iter::once(META_SEED)),
-        _ => options::seeds(args),
+    let all = match args.seed {
+        None if args.meta => Box::new(scenarios.iter().map(|scenario| (META_SEED, *scenario))),
+        _ => options::runs(args, scenarios),
     };
-    let all = seeds.flat_map(|seed| scenarios.iter().map(move |scenario| (seed, *scenario)));
     let spec = |scenario, seed| RunSpec::new(scenario, seed, args);
     let run = |scenario, seed| {
         let spec = spec(scenario, seed);
@@ -28,7 +27,7 @@ pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
             None => run::in_subprocess(&spec, without).map(|line| println!("{line}")),
         }
     };
-    let threads = if args.seed.is_some() { 1 } else { parallel::available_threads() };
+    let threads = if args.seed.is_some() { 1 } else { args.threads() };
     if let Err(failed) = parallel::run_all(threads, all, run, |()| runs += 1) {
         let FailedRun { scenario, seed, error } = failed;
         println!("{error:#}");

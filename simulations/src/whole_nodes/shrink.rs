@@ -32,8 +32,13 @@ pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
     let decision = decision
         .with_context(|| format!("the run passes: {}", original.replay_command(without)))?;
     println!("{} steps fail: {decision}", original.plan().steps.len());
-    let mut search =
-        Search { without, signature: failure_signature(&decision), smallest: original, runs: 1 };
+    let mut search = Search {
+        without,
+        threads: args.threads(),
+        signature: failure_signature(&decision),
+        smallest: original,
+        runs: 1,
+    };
     search.remove_classes()?;
     search.remove_steps()?;
     search.reduce_nodes()?;
@@ -75,6 +80,8 @@ impl fmt::Display for SameFailure {
 impl std::error::Error for SameFailure {}
 
 struct Search<'a> {
+    /// The number of candidates that run at a time.
+    threads: usize,
     without: Option<&'a str>,
     /// The signature of the failure to reproduce.
     signature: String,
@@ -142,7 +149,7 @@ impl Search<'_> {
             Ok(())
         };
         let numbers = (0..candidates.len() as u64).map(|number| (number, Scenario::Swarm));
-        match parallel::run_all(parallel::available_threads(), numbers, fails, |()| {}) {
+        match parallel::run_all(self.threads, numbers, fails, |()| {}) {
             Ok(()) => Ok(None),
             Err(FailedRun { error, .. }) if !error.is::<SameFailure>() => Err(error),
             Err(FailedRun { seed: number, .. }) => {
