@@ -171,6 +171,12 @@ mod tests {
         run(Scenario::Values, 485_150_368, 0).expect("the disk matches the memory");
     }
 
+    /// A script never finishes, and the queries of workers are parked behind it.
+    #[test]
+    fn workers_get_their_jobs_after_a_parked_request_has_expired() {
+        run(Scenario::Values, 3_456_857_631, 0).expect("all jobs are delivered");
+    }
+
     #[test]
     fn the_same_seed_gives_the_same_trace() {
         Scenario::STATE_MACHINE

@@ -458,6 +458,7 @@ impl World {
             SimEvent::RemovalStep => self.step_removals(),
             SimEvent::ValueStep => self.step_values(),
             SimEvent::CollectionStep => self.step_collections(),
+            // A script that still runs when the faults stop never finishes. Its slot must recover from that.
             SimEvent::FinishScript(node, it) => self.dispatch(node, Event::ScriptFinished(it)),
             SimEvent::InvokeRandomOperation => self.invoke_random_operation(),
             SimEvent::Disrupt => self.disrupt(),
