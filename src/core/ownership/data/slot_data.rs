@@ -25,6 +25,7 @@ use crate::data::values::ValueTable;
 use applied::AppliedOperations;
 pub use applied::GAPS_MAX;
 pub use assembler::SnapshotAssembler;
+pub use changes::{Committed, CommittedPublication};
 use detached::DetachedEntry;
 pub use detached::{BRANCHES_MAX, DETACHED_LIMIT_MIN};
 pub(crate) use digest::hash_position;
@@ -66,17 +67,6 @@ pub struct SlotData {
     pub values: LazyBox<ValueTable>,
     /// The cached fingerprint of everything else, computed on demand.
     digest: OnceLock<u64>,
-}
-
-/// A committed publication, ready for delivery.
-#[derive(Clone, PartialEq, Debug)]
-pub struct CommittedPublication {
-    /// The previous position, as requesters know it.
-    pub previous: Position,
-    /// The publication.
-    pub publication: Publication,
-    /// The operation that created it.
-    pub operation: OperationId,
 }
 
 impl PartialEq for SlotData {
@@ -263,26 +253,6 @@ impl SlotData {
         let ttl_ms = options.history_ttl_ms;
         self.keys.record(channel, key, (operation, publication.position()), ttl_ms, now);
         (previous, publication)
-    }
-
-    /// Marks the publication at a position, and all earlier ones on the branch, as committed. Returns it, or `None` if
-    /// it isn't on the branch.
-    pub fn commit(
-        &mut self,
-        channel: &Channel,
-        position: Position,
-    ) -> Option<CommittedPublication> {
-        let mut stream = self.streams.get_mut(channel)?;
-        let (previous, entry) = stream.entry(position.offset)?;
-        let (publication, operation) = (entry.publication.clone(), entry.operation);
-        if publication.epoch != position.epoch {
-            return None;
-        }
-        stream.commit(position.offset);
-        let previous = stream.previous_for_clients(previous);
-        drop(stream);
-        self.drop_removed(channel, true);
-        Some(CommittedPublication { previous, publication, operation })
     }
 
     /// Marks as committed the publications that a requester has delivered on its channels of interest. Removed

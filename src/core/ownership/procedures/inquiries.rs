@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::owner::Ownership;
-use crate::slot::log::ChangeTarget;
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
 use crate::slot::state::SlotState;
@@ -44,14 +43,12 @@ impl Ownership {
         let mut waiting = WaitingRequests::default();
         waiting.add(requester, self.node.parked.iter(inquiry.slot));
         let log = self.slots.get(inquiry.slot).and_then(SlotState::log);
-        for change in log.into_iter().flat_map(|log| &log.uncommitted) {
-            let waiters = change.waiters.iter().filter(|(from, _)| *from == requester);
-            waiting.operations.extend(waiters.map(|(_, number)| number));
-            waiting.add(requester, change.queries.iter());
-            if let Some(ChangeTarget::Values(values)) = &change.target {
-                let responses = values.responses.iter().filter(|response| response.to == requester);
-                waiting.queries.extend(responses.map(|response| response.number));
-            }
+        for waiters in log.into_iter().flat_map(|log| &log.uncommitted).map(|it| &it.waiters) {
+            let operations = waiters.operations.iter().filter(|it| it.requester == requester);
+            waiting.operations.extend(operations.map(|it| it.number));
+            waiting.add(requester, waiters.queries.iter());
+            let responses = waiters.responses.iter().filter(|it| it.to == requester);
+            waiting.queries.extend(responses.map(|it| it.number));
         }
         inquiry.operations.retain(|number| !waiting.operations.contains(number));
         inquiry.queries.retain(|number| !waiting.queries.contains(number));

@@ -85,7 +85,7 @@ impl Ownership {
         if let (Some(batch), Some(mut owned)) = (self.webhooks.in_flight.remove(&slot), owned) {
             let change =
                 Change::EventsDelivered { subject: batch.subject, watermarks: batch.watermarks };
-            owned.apply_change(change, None, &mut self.node.context(now, out));
+            owned.propose(change, &mut self.node.context(now, out));
         }
     }
 }

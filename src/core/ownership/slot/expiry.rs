@@ -75,7 +75,7 @@ impl SlotState {
                 stream.into_iter().for_each(|mut stream| stream.touch(cx.now));
             } else if let Some(mut owned) = self.owned() {
                 if owned.state.can_append(cx.node) {
-                    owned.apply_change(Change::DeleteStream { channel, position }, None, cx);
+                    owned.propose(Change::DeleteStream { channel, position }, cx);
                 }
             } else if let Some(data) = self.data_mut() {
                 data.remove_stream(&channel, position);
@@ -84,7 +84,7 @@ impl SlotState {
         for (user, up_to) in tombstones {
             if let Some(mut owned) = self.owned() {
                 if owned.state.can_append(cx.node) {
-                    owned.apply_change(Change::PurgeUserTombstones { user, up_to }, None, cx);
+                    owned.propose(Change::PurgeUserTombstones { user, up_to }, cx);
                 }
             } else if let Some(data) = self.data_mut() {
                 data.purge_user_tombstones(&user, up_to);
@@ -120,7 +120,7 @@ impl OwnedSlot<'_> {
             cx.node.departures.absent_ms(*it, cx.now) >= REQUESTER_EXPIRY_MS + longest_ms
         });
         if !requesters.is_empty() {
-            self.apply_change(Change::ForgetRequesters { requesters }, None, cx);
+            self.propose(Change::ForgetRequesters { requesters }, cx);
         }
     }
 }

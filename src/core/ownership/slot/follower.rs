@@ -4,7 +4,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use crate::data::slot_data::{CommittedPublication, SlotData};
+use crate::data::slot_data::{Committed, CommittedPublication, SlotData};
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::requests::delivery_frame;
@@ -13,7 +13,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{Stamp, StampedChange};
+use orbweb_protocol::user::Stamp;
 
 /// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
 /// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
@@ -21,14 +21,6 @@ use orbweb_protocol::user::{Stamp, StampedChange};
 const PENDING_MAX: usize = 16_384;
 /// With this replication factor, one follower is enough to commit a change: the owner is the other replica.
 pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
-
-/// The data that a follower marks as committed, once it knows that a change is.
-#[derive(Debug)]
-enum CommitTarget {
-    Stream(Channel, Position),
-    User(Channel, Box<StampedChange>),
-    Values(Stamp),
-}
 
 /// A follower's progress in the owner's replication log.
 #[derive(Debug)]
@@ -40,8 +32,9 @@ pub(crate) struct FollowerState {
     /// The publications after this index, up to `index`, were delivered to this node's clients before the owner got the
     /// acknowledgement.
     delivered_after: u64,
-    /// The changes that aren't known to be committed, by index.
-    pending: VecDeque<(u64, CommitTarget)>,
+    /// The changes that this node has yet to commit, by index. The owner's limits bound the uncommitted ones. The others are
+    /// detached publications, which share their payloads with the data.
+    pending: VecDeque<(u64, Arc<Change>)>,
 }
 
 impl FollowerState {
@@ -63,11 +56,11 @@ impl FollowerState {
 
     /// Publications from the owner that may not be attached to this node's stream yet.
     pub(crate) fn pending_publications(&self) -> HashSet<(&Channel, Position)> {
-        let targets = self.pending.iter().filter_map(|(_, target)| match target {
-            CommitTarget::Stream(channel, position) => Some((channel, *position)),
-            CommitTarget::User(..) | CommitTarget::Values(_) => None,
+        let publications = self.pending.iter().filter_map(|(_, change)| match &**change {
+            Change::Publish { channel, entry, .. } => Some((channel, entry.publication.position())),
+            _ => None,
         });
-        targets.collect()
+        publications.collect()
     }
 
     /// Releases unused capacity.
@@ -78,24 +71,15 @@ impl FollowerState {
     }
 
     /// Records that the next change is stored.
-    fn append(&mut self, change: &Change) {
+    fn append(&mut self, change: &Arc<Change>) {
         self.index += 1;
-        let target = match change {
-            Change::Publish { channel, entry, .. } => {
-                CommitTarget::Stream(channel.clone(), entry.publication.position())
+        if matches!(**change, Change::Publish { .. } | Change::User { .. } | Change::Values { .. })
+        {
+            if self.pending.capacity() == 0 {
+                self.pending.reserve_exact(1);
             }
-            Change::User { user, stamped, .. } => {
-                CommitTarget::User(user.clone(), stamped.clone().into())
-            }
-            Change::Values { change, .. } => {
-                CommitTarget::Values(Stamp { epoch: change.epoch, index: self.index })
-            }
-            _ => return,
-        };
-        if self.pending.capacity() == 0 {
-            self.pending.reserve_exact(1);
+            self.pending.push_back((self.index, change.clone()));
         }
-        self.pending.push_back((self.index, target));
     }
 
     /// Replays changes from the disk, starting after the index `after`.
@@ -121,19 +105,8 @@ impl FollowerState {
     /// Marks the committed changes in the data. Publications that aren't attached to their stream yet stay pending.
     fn commit(&mut self, data: &mut SlotData) {
         let committed = self.committed;
-        self.pending.retain(|(index, target)| match target {
-            _ if *index > committed => true,
-            CommitTarget::Stream(channel, position) => {
-                data.commit(channel, *position).is_none() && !data.has_removed(channel, *position)
-            }
-            CommitTarget::User(user, stamped) => {
-                data.commit_user(user, stamped);
-                false
-            }
-            CommitTarget::Values(stamp) => {
-                data.values.existing_mut().into_iter().for_each(|table| table.commit(*stamp));
-                false
-            }
+        self.pending.retain(|(index, change)| {
+            *index > committed || matches!(data.commit(*index, change), Committed::Detached)
         });
         let excess = self.pending.len().saturating_sub(PENDING_MAX);
         self.pending.drain(..excess);
@@ -157,17 +130,16 @@ impl FollowerState {
         (me, out): (Incarnation, &mut Output),
     ) {
         let (committed, index) = (self.committed, self.index);
-        let new = self.pending.iter().filter(|(index, _)| *index > committed);
-        let mut targets = new.map(|(_, target)| target);
+        let mut new = self.pending.iter().filter(|(index, _)| *index > committed);
         // Only the owner knows what to send for changes of users and values.
-        let is_deliverable = |target: &CommitTarget| match target {
-            CommitTarget::Stream(channel, _) => !awaits_position(slot, channel),
-            CommitTarget::User(..) | CommitTarget::Values(_) => false,
-        };
+        let is_deliverable = |(_, change): &(u64, Arc<Change>)| matches!(&**change, Change::Publish { channel, .. } if !awaits_position(slot, channel));
         let before = out.frames.len();
-        let mut deliver = |target: &CommitTarget| {
-            let CommitTarget::Stream(channel, position) = target else { return false };
-            let Some(committed) = data.commit(channel, *position) else { return false };
+        let mut deliver = |(index, change): &(u64, Arc<Change>)| {
+            let (Change::Publish { channel, .. }, Committed::Publication(committed)) =
+                (&**change, data.commit(*index, change))
+            else {
+                return false;
+            };
             let CommittedPublication { previous, publication, operation } = committed;
             let position = Some(publication.position());
             out.send(me, Lane::Data, delivery_frame(slot, channel, previous, publication));
@@ -179,7 +151,7 @@ impl FollowerState {
             true
         };
         let can_deliver = commit_on_receipt && index > committed;
-        if !(can_deliver && targets.clone().all(is_deliverable) && targets.all(&mut deliver)) {
+        if !(can_deliver && new.clone().all(is_deliverable) && new.all(&mut deliver)) {
             out.frames.truncate(before);
             self.delivered_after = index;
             return;
@@ -263,7 +235,7 @@ impl SlotState {
             if let Some((follower, _)) = self.follower_mut() {
                 follower.append(change);
                 let (index, committed) = (follower.index, follower.committed);
-                cx.node.journal.append_change(slot, (epoch, index), committed, change);
+                cx.node.journal.append_change(slot, Stamp { epoch, index }, committed, change);
             }
         }
     }

@@ -15,6 +15,7 @@ use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::peer::{Change, SlotSnapshot};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 /// The maximum bytes of changes that wait for the disk. Above it, they are dropped, and their slots are rewritten. Most
 /// of these bytes are shared with the slot data.
@@ -54,7 +55,7 @@ impl Journal {
     pub(crate) fn append_change(
         &mut self,
         slot: Slot,
-        (epoch, index): (Epoch, u64),
+        Stamp { epoch, index }: Stamp,
         committed: u64,
         change: &Arc<Change>,
     ) {

@@ -5,7 +5,6 @@
 mod followers;
 mod outcomes;
 mod uncommitted;
-mod values;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,8 +16,7 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::small_map::SmallMap;
-pub(crate) use uncommitted::{ChangeTarget, DEFERRED_MAX, UncommittedChange, Waiters};
-pub(crate) use values::{DeferredResponse, UncommittedValues};
+pub(crate) use uncommitted::{DEFERRED_MAX, DeferredResponse, UncommittedChange, Waiters};
 
 /// The maximum number of committed changes per slot that are retained for lagging followers. A follower that lags
 /// further pulls a snapshot instead.
@@ -151,21 +149,14 @@ impl Log {
         self.uncommitted_len() < UNCOMMITTED_MAX && self.uncommitted_bytes < UNCOMMITTED_BYTES_MAX
     }
 
-    /// Appends the next change, and returns it.
-    pub(crate) fn push(
-        &mut self,
-        index: u64,
-        change: Change,
-        target: Option<ChangeTarget>,
-    ) -> Arc<Change> {
-        debug_assert_eq!(index, self.last() + 1, "each index is one change");
+    /// Appends the next change.
+    pub(crate) fn push(&mut self, change: Change) -> &mut UncommittedChange {
         let bytes = change_bytes(&change);
         (self.bytes, self.uncommitted_bytes) = (self.bytes + bytes, self.uncommitted_bytes + bytes);
         let change = Arc::new(change);
         self.changes.push_back(change.clone());
-        let (waiters, queries) = (Waiters::new(), Vec::new());
-        self.uncommitted.push_back(UncommittedChange { index, target, waiters, queries });
-        change
+        let (index, waiters) = (self.last(), Waiters::default());
+        self.uncommitted.push_back_mut(UncommittedChange { index, change, waiters })
     }
 
     /// Commits the changes up to `index`, and returns them with their waiters.

@@ -16,6 +16,7 @@ use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, SlotTerm};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 /// How long an owner keeps the tombstones of records for unreachable replicas: one day. Otherwise nodes that never
 /// return would cost memory forever.
@@ -24,8 +25,6 @@ const TOMBSTONE_RETENTION_MS: u64 = 24 * 3_600_000;
 /// An owner's state for a slot. Most slots of an idle node have neither a replication log nor subscribers.
 #[derive(Debug)]
 pub(crate) struct OwnerState {
-    /// The index of the slot's next change.
-    next_index: u64,
     /// The index of the last change that has a `ChangeRange`; 0 = none.
     last_tracked: u64,
     /// When this node won the slot.
@@ -52,7 +51,6 @@ impl OwnerState {
     /// Creates the state of a slot that was just won.
     pub(crate) fn new(won_at: Millis, missing: MissingDataWindow) -> Self {
         Self {
-            next_index: 1,
             last_tracked: 0,
             won_at,
             missing,
@@ -65,14 +63,6 @@ impl OwnerState {
             script: None,
             values: OwnerValueState::default(),
         }
-    }
-
-    /// The epoch and the index of the next change, if the slot is owned under `epoch`.
-    pub(crate) fn peek_index(&self, mut epoch: Epoch) -> (Epoch, u64) {
-        if is_disabled(Rule::IncarnationInEpoch) {
-            epoch.owner = Incarnation(0);
-        }
-        (epoch, self.next_index)
     }
 
     /// Whether the slot was won recently while a node was missing.
@@ -182,7 +172,7 @@ impl OwnedSlot<'_> {
     /// The change range that ends with the next change. That must be a *tracked* change: one of an attribute, a
     /// subscription or an idempotency key.
     pub(crate) fn next_range(&mut self) -> ChangeRange {
-        let (epoch, last) = self.state.peek_index(self.epoch);
+        let Stamp { epoch, index: last } = self.next_stamp();
         let after = match std::mem::replace(&mut self.state.last_tracked, last) {
             0 => last - 1,
             tracked => tracked,
@@ -191,10 +181,11 @@ impl OwnedSlot<'_> {
         ChangeRange { term, owner, after, last }
     }
 
-    /// Allocates the index of the next change, and returns it with the epoch.
-    pub(crate) fn next_index(&mut self) -> (Epoch, u64) {
-        let next = self.state.peek_index(self.epoch);
-        self.state.next_index += 1;
-        next
+    /// The epoch and the index of the next change.
+    pub(crate) fn next_stamp(&self) -> Stamp {
+        let owner =
+            if is_disabled(Rule::IncarnationInEpoch) { Incarnation(0) } else { self.epoch.owner };
+        let index = self.state.log.as_deref().map_or(0, Log::last) + 1;
+        Stamp { epoch: Epoch { owner, ..self.epoch }, index }
     }
 }

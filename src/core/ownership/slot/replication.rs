@@ -3,15 +3,15 @@
 mod changes;
 mod followers;
 
-use super::log::{ChangeTarget, UncommittedChange};
+use super::log::{UncommittedChange, Waiters};
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::requests::delivery_frame;
-use crate::data::slot_data::CommittedPublication;
-use orbweb_protocol::ids::Incarnation;
+use crate::data::slot_data::{Committed, CommittedPublication};
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Lane, Outcome, PeerFrame};
+use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
 
 impl OwnedSlot<'_> {
     /// Commits the changes that enough nodes store, responds to their operations, and delivers them.
@@ -43,7 +43,7 @@ impl OwnedSlot<'_> {
             let inherited_committed = had_uncommitted_inherited && log.has_committed_inherited();
             cx.node.pending.unsent_commits.insert(self.id);
             while let Some(mut waiting) = ready.pop_front() {
-                let mut queries = std::mem::take(&mut waiting.queries);
+                let mut queries = std::mem::take(&mut waiting.waiters.queries);
                 queries.retain(|query| {
                     !cx.node.departures.departed_since(query.from, query.received_at)
                 });
@@ -75,48 +75,56 @@ impl OwnedSlot<'_> {
         }
     }
 
+    /// Commits a change in the data, notifies the subscribers, and responds to the waiters.
     fn complete_change(
         &mut self,
         waiting: UncommittedChange,
         replicas: u8,
         cx: &mut SlotContext<'_>,
     ) {
-        let UncommittedChange { index, target, mut waiters, .. } = waiting;
-        let outcome = match target {
-            Some(ChangeTarget::Stream(channel, position)) => {
-                // This can only shrink the data, so the memory accounting can wait.
-                let data = self.data_mut();
-                let committed = data.and_then(|data| data.commit(&channel, position));
-                if let Some(CommittedPublication { previous, publication, operation }) = committed {
-                    let mut requesters = self.state.requesters(&channel);
-                    if let Some(log) = self.log_mut() {
-                        let has_delivered = |node: Incarnation| log.is_delivered_by(node, index);
-                        requesters.retain(|requester| !has_delivered(*requester));
-                        let OperationId { requester, number } = operation;
-                        waiters.retain(|waiter| {
-                            *waiter != (requester, number) || !has_delivered(requester)
-                        });
-                    }
-                    let frame = delivery_frame(self.id, &channel, previous, publication);
+        let UncommittedChange { index, change, waiters } = waiting;
+        let Waiters { mut operations, responses, transient, expired_keys, .. } = waiters;
+        let committed =
+            self.data_mut().map_or(Committed::Nothing, |data| data.commit(index, &change));
+        let outcome = match (&*change, committed) {
+            (Change::Publish { channel, entry, .. }, committed) => {
+                if let Committed::Publication(CommittedPublication {
+                    previous,
+                    publication,
+                    operation,
+                }) = committed
+                {
+                    // After an early delivery, a follower's clients have the publication and its result.
+                    let log = self.state.log.as_deref();
+                    let has_delivered =
+                        |node| log.is_some_and(|log| log.is_delivered_by(node, index));
+                    let mut requesters = self.state.requesters(channel);
+                    requesters.retain(|requester| !has_delivered(*requester));
+                    operations.retain(|it| *it != operation || !has_delivered(it.requester));
+                    let frame = delivery_frame(self.id, channel, previous, publication);
                     cx.out.send_all(&requesters, Lane::Data, frame);
                 }
-                Outcome::Published { position: Some(position), replicas }
+                Outcome::Published { position: Some(entry.publication.position()), replicas }
             }
-            Some(ChangeTarget::User(user, stamped)) => {
-                self.commit_user_change(user, &stamped, cx.out);
+            (Change::User { user, .. }, Committed::Record(notification)) => {
+                self.notify_user_change(user, notification, cx.out);
                 Outcome::Changed { replicas }
             }
-            Some(ChangeTarget::KeyOnly(channel, message)) => {
-                self.state.fan_out(self.id, channel, message, cx.out);
+            (Change::IdempotencyKey { channel, .. }, _) if let Some(message) = transient => {
+                self.state.fan_out(self.id, channel.clone(), message, cx.out);
                 Outcome::Published { position: None, replicas }
             }
-            Some(ChangeTarget::Values(waiting)) => {
-                self.data_mut().into_iter().for_each(|data| waiting.commit(data));
-                waiting.release(cx.out)
+            (Change::Values { change, .. }, _) => {
+                for response in responses {
+                    response.send(cx.out);
+                }
+                cx.out.expired_keys.extend(expired_keys);
+                let reply = change.replies.first().and_then(|first| first.reply.clone());
+                reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
             }
-            None => Outcome::Changed { replicas },
+            _ => Outcome::Changed { replicas },
         };
-        for (requester, number) in waiters {
+        for OperationId { requester, number } in operations {
             let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
             cx.out.send(requester, Lane::Data, frame);
         }

@@ -336,8 +336,7 @@ mod tests {
         let mut slot = SlotState::new(Slot(0));
         slot.start_claim(1, ME);
         slot.win(Millis(1), MissingDataWindow::default());
-        let mut next = || slot.owned().map(|mut owned| owned.next_index().1);
-        assert_eq!([next(), next()], [Some(1), Some(2)]);
+        assert_eq!(slot.owned().map(|owned| owned.next_stamp().index), Some(1));
         slot.promise(epoch(2, OTHER), ME);
         assert!(slot.owned().is_none());
     }

@@ -1,5 +1,5 @@
 //! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
-use super::log::ChangeTarget;
+use super::log::Waiters;
 use super::node_state::SlotContext;
 use super::output::Output;
 use super::owned::OwnedSlot;
@@ -10,7 +10,7 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{Stamp, StampedChange, Status, UserChange, UserState};
+use orbweb_protocol::user::{StampedChange, Status, UserChange, UserState};
 
 impl OwnedSlot<'_> {
     /// Applies an operation to a record, once. `is_retry`: it was applied before. `ttl_ms` is the history TTL of the
@@ -37,8 +37,7 @@ impl OwnedSlot<'_> {
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
         }
-        self.apply_user_change(Some(id), (user, ttl_ms), change, cx);
-        self.add_waiter_to_last(id);
+        self.apply_user_change(Some(id), (user, ttl_ms), change, cx).operations.push(id);
         None
     }
 
@@ -63,10 +62,9 @@ impl OwnedSlot<'_> {
         (user, ttl_ms): (Channel, u64),
         change: UserChange,
         cx: &mut SlotContext<'_>,
-    ) {
+    ) -> &mut Waiters {
         let range = change.is_tracked().then(|| self.next_range());
-        let (epoch, index) = self.next_index();
-        let stamped = StampedChange { stamp: Stamp { epoch, index }, change };
+        let stamped = StampedChange { stamp: self.next_stamp(), change };
         let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);
         let (new, now) = (stamped.clone(), cx.now);
         let creates_event = cx.node.webhook_filter.includes_change(&user, &new.change);
@@ -80,9 +78,9 @@ impl OwnedSlot<'_> {
         if creates_event {
             self.schedule_events(cx.node);
         }
-        let target = Some(ChangeTarget::User(user.clone(), stamped.clone()));
+
         let change = Change::User { user, ttl_ms, operation, stamped, range };
-        self.log_change(index, change, target, cx);
+        self.append_to_log(change, cx)
     }
 
     /// The outcome of an operation that was applied before. A record stores no operations, so the outcome follows from
@@ -103,7 +101,7 @@ impl OwnedSlot<'_> {
         if let Some(waiting) =
             self.log_mut().and_then(|log| log.find_uncommitted_field(user, &field))
         {
-            let is_waiting = waiting.add_waiter(id.requester, id.number);
+            let is_waiting = waiting.add_operation(id);
             return (!is_waiting).then_some(Outcome::NotOwner(None));
         }
         let replicas = self.state.committed_replicas();
@@ -113,47 +111,44 @@ impl OwnedSlot<'_> {
         // The change has lost replicas since, so it is logged again.
         let record = self.data().and_then(|data| data.user(user));
         let last = record.and_then(|record| record.last(&field)).cloned();
-        if last.is_some_and(|stamped| self.relog_user_change(user, stamped, cx)) {
-            self.add_waiter_to_last(id);
+        if let Some(waiters) = last.and_then(|stamped| self.relog_user_change(user, stamped, cx)) {
+            waiters.operations.push(id);
             return None;
         }
         Some(Outcome::NotOwner(None))
     }
 
-    /// Logs a change again under its existing stamp. Returns false if it is already in the log and uncommitted.
+    /// Logs a change again under its existing stamp. Returns `None` if it is already in the log and uncommitted.
     pub(super) fn relog_user_change(
         &mut self,
         user: &Channel,
         stamped: StampedChange,
         cx: &mut SlotContext<'_>,
-    ) -> bool {
+    ) -> Option<&mut Waiters> {
         if self.log_mut().is_some_and(|log| log.is_uncommitted(user, &stamped)) {
-            return false;
+            return None;
         }
         let record = self.data().and_then(|data| data.user(user));
         let ttl_ms = record.map_or(RECORD_TTL_MIN_MS, UserRecord::ttl_ms);
-        let (_, index) = self.next_index();
-        let target = Some(ChangeTarget::User(user.clone(), stamped.clone()));
+
         let (user, operation) = (user.clone(), None);
         let change = Change::User { user, ttl_ms, operation, stamped, range: None };
-        self.log_change(index, change, target, cx);
-        true
+        Some(self.append_to_log(change, cx))
     }
 
-    /// Marks a change as committed, and notifies the requesters that subscribe to the user, so that they query the new
-    /// state.
-    pub(super) fn commit_user_change(
-        &mut self,
-        user: Channel,
-        stamped: &StampedChange,
+    /// Notifies the requesters that subscribe to a user of a committed change, so that they query the new state.
+    pub(super) fn notify_user_change(
+        &self,
+        user: &Channel,
+        notification: UserNotification,
         out: &mut Output,
     ) {
-        let channel = match self.data_mut().map(|it| it.commit_user(&user, stamped)) {
-            None | Some(UserNotification::None) => return,
-            Some(UserNotification::Connections) => user,
+        let channel = match notification {
+            UserNotification::None => return,
+            UserNotification::Connections => user.clone(),
             // Only the backend is notified of whether a channel has subscribers.
-            Some(UserNotification::Status) if user.inbox_user().is_none() => return,
-            Some(UserNotification::Status) => user.to_status_channel(),
+            UserNotification::Status if user.inbox_user().is_none() => return,
+            UserNotification::Status => user.to_status_channel(),
         };
         let requesters = self.state.requesters(&channel);
         out.send_all(&requesters, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::log::{ChangeTarget, UncommittedValues};
+use super::log::Waiters;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use crate::data::lazy_box::HasEmpty;
@@ -25,7 +25,6 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
-use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest};
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValueSource};
@@ -149,40 +148,35 @@ impl OwnedValues<'_, '_> {
         let ready: SmallVec<[_; 1]> = workers::ready(&change).take_while(|_| has_workers).collect();
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        self.log_with_expired(change, expired, lowest, cx);
-        self.0.add_waiter_to_last(id);
+        self.propose(change, expired, lowest, cx).operations.push(id);
         ready.iter().for_each(|awaited| self.wake_workers(awaited, cx));
         Ok(())
     }
 
     /// Starts to compute the slot's next change.
     fn start_execution(&self, cx: &SlotContext<'_>) -> Execution<'_> {
-        let (epoch, index) = self.0.state.peek_index(self.0.epoch);
         let mode = WriteMode {
             allows_deltas: self.table().has_history(),
             is_partial: cx.node.registry.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
         };
-        Execution::new(self.table(), mode, Stamp { epoch, index }, cx.now)
+        Execution::new(self.table(), mode, self.0.next_stamp(), cx.now)
     }
 
-    /// Applies and logs a change of values. `lowest`: the number of the requester's oldest pending operation.
-    /// The node is notified of the `expired` keys once the change is committed.
-    fn log_with_expired(
+    /// Proposes a change of values, and notifies the node of the `expired` keys once it is committed. `lowest_pending` is
+    /// the number of the requester's oldest pending operation.
+    fn propose(
         &mut self,
         change: ValuesSnapshot,
         expired: Vec<ValueKey>,
-        lowest: u64,
+        lowest_pending: u64,
         cx: &mut SlotContext<'_>,
-    ) {
-        let (change, (_, index)) = (Arc::new(change), self.0.state.peek_index(self.0.epoch));
-        let link = self.table().next_link(index);
-        let target = ChangeTarget::Values(UncommittedValues::new(change.clone(), index, expired));
-        self.0.apply_change(
-            Change::Values { change, lowest_pending: lowest, link },
-            Some(target),
-            cx,
-        );
+    ) -> &mut Waiters {
+        let link = self.table().next_link(self.0.next_stamp().index);
+        let waiters =
+            self.0.propose(Change::Values { change: Arc::new(change), lowest_pending, link }, cx);
+        waiters.expired_keys = expired;
+        waiters
     }
 }

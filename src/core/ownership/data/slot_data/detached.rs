@@ -59,6 +59,13 @@ impl SlotData {
         self.detached.values().map(Vec::len).sum()
     }
 
+    /// Whether the publication at a position is detached, and may still be attached.
+    pub fn is_detached(&self, channel: &Channel, position: Position) -> bool {
+        let queue = self.detached.get(channel).map_or(&[][..], Vec::as_slice);
+        queue.binary_search_by_key(&position, |it| it.entry.publication.position()).is_ok()
+            && !self.removed.contains(channel, position)
+    }
+
     /// Stores a detached publication.
     pub(super) fn add_detached(&mut self, channel: &Channel, detached: DetachedEntry, now: Millis) {
         let operation = detached.entry.operation;

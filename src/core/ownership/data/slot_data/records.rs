@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{SlotData, ranges};
-use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
+use crate::data::user::{RECORD_TTL_MIN_MS, UserRecord};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -94,11 +94,6 @@ impl SlotData {
                     || fields.get(&(&user, last.change.field())) >= Some(&last.stamp)
             });
         }
-    }
-
-    /// Marks a change as committed, and returns the notification for subscribers.
-    pub fn commit_user(&mut self, user: &Channel, stamped: &StampedChange) -> UserNotification {
-        self.users.get_mut(user).map_or(UserNotification::None, |mut record| record.commit(stamped))
     }
 
     /// The records with tombstones that can be purged, each with the stamp up to which to purge.

@@ -108,11 +108,6 @@ impl SlotData {
         Removal { last_positions: stream.last_positions_by_epoch(), ttl_ms }
     }
 
-    /// Whether the publication at this position was removed.
-    pub fn has_removed(&self, channel: &Channel, position: Position) -> bool {
-        !self.removed.is_unallocated() && self.removed.contains(channel, position)
-    }
-
     /// Removes publications on behalf of an operation.
     pub fn remove(
         &mut self,

@@ -250,7 +250,7 @@ fn with_versions(
         let (message, key) = (Arc::new(Message::default()), Some(version_key("", version)));
         let (_, publication) =
             slot_data.append(&channel, options, stamp, operation, message, key, NOW);
-        slot_data.commit(&channel, publication.position());
+        slot_data.commit_publication(&channel, publication.position());
     }
     slot_data
 }
@@ -306,7 +306,7 @@ fn an_evicted_publication_is_not_appended_again() {
         let message = Arc::new(Message::default());
         let (previous, publication) =
             slot_data.append(&channel, options, stamp, operation, message, None, NOW);
-        slot_data.commit(&channel, publication.position());
+        slot_data.commit_publication(&channel, publication.position());
         if number == 2 {
             let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
             second = Some(DetachedPublication { options, previous, entry });

@@ -18,7 +18,7 @@ fn log(changes: u64, acked: u64) -> Log {
         let channel = Channel::parse("news").expect("a name");
         let epoch = StreamEpoch { epoch: Epoch { term: 1, owner: Incarnation(1) }, index };
         let position = Position { epoch, offset: 0 };
-        log.push(index, Change::DeleteStream { channel, position }, None);
+        log.push(Change::DeleteStream { channel, position });
     }
     log.commit(changes);
     log.followers.get_mut(&SLOW).expect("a follower").acked = acked;
@@ -45,7 +45,7 @@ fn a_lagging_follower_and_its_substitute_count_as_one_replica() {
 fn a_follower_has_not_delivered_changes_that_compaction_skipped() {
     let mut log = log(RETAINED_MAX as u64, 0);
     let (last, change) = (log.last() + 1, log.changes[0].as_ref().clone());
-    log.push(last, change, None);
+    log.push(change);
     log.commit(last);
     assert!(log.followers.values().all(|follower| follower.from == last));
     assert!(!log.is_delivered_by(SLOW, last));
@@ -82,7 +82,7 @@ fn uncommitted_bytes_are_limited_and_commits_free_capacity() {
     let mut pushed = 0;
     while log.has_capacity() {
         pushed += 1;
-        log.push(pushed, publish(64 << 10), None);
+        log.push(publish(64 << 10));
     }
     assert!(pushed >= 500 && pushed < UNCOMMITTED_MAX as u64, "{pushed} of 64 KiB");
     log.commit(pushed / 2);
@@ -94,9 +94,9 @@ fn uncommitted_bytes_are_limited_and_commits_free_capacity() {
 #[test]
 fn the_number_of_uncommitted_changes_is_limited() {
     let mut log = log(0, 0);
-    for index in 1..=UNCOMMITTED_MAX as u64 {
+    for _ in 0..UNCOMMITTED_MAX {
         assert!(log.has_capacity());
-        log.push(index, publish(1), None);
+        log.push(publish(1));
     }
     assert!(!log.has_capacity());
 }
@@ -104,14 +104,14 @@ fn the_number_of_uncommitted_changes_is_limited() {
 #[test]
 fn waiters_are_deduplicated_and_limited() {
     let mut log = log(0, 0);
-    log.push(1, publish(1), None);
-    let waiting = log.uncommitted.back_mut().expect("an uncommitted change");
+    let waiters = &mut log.push(publish(1)).waiters;
+    let slow = |number| OperationId { requester: SLOW, number };
     for number in 0..WAITERS_MAX as u64 {
-        assert!(waiting.add_waiter(SLOW, number) && waiting.add_waiter(SLOW, number));
+        assert!(waiters.add_operation(slow(number)) && waiters.add_operation(slow(number)));
     }
-    assert_eq!(waiting.waiters.len(), WAITERS_MAX);
-    assert!(!waiting.add_waiter(SUBSTITUTE, 1));
-    assert!(waiting.add_waiter(SLOW, 0), "it is already a waiter");
+    assert_eq!(waiters.operations.len(), WAITERS_MAX);
+    assert!(!waiters.add_operation(OperationId { requester: SUBSTITUTE, number: 1 }));
+    assert!(waiters.add_operation(slow(0)), "it is already a waiter");
 }
 
 #[test]

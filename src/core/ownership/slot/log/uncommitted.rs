@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::{Log, UncommittedValues};
+use super::Log;
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{PeerFrame, Query, SlotSnapshot};
+use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, SlotSnapshot};
 use orbweb_protocol::user::{RecordField, StampedChange};
+use orbweb_protocol::value::ValueKey;
 
 /// The maximum number of queries that wait for one change to be committed. Above it, they are refused temporarily.
 pub(crate) const DEFERRED_MAX: usize = 1_024;
@@ -20,50 +21,84 @@ pub(crate) const DEFERRED_MAX: usize = 1_024;
 /// key. Above it, requesters retry later.
 pub(crate) const WAITERS_MAX: usize = 1_024;
 
-/// The operations that get their result when a change is committed: each is a requester and its sequence number.
-pub(crate) type Waiters = SmallVec<[(Incarnation, u64); 1]>;
-
-/// The target of a change, such as a position in a stream or a field of a record. It becomes visible when the change is
-/// committed.
-#[derive(Clone, Debug)]
-pub(crate) enum ChangeTarget {
-    /// A publication, or the creation of a stream.
-    Stream(Channel, Position),
-    /// A change of the record of the user with this inbox.
-    User(Channel, StampedChange),
-    /// A publication that isn't stored. Only its idempotency key is.
-    KeyOnly(Channel, Arc<Message>),
-    /// A change of values.
-    Values(UncommittedValues),
-}
-
-/// A change that isn't committed yet, and what waits for it.
+/// A change that isn't committed yet.
 #[derive(Debug)]
 pub(crate) struct UncommittedChange {
     pub(crate) index: u64,
-    /// The data that becomes visible when the change is committed; `None` if nothing does.
-    pub(crate) target: Option<ChangeTarget>,
-    /// The operations that get their result when it is committed.
+    pub(crate) change: Arc<Change>,
     pub(crate) waiters: Waiters,
-    /// Requests that are served when it is committed.
+}
+
+/// Everything that waits for the commit of a change. None of it is replicated.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    /// The operations that get their result.
+    pub(crate) operations: SmallVec<[OperationId; 1]>,
+    /// Requests that are served.
     pub(crate) queries: Vec<OwnerRequest>,
+    /// Responses with values that this change or an earlier one has written.
+    pub(crate) responses: Vec<DeferredResponse>,
+    /// The publication to deliver, if the change has only its idempotency key.
+    pub(crate) transient: Option<Arc<Message>>,
+    /// The expired keys that the change removes, if the node is notified of them.
+    pub(crate) expired_keys: Vec<ValueKey>,
+}
+
+/// A response to a requester's query.
+#[derive(Clone, Debug)]
+pub(crate) struct DeferredResponse {
+    pub(crate) to: Incarnation,
+    /// The requester's number for its query.
+    pub(crate) number: u64,
+    pub(crate) response: Response,
+}
+
+impl DeferredResponse {
+    pub(crate) fn send(self, out: &mut Output) {
+        let Self { to, number, response } = self;
+        out.send(to, Lane::Data, PeerFrame::Response { number, response });
+    }
 }
 
 impl UncommittedChange {
+    /// The position of a publication, or the start of a new stream.
+    fn stream_position(&self) -> Option<(&Channel, Position)> {
+        match &*self.change {
+            Change::Publish { channel, entry, .. } => Some((channel, entry.publication.position())),
+            Change::CreateStream { channel, epoch, .. } => {
+                Some((channel, Position { epoch: *epoch, offset: 0 }))
+            }
+            _ => None,
+        }
+    }
+
+    /// The change of a record, if it is that of the user with this inbox.
+    fn record_change(&self, inbox: &Channel) -> Option<&StampedChange> {
+        match &*self.change {
+            Change::User { user, stamped, .. } if user == inbox => Some(stamped),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn writes_values(&self) -> bool {
+        matches!(*self.change, Change::Values { .. })
+    }
+}
+
+impl Waiters {
     /// Whether one more query may wait for the change.
     pub(crate) fn accepts_queries(&self) -> bool {
         self.queries.len() < DEFERRED_MAX
     }
 
-    /// Registers an operation that gets its result when the change is committed. Duplicates get only one result.
-    /// Returns false if there are too many waiters.
-    pub(crate) fn add_waiter(&mut self, requester: Incarnation, number: u64) -> bool {
-        let is_waiting = self.waiters.contains(&(requester, number));
-        if !is_waiting && self.waiters.len() >= WAITERS_MAX {
+    /// Adds an operation. Duplicates get only one result. Returns false if there are too many.
+    pub(crate) fn add_operation(&mut self, operation: OperationId) -> bool {
+        let is_waiting = self.operations.contains(&operation);
+        if !is_waiting && self.operations.len() >= WAITERS_MAX {
             return false;
         }
         if !is_waiting {
-            self.waiters.push((requester, number));
+            self.operations.push(operation);
         }
         true
     }
@@ -100,10 +135,13 @@ impl Log {
             _ => None,
         };
         let blocks = |waiting: &&mut UncommittedChange| {
-            let has_query = waiting.queries.iter().any(|deferred| deferred.from == from);
+            let Waiters { queries, operations, .. } = &waiting.waiters;
+            let has_query = queries.iter().any(|deferred| deferred.from == from);
             let is_maybe_delivered = waiting.index <= maybe_delivered
-                && matches!(&waiting.target, Some(ChangeTarget::Stream(target_channel, _)) if queried_channel == Some(target_channel));
-            let has_operation = waiting.waiters.iter().any(|(other, _)| *other == from);
+                && waiting
+                    .stream_position()
+                    .is_some_and(|(channel, _)| queried_channel == Some(channel));
+            let has_operation = operations.iter().any(|operation| operation.requester == from);
             has_query || is_maybe_delivered || has_operation && follows_operations
         };
         let Some(waiting) = self.uncommitted.iter_mut().rev().find(blocks) else {
@@ -112,30 +150,20 @@ impl Log {
         if matches!(&request.frame, PeerFrame::Query { query, .. } if query.is_at_most_once()) {
             self.owner_delivers_up_to = self.owner_delivers_up_to.max(waiting.index);
         }
-        if waiting.accepts_queries() {
-            waiting.queries.push(request);
+        if waiting.waiters.accepts_queries() {
+            waiting.waiters.queries.push(request);
         } else {
             request.redirect(None, out);
         }
         None
     }
 
-    /// Registers an operation as a waiter of the last change. This can't fail, because a new change has no other
-    /// waiters.
-    pub(crate) fn add_waiter_to_last(&mut self, operation: OperationId) {
-        if let Some(last) = self.uncommitted.back_mut() {
-            last.add_waiter(operation.requester, operation.number);
-        }
-    }
-
     /// For each stream, the first uncommitted offset.
     pub(crate) fn first_uncommitted_offsets(&self) -> HashMap<&Channel, u64> {
         let mut first = HashMap::new();
-        for waiting in &self.uncommitted {
-            if let Some(ChangeTarget::Stream(channel, position)) = &waiting.target {
-                let known = first.entry(channel).or_insert(position.offset);
-                *known = position.offset.min(*known);
-            }
+        for (channel, position) in self.uncommitted.iter().filter_map(|it| it.stream_position()) {
+            let known = first.entry(channel).or_insert(position.offset);
+            *known = position.offset.min(*known);
         }
         first
     }
@@ -160,51 +188,36 @@ impl Log {
         &mut self,
         position: Position,
     ) -> Option<&mut UncommittedChange> {
-        let at = |w: &UncommittedChange| matches!(&w.target, Some(ChangeTarget::Stream(_, at)) if *at == position);
-        self.uncommitted.iter_mut().rev().find(|waiting| at(waiting))
+        let mut latest = self.uncommitted.iter_mut().rev();
+        latest.find(|it| it.stream_position().is_some_and(|(_, at)| at == position))
     }
 
-    /// Finds the last uncommitted change of a field of a user's record, with the operations and queries that wait for
-    /// it.
+    /// Finds the waiters of the last uncommitted change of a field of a user's record.
     pub(crate) fn find_uncommitted_field(
         &mut self,
         user: &Channel,
         field: &RecordField,
-    ) -> Option<&mut UncommittedChange> {
-        let is_match = |w: &UncommittedChange| match &w.target {
-            Some(ChangeTarget::User(other, stamped)) => {
-                other == user && stamped.change.field() == *field
-            }
-            _ => false,
-        };
-        self.uncommitted.iter_mut().rev().find(|waiting| is_match(waiting))
+    ) -> Option<&mut Waiters> {
+        let is_match = |stamped: &StampedChange| stamped.change.field() == *field;
+        let mut latest = self.uncommitted.iter_mut().rev();
+        Some(&mut latest.find(|it| it.record_change(user).is_some_and(is_match))?.waiters)
     }
 
     /// The index of the first uncommitted change of values after this index.
     pub(crate) fn first_value_change(&self, after: u64) -> Option<u64> {
-        let later =
+        let mut later =
             self.uncommitted.range(self.uncommitted.partition_point(|it| it.index <= after)..);
-        later
-            .into_iter()
-            .find(|it| matches!(it.target, Some(ChangeTarget::Values(_))))
-            .map(|it| it.index)
+        later.find(|it| it.writes_values()).map(|it| it.index)
     }
 
-    /// Finds the uncommitted change that an operation waits for.
-    pub(crate) fn find_by_waiter(
-        &mut self,
-        operation: OperationId,
-    ) -> Option<&mut UncommittedChange> {
-        let waiter = (operation.requester, operation.number);
-        self.uncommitted.iter_mut().rev().find(|waiting| waiting.waiters.contains(&waiter))
+    /// Finds the waiters that an operation is among.
+    pub(crate) fn find_by_waiter(&mut self, operation: OperationId) -> Option<&mut Waiters> {
+        let mut latest = self.uncommitted.iter_mut().rev().map(|it| &mut it.waiters);
+        latest.find(|waiters| waiters.operations.contains(&operation))
     }
 
     /// Whether a change of a user's record is in the log and uncommitted.
     pub(crate) fn is_uncommitted(&self, user: &Channel, change: &StampedChange) -> bool {
-        let is_match = |w: &UncommittedChange| match &w.target {
-            Some(ChangeTarget::User(other, stamped)) => other == user && stamped == change,
-            _ => false,
-        };
-        self.uncommitted.iter().any(is_match)
+        self.uncommitted.iter().any(|it| it.record_change(user) == Some(change))
     }
 }

@@ -1,66 +1,58 @@
 //! Writes the replication log of an owned slot: opens it when the slot is won, and appends each change.
-use crate::slot::log::{ChangeTarget, Log};
+use crate::slot::log::{Log, Waiters};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 impl OwnedSlot<'_> {
-    /// Applies the next change to the data, and logs it. `target` is what becomes visible when the change is committed.
-    /// Returns its index.
-    pub(crate) fn apply_change(
-        &mut self,
-        change: Change,
-        target: Option<ChangeTarget>,
-        cx: &mut SlotContext<'_>,
-    ) -> u64 {
-        let (_, index) = self.next_index();
+    /// Applies the next change to the data, and logs it.
+    pub(crate) fn propose(&mut self, change: Change, cx: &mut SlotContext<'_>) -> &mut Waiters {
         self.update_data(cx.node, |data| data.apply(&change, cx.now));
-        self.log_change(index, change, target, cx);
-        index
+        self.append_to_log(change, cx)
     }
 
-    /// Logs the next change. `target` is what becomes visible when the change is committed. The caller must already
-    /// have applied the change, under the index that [`OwnedSlot::next_index`] returned.
-    pub(crate) fn log_change(
+    /// Logs a change that the data has already, journals it, and schedules its replication.
+    pub(in crate::slot) fn append_to_log(
         &mut self,
-        index: u64,
         change: Change,
-        target: Option<ChangeTarget>,
         cx: &mut SlotContext<'_>,
-    ) {
+    ) -> &mut Waiters {
         let (slot, epoch) = (self.id, self.epoch);
-        let Some(log) = self.log_or_open(cx) else { return };
+        let log = self.log_or_open(cx);
         cx.node.uncommitted_queues.provide(&mut log.uncommitted);
-        let (change, committed) = (log.push(index, change, target), log.committed());
-        cx.node.journal.append_change(slot, (epoch, index), committed, &change);
+        let (committed, logged) = (log.committed(), log.push(change));
+        let stamp = Stamp { epoch, index: logged.index };
+        cx.node.journal.append_change(slot, stamp, committed, &logged.change);
         cx.node.pending.unsent.insert(slot);
         cx.node.pending.unacked.insert(slot);
-    }
-
-    /// Registers an operation that gets its result when the last change is committed.
-    pub(crate) fn add_waiter_to_last(&mut self, operation: OperationId) {
-        self.log_mut().into_iter().for_each(|log| log.add_waiter_to_last(operation));
+        &mut logged.waiters
     }
 
     /// Returns the log. Opens it first if the slot never had data.
-    pub(crate) fn log_or_open(&mut self, cx: &mut SlotContext<'_>) -> Option<&mut Log> {
-        if self.state.log.is_none() {
-            self.open_log(true, cx.now, cx.node);
+    pub(crate) fn log_or_open(&mut self, cx: &mut SlotContext<'_>) -> &mut Log {
+        match self.state.log {
+            Some(ref mut log) => log,
+            None => self.open_log(true, cx.now, cx.node),
         }
-        self.log_mut()
     }
 
     /// Opens the log. `started_empty`: the slot never had data.
-    pub(crate) fn open_log(&mut self, started_empty: bool, now: Millis, node: &mut NodeState) {
+    pub(crate) fn open_log(
+        &mut self,
+        started_empty: bool,
+        now: Millis,
+        node: &mut NodeState,
+    ) -> &mut Log {
         debug_assert!(self.data().is_some(), "logs are only looked up in slots with data");
         let unsynced = &mut node.journal.unsynced;
-        self.state.log = Some(Box::new(Log::new(started_empty, unsynced.is_enabled())));
+        let log = self.state.log.insert(Box::new(Log::new(started_empty, unsynced.is_enabled())));
         unsynced.add(self.id);
-        self.assign_followers(now, node);
+        log.assign_followers(self.id, now, node);
+        log
     }
 
     /// Logs all data that isn't known to be committed, as if it were new.
@@ -99,11 +91,8 @@ impl OwnedSlot<'_> {
         let event = data.events().publication_stamp(channel, position).map(Box::new);
         let (options, previous, entry) =
             (stream.options(), Some(previous), entry.to_snapshot(cx.now));
-        let (_, index) = self.next_index();
-        let target = Some(ChangeTarget::Stream(channel.clone(), position));
         let channel = channel.clone();
-        let change = Change::Publish { channel, options, previous, entry, key, event };
-        self.log_change(index, change, target, cx);
+        self.append_to_log(Change::Publish { channel, options, previous, entry, key, event }, cx);
     }
 
     /// Handles data that was added outside the log. The followers then need new snapshots.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::operations::DedupResult;
 use crate::data::stream::Stream;
-use crate::slot::log::ChangeTarget;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::backup::{ExportPage, ExportQuery, Restore, SMALL_SLOT_BYTES, fingerprint};
@@ -64,11 +63,10 @@ impl OwnedSlot<'_> {
                 refusal.map(Outcome::Failed)
             }
         };
-        if let Some(log) = self.log_or_open(cx) {
-            log.mark_decided(id);
-            if let Some(Outcome::Failed(code)) = outcome {
-                log.refuse(id, code);
-            }
+        let log = self.log_or_open(cx);
+        log.mark_decided(id);
+        if let Some(Outcome::Failed(code)) = outcome {
+            log.refuse(id, code);
         }
         outcome
     }
@@ -113,19 +111,19 @@ impl OwnedSlot<'_> {
         ttl_ms: u64,
         cx: &mut SlotContext<'_>,
     ) {
-        let (at @ (_, index), now) = (self.next_index(), cx.now);
+        let (stamp, now) = (self.next_stamp(), cx.now);
+        let at = (stamp.epoch, stamp.index);
         let (previous, publication) = self.update_data(cx.node, |data| {
             let with_ttl = ChannelOptions { history_ttl_ms: ttl_ms, ..options };
             let appended = data.append(&channel, with_ttl, at, operation, message, None, now);
             data.stream_mut(&channel).into_iter().for_each(|mut it| it.set_options(options));
             appended
         });
-        let target = Some(ChangeTarget::Stream(channel.clone(), publication.position()));
+
         let previous = Some(previous).filter(|previous| previous.epoch != publication.epoch);
         let entry = EntrySnapshot { publication, operation, ttl_ms };
         let change = Change::Publish { channel, options, previous, entry, key: None, event: None };
-        self.log_change(index, change, target, cx);
-        self.add_waiter_to_last(operation);
+        self.append_to_log(change, cx).operations.push(operation);
     }
 }
 

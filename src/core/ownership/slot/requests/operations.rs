@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use crate::data::stream::Stream;
-use crate::slot::log::ChangeTarget;
+use crate::slot::log::Waiters;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::values::{OwnedValues, SequencedOperation};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::{Incarnation, Position};
+use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
@@ -187,10 +187,9 @@ impl OwnedSlot<'_> {
             false => self.state.check_capacity(self.id, true, cx.node),
         };
         if let Some(code) = refusal {
-            if let Some(log) = self.log_or_open(cx) {
-                log.mark_decided(id);
-                log.refuse(id, code);
-            }
+            let log = self.log_or_open(cx);
+            log.mark_decided(id);
+            log.refuse(id, code);
             return Some(Outcome::Failed(code));
         }
         // Its requester has given up on it while it was parked, or an owner has refused it and forgotten that.
@@ -199,13 +198,8 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(ErrorCode::Internal));
         }
         let origin = PublicationOrigin { operation: id, key, is_new: true };
-        let position = self.append(&channel, options, origin, message, cx);
-        if let Some(log) = self.log_mut() {
-            log.mark_decided(id);
-            // This can't fail, because a new change has no other waiters.
-            log.find_uncommitted(position)
-                .map(|waiting| waiting.add_waiter(id.requester, id.number));
-        }
+        self.append(&channel, options, origin, message, cx).operations.push(id);
+        self.log_or_open(cx).mark_decided(id);
         None
     }
 
@@ -220,11 +214,11 @@ impl OwnedSlot<'_> {
             // The requester's next operation isn't applied until the requester knows of the refusal. Otherwise another
             // owner would assume that the refused one was applied.
             Some(Outcome::Failed(code)) => {
-                self.log_or_open(cx).into_iter().for_each(|log| log.refuse(id, *code));
+                self.log_or_open(cx).refuse(id, *code);
             }
             None
             | Some(Outcome::Changed { .. } | Outcome::Published { .. } | Outcome::Values(_)) => {
-                self.log_or_open(cx).into_iter().for_each(|log| log.mark_decided(id));
+                self.log_or_open(cx).mark_decided(id);
             }
             Some(_) => {}
         }
@@ -269,7 +263,7 @@ impl OwnedSlot<'_> {
                 // acknowledged once enough nodes store it.
                 self.relog_publication(channel, position, cx);
                 let waiting = self.state.find_uncommitted(position);
-                match waiting.is_some_and(|it| it.add_waiter(retry.requester, retry.number)) {
+                match waiting.is_some_and(|it| it.waiters.add_operation(retry)) {
                     true => DedupResult::Pending,
                     false => DedupResult::Done(Outcome::NotOwner(None)),
                 }
@@ -295,8 +289,8 @@ impl OwnedSlot<'_> {
         PublicationOrigin { operation, key, is_new }: PublicationOrigin,
         message: Arc<Message>,
         cx: &mut SlotContext<'_>,
-    ) -> Position {
-        let (epoch, index) = self.next_index();
+    ) -> &mut Waiters {
+        let Stamp { epoch, index } = self.next_stamp();
         let (at, idempotency_key, now) = ((epoch, index), key.clone(), cx.now);
         let creates_event = is_new && cx.node.webhook_filter.includes_publications(channel);
         let event = creates_event.then_some(Stamp { epoch, index });
@@ -317,10 +311,9 @@ impl OwnedSlot<'_> {
         let previous = (!is_consecutive).then_some(previous);
         let entry = EntrySnapshot { publication, operation, ttl_ms: options.history_ttl_ms };
         let channel = channel.clone();
-        let target = Some(ChangeTarget::Stream(channel.clone(), position));
+
         let event = event.map(Box::new);
         let change = Change::Publish { channel, options, previous, entry, key, event };
-        self.log_change(index, change, target, cx);
-        position
+        self.append_to_log(change, cx)
     }
 }

@@ -2,7 +2,6 @@
 //! uncommitted data waits for the commit.
 use crate::cluster::state::ClusterState;
 use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
-use crate::slot::log::ChangeTarget;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::parked::OwnerRequest;
@@ -14,6 +13,7 @@ use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{HistoryQuery, Recover};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, Subscribed};
+use orbweb_protocol::user::Stamp;
 
 /// Larger responses to reads use the bulk lane, so that they don't block deliveries.
 const BULK_THRESHOLD_BYTES: usize = 64 << 10;
@@ -108,9 +108,9 @@ impl OwnedSlot<'_> {
         let response = match response {
             QueryResult::Ready(response) => response,
             QueryResult::AfterCommit(position) => match self.state.find_uncommitted(position) {
-                Some(waiting) if waiting.accepts_queries() => {
+                Some(waiting) if waiting.waiters.accepts_queries() => {
                     cx.node.counters.queries_deferred += 1;
-                    return waiting.queries.push(request);
+                    return waiting.waiters.queries.push(request);
                 }
                 _ => Response::Failed(ErrorCode::Internal),
             },
@@ -229,15 +229,15 @@ impl OwnedSlot<'_> {
             if let Some(code) = self.state.check_capacity(self.id, false, cx.node) {
                 return code.into();
             }
-            let (epoch, index) = self.next_index();
+            let Stamp { epoch, index } = self.next_stamp();
             let epoch = StreamEpoch { epoch, index };
-            let channel = channel.clone();
             self.data_or_insert(&mut cx.node.slots_with_data)
-                .create_stream(&channel, options, epoch, cx.now);
-            let start = Position { epoch, offset: 0 };
-            let change = Change::CreateStream { channel: channel.clone(), options, epoch };
-            self.log_change(index, change, Some(ChangeTarget::Stream(channel, start)), cx);
-            return QueryResult::AfterCommit(start);
+                .create_stream(channel, options, epoch, cx.now);
+            self.append_to_log(
+                Change::CreateStream { channel: channel.clone(), options, epoch },
+                cx,
+            );
+            return QueryResult::AfterCommit(Position { epoch, offset: 0 });
         };
         match self.uncommitted_creation(position) {
             Some(start) => QueryResult::AfterCommit(start),

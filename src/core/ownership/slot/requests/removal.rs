@@ -30,12 +30,11 @@ impl OwnedSlot<'_> {
         if !self.state.accepts_changes() {
             return Some(Outcome::Failed(ErrorCode::TooManyRequests));
         }
-        let (_, index) = self.next_index();
+
         let removal = self.data_or_insert(&mut cx.node.slots_with_data).removable(&channel, ttl_ms);
         self.update_data(cx.node, |data| data.remove(&channel, &removal, id, cx.now));
         let change = Change::Remove { channel, removal, operation: id };
-        self.log_change(index, change, None, cx);
-        self.add_waiter_to_last(id);
+        self.append_to_log(change, cx).operations.push(id);
         None
     }
 }

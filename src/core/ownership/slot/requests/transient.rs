@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use super::operations::DedupResult;
-use crate::slot::log::ChangeTarget;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use orbweb_protocol::channel::Channel;
@@ -26,7 +25,7 @@ impl OwnerState {
     ) -> DedupResult {
         let waiting = self.log.as_deref_mut().and_then(|log| log.find_by_waiter(first));
         if let Some(waiting) = waiting {
-            return match waiting.add_waiter(retry.requester, retry.number) {
+            return match waiting.add_operation(retry) {
                 true => DedupResult::Pending,
                 false => DedupResult::Done(Outcome::NotOwner(None)),
             };
@@ -70,12 +69,12 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(code));
         }
         let range = Some(self.next_range()).filter(|_| !is_disabled(Rule::KeysAreCompared));
-        let change = Change::IdempotencyKey { channel: channel.clone(), key, operation: id, range };
-        let index = self.apply_change(change, Some(ChangeTarget::KeyOnly(channel, message)), cx);
-        self.add_waiter_to_last(id);
-        if let Some(log) = self.log_mut() {
-            log.owner_delivers_up_to = index;
-        }
+        let waiters =
+            self.propose(Change::IdempotencyKey { channel, key, operation: id, range }, cx);
+        waiters.operations.push(id);
+        waiters.transient = Some(message);
+        let log = self.log_or_open(cx);
+        log.owner_delivers_up_to = log.last();
         None
     }
 

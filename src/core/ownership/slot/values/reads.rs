@@ -4,7 +4,7 @@ use super::OwnedValues;
 use super::workers::Awaited;
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
-use crate::slot::log::{ChangeTarget, DEFERRED_MAX, DeferredResponse};
+use crate::slot::log::{DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
 use orbweb_protocol::codes::ErrorCode;
@@ -104,15 +104,8 @@ impl OwnedValues<'_, '_> {
         let response = DeferredResponse { to, number, response };
         let log =
             self.0.log_mut().filter(|_| !is_committed && !is_disabled(Rule::ValuesReadCommitted));
-        let last =
-            log.into_iter().flat_map(|log| log.uncommitted.iter_mut().rev()).find_map(|it| {
-                if let Some(ChangeTarget::Values(waiting)) = &mut it.target {
-                    Some(waiting)
-                } else {
-                    None
-                }
-            });
-        match last {
+        let last = log.and_then(|log| log.uncommitted.iter_mut().rfind(|it| it.writes_values()));
+        match last.map(|it| &mut it.waiters) {
             None => response.send(cx.out),
             Some(waiting) if waiting.responses.len() < DEFERRED_MAX => {
                 cx.node.counters.queries_deferred += 1;

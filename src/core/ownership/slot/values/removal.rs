@@ -71,7 +71,7 @@ impl SlotState {
             return count;
         }
         match self.owned().filter(|owned| count > 0 && owned.state.can_append(cx.node)) {
-            Some(mut owned) => owned.apply_change(Change::PurgeValueTombstones { keys }, None, cx),
+            Some(mut owned) => owned.propose(Change::PurgeValueTombstones { keys }, cx),
             None => return 0,
         };
         count
@@ -82,7 +82,7 @@ impl OwnedValues<'_, '_> {
     /// Whether the owner can log the removal of values now.
     pub(crate) fn can_remove(&self, cx: &SlotContext<'_>) -> bool {
         let (state, node) = (&self.0.state, &*cx.node);
-        let (epoch, _) = state.peek_index(self.0.epoch);
+        let epoch = self.0.next_stamp().epoch;
         self.table().is_taken_over_in(epoch)
             && !state.may_miss_values(cx.now)
             && state.has_replicas(node)
@@ -98,7 +98,7 @@ impl OwnedValues<'_, '_> {
         let mut execution = self.start_execution(cx);
         keys.into_iter().for_each(|key| execution.remove(key));
         let (change, expired) = execution.into_change();
-        self.log_with_expired(change, expired, 0, cx);
+        self.propose(change, expired, 0, cx);
         count
     }
 }

@@ -140,14 +140,13 @@ impl OwnedValues<'_, '_> {
     /// Starts or continues the version vector of the values under this owner's epoch, unless that is
     /// already done.
     pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
-        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
+        let Stamp { epoch, index } = self.0.next_stamp();
         if self.table().is_taken_over_in(epoch) {
             return;
         }
         let base = self.table().fingerprint();
-        self.0.data_or_insert(&mut cx.node.slots_with_data);
-        self.0.state.values.takeover_index =
-            self.0.apply_change(Change::TakeOverValues { epoch, base }, None, cx);
+        self.0.state.values.takeover_index = index;
+        self.0.propose(Change::TakeOverValues { epoch, base }, cx);
         // A follower with different values can't continue them. It detects that when it is asked to pull a snapshot.
         let log = self.0.log_mut().filter(|log| log.has_requested_snapshots());
         if let Some(log) = log {
@@ -158,7 +157,7 @@ impl OwnedValues<'_, '_> {
 
     /// Marks the values of earlier owners as committed. All registered replicas must have them.
     fn commit_inherited(&mut self) {
-        let (epoch, _) = self.0.state.peek_index(self.0.epoch);
+        let epoch = self.0.next_stamp().epoch;
         let table = self.0.data_mut().and_then(|data| data.values.existing_mut());
         table.into_iter().for_each(|table| table.commit(Stamp { epoch, index: 0 }));
     }
