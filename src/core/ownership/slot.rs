@@ -1,5 +1,6 @@
 //! One slot: its state (`slot/state.rs`), and the logic of its owner (`slot/owned.rs`) and its followers. Nothing here
-//! knows about other slots. `slot/node_state.rs` has the state that all slots share.
+//! knows about other slots, and only `slot/replica.rs` can modify the slot's data.
+//! `slot/node_state.rs` has the state that all slots share.
 //!
 //! Most files here are one type, so they import each other: they have the methods of `SlotState` and of `OwnedSlot`,
 //! its view for the owner, by topic. `counters`, `log`, `output`, `parked`, `subscribers` and `transit` use neither type.
@@ -7,14 +8,14 @@ mod channel_members;
 mod connections;
 pub mod counters;
 pub(crate) mod events;
-mod expiry;
+
 pub(crate) mod follower;
 mod handoff;
 pub mod headroom;
 pub mod journal;
 pub(crate) mod lease;
 pub(crate) mod log;
-mod merge;
+
 pub(crate) mod node_state;
 pub mod output;
 pub(crate) mod owned;
@@ -24,6 +25,7 @@ mod pending_replies;
 pub mod presence;
 mod refusals;
 pub(crate) mod registry;
+mod replica;
 mod replication;
 mod requests;
 pub(crate) mod state;

@@ -16,7 +16,7 @@ mod sized_map;
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use crate::data::lazy_box::LazyBox;
 use crate::data::stream::Stream;
@@ -25,7 +25,7 @@ use crate::data::values::ValueTable;
 use applied::AppliedOperations;
 pub use applied::GAPS_MAX;
 pub use assembler::SnapshotAssembler;
-pub use changes::{Committed, CommittedPublication};
+pub use changes::{ChangeSource, Committed, CommittedPublication, NewPublication};
 use detached::DetachedEntry;
 pub use detached::{BRANCHES_MAX, DETACHED_LIMIT_MIN};
 pub(crate) use digest::hash_position;
@@ -35,14 +35,15 @@ use idempotency::IdempotencyKeys;
 pub use idempotency::{IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
-use orbweb_protocol::message::{Message, OperationId, Publication};
+use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::peer::{ChannelInterest, LastPosition};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 use ranges::ChangeRanges;
 pub use ranges::RANGES_MAX;
 pub use removed::REMOVED_POSITIONS_MAX;
 use removed::Removals;
-pub(crate) use sized_map::SizeGuard;
+
 use sized_map::SizedMap;
 pub use snapshot::SNAPSHOT_PART_BYTES;
 pub(crate) use snapshot::{ENTRY_OVERHEAD_BYTES, snapshot_bytes};
@@ -92,7 +93,7 @@ impl PartialEq for SlotData {
 
 // Queries.
 /// The memory usage of a slot's data in bytes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DataSize {
     pub(crate) total: usize,
     /// The part that values use.
@@ -107,11 +108,6 @@ impl SlotData {
     /// The stream of a channel.
     pub fn stream(&self, channel: &Channel) -> Option<&Stream> {
         self.streams.get(channel).map(Box::as_ref)
-    }
-
-    /// The stream of a channel, for mutation. The guard keeps the memory accounting correct.
-    pub(crate) fn stream_mut(&mut self, channel: &Channel) -> Option<SizeGuard<'_, Box<Stream>>> {
-        self.streams.get_mut(channel)
     }
 
     /// The numbers of the applied operations.
@@ -209,11 +205,11 @@ impl SlotData {
     }
 }
 
-// Mutations: the owner makes them, and followers replay them.
+// Mutations. `slot_data/changes.rs` has those that the replication log describes.
 impl SlotData {
     /// Creates an empty stream, unless the channel already has one. A stream from an earlier epoch is restarted if
     /// nothing was ever published to it.
-    pub fn create_stream(
+    fn create_stream(
         &mut self,
         channel: &Channel,
         options: ChannelOptions,
@@ -230,29 +226,6 @@ impl SlotData {
             self.streams.insert(channel.clone(), Box::new(new));
         }
         self.invalidate_digest();
-    }
-
-    /// Appends a publication under the owner's `epoch`. `index` is the index of the change. Returns the previous
-    /// position and the publication.
-    #[expect(clippy::too_many_arguments, reason = "one publication and its position")]
-    pub fn append(
-        &mut self,
-        channel: &Channel,
-        options: ChannelOptions,
-        (epoch, index): (Epoch, u64),
-        operation: OperationId,
-        message: Arc<Message>,
-        key: Option<Arc<str>>,
-        now: Millis,
-    ) -> (Position, Publication) {
-        self.invalidate_digest();
-        self.applied.record(operation);
-        let create = || Box::new(Stream::new(options, StreamEpoch { epoch, index }, now));
-        let mut stream = self.streams.get_or_insert_with(channel, create);
-        let (previous, publication) = stream.append(epoch, index, options, operation, message, now);
-        let ttl_ms = options.history_ttl_ms;
-        self.keys.record(channel, key, (operation, publication.position()), ttl_ms, now);
-        (previous, publication)
     }
 
     /// Marks as committed the publications that a requester has delivered on its channels of interest. Removed
@@ -272,13 +245,29 @@ impl SlotData {
     /// Marks everything in the streams, the records and the values as committed.
     pub fn commit_all(&mut self, owned_in: Epoch) {
         self.users.for_each_mut(UserRecord::commit_all);
-        self.values.existing_mut().into_iter().for_each(|table| table.commit_all(owned_in));
+        if let Some(table) = self.values.existing_mut() {
+            table.commit_all(owned_in);
+        }
         self.streams.for_each_mut(|stream| stream.commit(u64::MAX));
         self.drop_all_removed(true);
     }
 
+    /// Commits the values up to a stamp.
+    pub fn commit_values(&mut self, stamp: Stamp) {
+        if let Some(table) = self.values.existing_mut() {
+            table.commit(stamp);
+        }
+    }
+
+    /// Records that there is still interest in a stream.
+    pub fn touch_stream(&mut self, channel: &Channel, now: Millis) {
+        if let Some(mut stream) = self.streams.get_mut(channel) {
+            stream.touch(now);
+        }
+    }
+
     /// Removes an empty stream, unless it has advanced past `position` in the meantime.
-    pub fn remove_stream(&mut self, channel: &Channel, position: Position) {
+    fn remove_stream(&mut self, channel: &Channel, position: Position) {
         let is_unchanged = |stream: &Stream| stream.position() == position && stream.is_empty();
         if self.stream(channel).is_some_and(is_unchanged) {
             self.invalidate_digest();

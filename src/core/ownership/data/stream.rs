@@ -10,7 +10,6 @@ mod read;
 mod removal;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 
 use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
 pub use entry::Entry;
@@ -18,12 +17,13 @@ use forks::Forks;
 pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX};
 pub use merge::MergeOutcome;
 use orbweb_protocol::channel::ChannelOptions;
-use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
-use orbweb_protocol::message::{Message, OperationId, Publication};
+use orbweb_protocol::ids::{Position, StreamEpoch};
+use orbweb_protocol::message::OperationId;
 pub use orbweb_protocol::message::{READ_BYTES_MAX, READ_LEN_MAX};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::EpochStart;
 use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
+use orbweb_protocol::user::Stamp;
 pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, Resume};
 
 /// Maximum number of epochs in an epoch history. Each owner change adds one, so a position can resume across this many
@@ -174,32 +174,25 @@ impl Stream {
         self.epoch_history[self.epoch_history.len() - 1].epoch
     }
 
-    /// Appends a publication under the owner's `epoch`. `index` is the index of this change in the slot, and is used if
-    /// a new stream epoch starts here. Returns the previous position and the publication.
-    pub fn append(
-        &mut self,
-        epoch: Epoch,
-        index: u64,
-        options: ChannelOptions,
-        operation: OperationId,
-        message: Arc<Message>,
-        now: Millis,
-    ) -> (Position, Publication) {
-        let previous = self.position();
-        let starts_epoch = previous.epoch.epoch != epoch || self.needs_new_epoch;
-        if starts_epoch && !is_disabled(Rule::NewEpoch) {
-            self.add_epoch(EpochStart {
-                epoch: StreamEpoch { epoch, index },
-                first: self.last_offset + 1,
-            });
-        }
-        self.set_options(options);
+    /// The position of the publication that an owner appends next, in the change with this stamp. It starts a new epoch
+    /// if the stream's epoch isn't this owner's to continue.
+    pub fn next_position(&self, Stamp { epoch, index }: Stamp) -> Position {
+        let continues = self.epoch().epoch == epoch && !self.needs_new_epoch;
+        let epoch = match continues || is_disabled(Rule::NewEpoch) {
+            true => self.epoch(),
+            false => StreamEpoch { epoch, index },
+        };
+        Position { epoch, offset: self.last_offset + 1 }
+    }
+
+    /// The position before the first publication of a stream that the change with this stamp creates.
+    pub fn start(Stamp { epoch, index }: Stamp) -> Position {
+        Position { epoch: initial_epoch(StreamEpoch { epoch, index }), offset: 0 }
+    }
+
+    /// Lets the next publication continue the current epoch, because this node has chosen the last position.
+    pub fn continue_epoch(&mut self) {
         self.needs_new_epoch = false;
-        self.last_offset += 1;
-        let publication = Publication { epoch: self.epoch(), offset: self.last_offset, message };
-        let expires_at = now + options.history_ttl_ms;
-        self.push(Entry { publication: publication.clone(), operation, expires_at }, now);
-        (previous, publication)
     }
 
     /// Makes the next publication start a new epoch, because it was sent before others that are already on the branch.
@@ -240,12 +233,7 @@ impl Stream {
 
     /// Appends an entry that already has a position, if the position before it is the last one of the branch. Otherwise
     /// returns the entry.
-    pub fn append_replicated(
-        &mut self,
-        previous: Position,
-        entry: Entry,
-        now: Millis,
-    ) -> Result<(), Entry> {
+    pub fn append(&mut self, previous: Position, entry: Entry, now: Millis) -> Result<(), Entry> {
         if previous != self.position() {
             return Err(entry);
         }

@@ -159,7 +159,7 @@ impl RecoveredState {
                 if slot.follower.0 != epoch {
                     slot.follower = (epoch, FollowerState::new(after));
                 }
-                slot.follower.1.replay(&mut slot.data, (after, &changes), committed, now);
+                slot.follower.1.replay(&mut slot.data, after, &changes, committed, now);
             }
             Record::MergedSnapshot { snapshot, from_owner } => {
                 let slot = self.slot(snapshot.slot);

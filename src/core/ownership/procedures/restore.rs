@@ -1,7 +1,7 @@
 //! Restores this node's data from its disk. The node is then a new incarnation: it has no role, and its data is an
 //! ordinary replica. Claims merge the data of all nodes.
 use super::disk::DiskState;
-use crate::data::slot_data::SnapshotAssembler;
+use crate::data::slot_data::{SlotData, SnapshotAssembler};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -22,7 +22,7 @@ impl DiskState<'_> {
     pub fn restore(&mut self, slot: Slot, stored: StoredSlot, now: Millis) {
         let Some(state) = self.slots.get_mut(slot) else { return };
         let (mut assembler, mut highest) = (SnapshotAssembler::default(), stored.promised);
-        let data = state.data_or_insert(&mut self.node.slots_with_data);
+        let mut data = SlotData::default();
         for mut snapshot in stored.parts.into_iter().filter_map(|part| assembler.push(part)) {
             let streams = snapshot.streams.iter().map(|stream| &stream.channel);
             let channels: Vec<Channel> =
@@ -42,10 +42,8 @@ impl DiskState<'_> {
             highest = highest.max(data.max_epoch_of(&channels).unwrap_or(Epoch::NONE));
         }
         data.expire(now, false);
-        if data.is_empty() {
-            state.drop_data(self.node);
-        } else {
-            self.node.memory.usage.record_resize(data, Default::default());
+        if !data.is_empty() {
+            state.restore_data(data, self.node);
         }
         // The next epoch must be above all earlier ones. Otherwise a client could mistake a later publication for an
         // earlier one.

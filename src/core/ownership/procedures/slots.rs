@@ -330,7 +330,9 @@ mod tests {
         let mut visited = Vec::new();
         for _ in 0..4 {
             for slot in with_data {
-                slots.states[slot.index()].data_or_insert(&mut node.slots_with_data);
+                if slots.data(slot).is_none() {
+                    slots.states[slot.index()].restore_data(SlotData::default(), &mut node);
+                }
             }
             slots.expire_some(&mut node.context(Millis(1), &mut out));
             visited

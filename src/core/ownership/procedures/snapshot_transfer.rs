@@ -123,12 +123,8 @@ impl Ownership {
                 continue;
             }
             let Some(state) = self.slots.get_mut(slot) else { continue };
-            if let Some(data) = state.data_mut()
-                && data.digest() == digest
-                && committed
-            {
-                data.commit_all(epoch);
-                self.node.journal.commit_all(slot);
+            if committed && state.digest() == Some(digest) {
+                state.commit_all(epoch, &mut self.node);
                 self.pending_snapshots.cancel(slot);
                 completed.push(FollowAck { slot, term, number: snapshot_id });
             } else if self.node.journal.unsynced.has_snapshot(FollowAck {

@@ -4,16 +4,15 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use crate::data::slot_data::{Committed, CommittedPublication, SlotData};
+use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
 use crate::slot::node_state::SlotContext;
-use crate::slot::output::Output;
+use crate::slot::replica::Replica;
 use crate::slot::requests::delivery_frame;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::{Incarnation, Position, Slot};
+use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::Stamp;
 
 /// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
 /// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
@@ -70,8 +69,8 @@ impl FollowerState {
         }
     }
 
-    /// Records that the next change is stored.
-    fn append(&mut self, change: &Arc<Change>) {
+    /// Records that the next change is stored, and returns its index.
+    pub(super) fn append(&mut self, change: &Arc<Change>) -> u64 {
         self.index += 1;
         if matches!(**change, Change::Publish { .. } | Change::User { .. } | Change::Values { .. })
         {
@@ -80,42 +79,35 @@ impl FollowerState {
             }
             self.pending.push_back((self.index, change.clone()));
         }
+        self.index
     }
 
     /// Replays changes from the disk, starting after the index `after`.
     pub(crate) fn replay(
         &mut self,
         data: &mut SlotData,
-        (after, changes): (u64, &[Arc<Change>]),
+        after: u64,
+        changes: &[Arc<Change>],
         committed: u64,
         now: Millis,
     ) {
         self.index = after;
         for change in changes {
-            data.apply(change, now);
-            if let Change::User { user, stamped, .. } = &**change {
-                data.record_event(user, stamped, now);
-            }
+            data.apply(change, ChangeSource::Disk, now);
             self.append(change);
         }
-        self.committed = self.committed.max(committed);
-        self.commit(data);
+        self.commit(committed, |index, change| data.commit(index, change));
     }
 
-    /// Marks the committed changes in the data. Publications that aren't attached to their stream yet stay pending.
-    fn commit(&mut self, data: &mut SlotData) {
-        let committed = self.committed;
+    /// Records that the changes up to `index` are committed, and passes them to `commit`. Publications that aren't
+    /// attached to their stream yet stay pending.
+    fn commit(&mut self, index: u64, mut commit: impl FnMut(u64, &Change) -> Committed) {
+        self.committed = self.committed.max(index);
         self.pending.retain(|(index, change)| {
-            *index > committed || matches!(data.commit(*index, change), Committed::Detached)
+            *index > self.committed || matches!(commit(*index, change), Committed::Detached)
         });
         let excess = self.pending.len().saturating_sub(PENDING_MAX);
         self.pending.drain(..excess);
-    }
-
-    /// Records that a snapshot is complete. It includes all changes up to `snapshot_index`.
-    fn finish_snapshot(&mut self, data: Option<&mut SlotData>, snapshot_index: u64) {
-        data.into_iter().for_each(|data| self.commit(data));
-        self.pending.retain(|(index, _)| *index > snapshot_index);
     }
 
     /// Early delivery: delivers new publications to this node's clients without waiting for the owner, if they are
@@ -124,11 +116,13 @@ impl FollowerState {
     /// deliver all of the publications, it delivers none, and the owner delivers them.
     fn deliver_early(
         &mut self,
-        (slot, data): (Slot, &mut SlotData),
+        slot: Slot,
+        replica: &mut Replica,
         commit_on_receipt: bool,
         awaits_position: &impl Fn(Slot, &Channel) -> bool,
-        (me, out): (Incarnation, &mut Output),
+        cx: &mut SlotContext<'_>,
     ) {
+        let (me, out) = (cx.node.me, &mut *cx.out);
         let (committed, index) = (self.committed, self.index);
         let mut new = self.pending.iter().filter(|(index, _)| *index > committed);
         // Only the owner knows what to send for changes of users and values.
@@ -136,7 +130,7 @@ impl FollowerState {
         let before = out.frames.len();
         let mut deliver = |(index, change): &(u64, Arc<Change>)| {
             let (Change::Publish { channel, .. }, Committed::Publication(committed)) =
-                (&**change, data.commit(*index, change))
+                (&**change, replica.commit(*index, change, cx.node))
             else {
                 return false;
             };
@@ -189,21 +183,15 @@ impl SlotState {
         let behind = after > follower.index;
         if !behind {
             let duplicates = (follower.index - after) as usize;
-            self.apply_changes(changes.get(duplicates..).unwrap_or_default(), cx);
+            self.apply_replicated(changes.get(duplicates..).unwrap_or_default(), cx);
         }
         let waits_for_disk = cx.node.journal.unsynced.is_enabled();
         let commit_on_receipt =
             commit_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
-        let Some((follower, data)) = self.follower_mut() else { return };
-        follower.committed = follower.committed.max(committed);
-        if let Some(data) = data {
-            follower.commit(data);
-            follower.deliver_early(
-                (slot, data),
-                commit_on_receipt,
-                awaits_position,
-                (cx.node.me, cx.out),
-            );
+        let Some((follower, replica)) = self.follower_mut() else { return };
+        follower.commit(committed, |index, change| replica.commit(index, change, cx.node));
+        if replica.data().is_some() {
+            follower.deliver_early(slot, replica, commit_on_receipt, awaits_position, cx);
         }
         let FollowerState { mut index, delivered_after, .. } = *follower;
         if waits_for_disk && !changes.is_empty() {
@@ -220,26 +208,6 @@ impl SlotState {
         }
     }
 
-    fn apply_changes(&mut self, new: &[Arc<Change>], cx: &mut SlotContext<'_>) {
-        let (slot, epoch) = (self.id, self.promised());
-        for change in new {
-            let data = self.data_or_insert(&mut cx.node.slots_with_data);
-            let before = data.size();
-            data.apply(change, cx.now);
-            if let Change::User { user, stamped, .. } = &**change
-                && cx.node.webhook_filter.includes_change(user, &stamped.change)
-            {
-                data.record_event(user, stamped, cx.now);
-            }
-            cx.node.memory.usage.record_resize(data, before);
-            if let Some((follower, _)) = self.follower_mut() {
-                follower.append(change);
-                let (index, committed) = (follower.index, follower.committed);
-                cx.node.journal.append_change(slot, Stamp { epoch, index }, committed, change);
-            }
-        }
-    }
-
     /// Records that a snapshot that the owner asked this node to pull is complete. It includes all changes up to
     /// `snapshot_index`. `owner_has_data`: the owner had all of this node's data when it asked.
     pub(crate) fn complete_snapshot(
@@ -248,16 +216,11 @@ impl SlotState {
         owner_has_data: bool,
         cx: &mut SlotContext<'_>,
     ) {
-        if let Some((follower, data)) = self.follower_mut() {
-            follower.finish_snapshot(data, snapshot_index);
+        if let Some((follower, replica)) = self.follower_mut() {
+            follower.commit(0, |index, change| replica.commit(index, change, cx.node));
+            follower.pending.retain(|(index, _)| *index > snapshot_index);
         }
-        if let Some(data) = self.data_mut() {
-            let before = data.detached_count();
-            data.drop_redundant_detached(cx.now);
-            if data.detached_count() != before {
-                cx.node.journal.mark_for_rewrite(self.id);
-            }
-        }
+        self.drop_redundant_detached(cx.now, cx.node);
         if owner_has_data && self.handoff().owner_has_data() {
             self.drop_reappended(cx.node);
         }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::state::ClusterState;
-use crate::data::slot_data::{DataSize, SlotData};
+use crate::data::slot_data::DataSize;
 use crate::slot::node_state::NodeState;
-use crate::slot::owned::{OwnedSlot, OwnerState};
+use crate::slot::owned::OwnerState;
 use crate::slot::values::Growth;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
@@ -79,12 +79,9 @@ impl MemoryUsage {
     }
 
     /// Accounts for slot data whose size has changed.
-    pub(crate) fn record_resize(&mut self, data: &SlotData, before: DataSize) {
-        let after = data.size();
-        self.stored_bytes =
-            (self.stored_bytes + after.total as u64).saturating_sub(before.total as u64);
-        self.breakdown.values =
-            (self.breakdown.values + after.values as u64).saturating_sub(before.values as u64);
+    pub(crate) fn record_resize(&mut self, before: DataSize, after: DataSize) {
+        self.stored_bytes = self.stored_bytes + after.total as u64 - before.total as u64;
+        self.breakdown.values = self.breakdown.values + after.values as u64 - before.values as u64;
     }
 
     /// Recomputes the headroom.
@@ -200,21 +197,6 @@ impl OwnerState {
         }
         let replicas = || node.cluster.replication_targets(node.me, slot);
         node.memory.check_headroom(replicas, refused_at)
-    }
-}
-
-impl OwnedSlot<'_> {
-    /// Modifies the data, and accounts for the change in its size.
-    pub(super) fn update_data<T>(
-        &mut self,
-        node: &mut NodeState,
-        update: impl FnOnce(&mut SlotData) -> T,
-    ) -> T {
-        let data = self.data_or_insert(&mut node.slots_with_data);
-        let before = data.size();
-        let result = update(data);
-        node.memory.usage.record_resize(data, before);
-        result
     }
 }
 

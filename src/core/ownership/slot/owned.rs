@@ -1,12 +1,12 @@
 //! The owner's state for a slot. Everything except the data is part of the role, so it is dropped as soon as the slot
 //! is promised to another node.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::lease::Lease;
 use super::log::{Log, UncommittedChange};
 use super::node_state::NodeState;
 use super::presence::DisconnectedUser;
-use super::state::data_or_insert;
+use super::replica::Replica;
 use super::subscribers::{RequesterNodes, Subscribers};
 use super::values::{IdleWorkers, OwnerValueState, RunningScript};
 use crate::cluster::departures::MissingDataWindow;
@@ -138,21 +138,12 @@ pub(crate) struct OwnedSlot<'a> {
     /// The epoch under which this node owns it.
     pub(crate) epoch: Epoch,
     pub(crate) state: &'a mut OwnerState,
-    pub(super) data: &'a mut Option<Box<SlotData>>,
+    pub(super) replica: &'a mut Replica,
 }
 
 impl OwnedSlot<'_> {
     pub(crate) fn data(&self) -> Option<&SlotData> {
-        self.data.as_deref()
-    }
-
-    pub(crate) fn data_mut(&mut self) -> Option<&mut SlotData> {
-        self.data.as_deref_mut()
-    }
-
-    /// Returns the data. If there is none yet, creates it and adds the slot to `slots_with_data`.
-    pub(crate) fn data_or_insert(&mut self, slots_with_data: &mut BTreeSet<Slot>) -> &mut SlotData {
-        data_or_insert(self.id, self.data, slots_with_data)
+        self.replica.data()
     }
 
     pub(crate) fn log_mut(&mut self) -> Option<&mut Log> {
@@ -161,7 +152,7 @@ impl OwnedSlot<'_> {
 
     /// The replication log, mutably, and the data.
     pub(crate) fn log_and_data(&mut self) -> Option<(&mut Log, &SlotData)> {
-        self.state.log.as_deref_mut().zip(self.data.as_deref())
+        self.state.log.as_deref_mut().zip(self.replica.data())
     }
 
     /// The slot and the term in which this node owns it.

@@ -84,8 +84,7 @@ impl OwnedSlot<'_> {
     ) {
         let UncommittedChange { index, change, waiters } = waiting;
         let Waiters { mut operations, responses, transient, expired_keys, .. } = waiters;
-        let committed =
-            self.data_mut().map_or(Committed::Nothing, |data| data.commit(index, &change));
+        let committed = self.replica.commit(index, &change, cx.node);
         let outcome = match (&*change, committed) {
             (Change::Publish { channel, entry, .. }, committed) => {
                 if let Committed::Publication(CommittedPublication {

@@ -14,7 +14,7 @@ use super::output::Output;
 use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::OwnedValues;
-pub(super) use operations::PublicationOrigin;
+
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::message::{Message, OperationId, Publication};

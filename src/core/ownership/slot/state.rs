@@ -1,12 +1,12 @@
 //! The state of one slot: the highest promise, this node's role, the data, and its handoff state. Promises are made
 //! only here, and never decrease. When a role ends, all of its state is dropped.
-use std::collections::{BTreeSet, HashSet};
 
 use super::follower::FollowerState;
 use super::handoff::{HandoffState, ReportedReplica};
 use super::log::Log;
 use super::node_state::NodeState;
 use super::owned::{OwnedSlot, OwnerState};
+use super::replica::Replica;
 use super::subscribers::Subscribers;
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
@@ -64,7 +64,7 @@ pub(crate) struct SlotState {
     promised: Epoch,
     role: Role,
     /// The data isn't part of the role because it outlives each role: the next owner may be missing some of it.
-    data: Option<Box<SlotData>>,
+    pub(super) replica: Replica,
     handoff: Option<Box<HandoffState>>,
 }
 
@@ -72,7 +72,13 @@ pub(crate) struct SlotState {
 impl SlotState {
     /// Creates an empty slot without a promise.
     pub(crate) fn new(id: Slot) -> Self {
-        Self { id, promised: Epoch::NONE, role: Role::Idle, data: None, handoff: None }
+        Self {
+            id,
+            promised: Epoch::NONE,
+            role: Role::Idle,
+            replica: Replica::default(),
+            handoff: None,
+        }
     }
 
     /// The highest epoch that was promised.
@@ -87,8 +93,8 @@ impl SlotState {
     /// Sets the promise, and returns the previous one. This node's data has not been reported to the new owner yet.
     fn set_promised(&mut self, epoch: Epoch) -> Epoch {
         let before = std::mem::replace(&mut self.promised, epoch);
-        if let Some(handoff) = self.handoff.as_mut().filter(|_| epoch != before) {
-            handoff.reported = None;
+        if epoch != before {
+            self.reset_report();
         }
         before
     }
@@ -152,10 +158,10 @@ impl SlotState {
 impl SlotState {
     /// The owner's handle to the slot. `None` if this node doesn't own it.
     pub(crate) fn owned(&mut self) -> Option<OwnedSlot<'_>> {
-        let Self { id, promised, role: Role::Owner(state), data, .. } = self else {
+        let Self { id, promised, role: Role::Owner(state), replica, .. } = self else {
             return None;
         };
-        Some(OwnedSlot { id: *id, epoch: *promised, state, data })
+        Some(OwnedSlot { id: *id, epoch: *promised, state, replica })
     }
 
     pub(crate) fn owner(&self) -> Option<&OwnerState> {
@@ -200,10 +206,10 @@ impl SlotState {
         }
     }
 
-    /// The follower state, and the data.
-    pub(crate) fn follower_mut(&mut self) -> Option<(&mut FollowerState, Option<&mut SlotData>)> {
+    /// The follower state, and the replica.
+    pub(super) fn follower_mut(&mut self) -> Option<(&mut FollowerState, &mut Replica)> {
         match &mut self.role {
-            Role::Follower(follower) => Some((follower, self.data.as_deref_mut())),
+            Role::Follower(follower) => Some((follower, &mut self.replica)),
             _ => None,
         }
     }
@@ -212,25 +218,7 @@ impl SlotState {
 // The data and its handoff state.
 impl SlotState {
     pub(crate) fn data(&self) -> Option<&SlotData> {
-        self.data.as_deref()
-    }
-
-    pub(crate) fn data_mut(&mut self) -> Option<&mut SlotData> {
-        self.data.as_deref_mut()
-    }
-
-    /// Returns the data. If there is none yet, creates it and adds the slot to `slots_with_data`.
-    pub(crate) fn data_or_insert(&mut self, slots_with_data: &mut BTreeSet<Slot>) -> &mut SlotData {
-        data_or_insert(self.id, &mut self.data, slots_with_data)
-    }
-
-    /// Drops the data, if there is any, and removes the slot from the set of slots with data.
-    pub(crate) fn drop_data(&mut self, node: &mut NodeState) {
-        if node.slots_with_data.remove(&self.id) {
-            node.journal.mark_for_rewrite(self.id);
-            self.data = None;
-            self.handoff.iter_mut().for_each(|handoff| handoff.reported = None);
-        }
+        self.replica.data()
     }
 
     pub(crate) fn has_data(&self) -> bool {
@@ -255,6 +243,13 @@ impl SlotState {
         self.handoff.iter_mut().for_each(|handoff| handoff.replicated_digest = None);
     }
 
+    /// Forgets that the data was reported to the owner.
+    pub(super) fn reset_report(&mut self) {
+        if let Some(handoff) = &mut self.handoff {
+            handoff.reported = None;
+        }
+    }
+
     /// Records that data has arrived from a node. `had_data`: the slot had data before.
     pub(crate) fn record_source(
         &mut self,
@@ -272,38 +267,6 @@ impl SlotState {
             handoff.reported = Some(ReportedReplica { digest: 0, owner_has_data: true });
         }
     }
-
-    /// Drops detached publications from before the current epoch. Call this only if the epoch's owner has all data that
-    /// was here, and this node has all of the owner's data. The owner has then appended those publications again, and
-    /// may have evicted them since. Detached publications from the owner's replication log are kept, because they count
-    /// as stored.
-    pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
-        let Self { promised, role, data, .. } = self;
-        let Some(data) = data.as_mut().filter(|data| data.detached_count() > 0) else { return };
-        let in_owner_log = match role {
-            Role::Follower(follower) => follower.pending_publications(),
-            _ => HashSet::new(),
-        };
-        let before = data.detached_count();
-        data.drop_detached(|channel, position| {
-            position.epoch.epoch < *promised && !in_owner_log.contains(&(channel, position))
-        });
-        if data.detached_count() != before {
-            node.journal.mark_for_rewrite(self.id);
-        }
-    }
-}
-
-/// Returns the data of a slot. If there is none yet, creates it and adds the slot to `slots_with_data`.
-pub(super) fn data_or_insert<'a>(
-    slot: Slot,
-    data: &'a mut Option<Box<SlotData>>,
-    slots_with_data: &mut BTreeSet<Slot>,
-) -> &'a mut SlotData {
-    data.get_or_insert_with(|| {
-        slots_with_data.insert(slot);
-        Box::default()
-    })
 }
 
 #[cfg(test)]

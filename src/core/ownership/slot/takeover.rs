@@ -1,9 +1,8 @@
 //! Initializes a slot that was just won. The owner starts with this node's data and with the interest that requesters
 //! have reported, and appends detached publications again. Nodes that were missing may report their interest later.
-use super::log::Log;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
-use super::requests::PublicationOrigin;
+
 use super::state::RequesterInterest;
 use super::subscribers::Subscribers;
 use orbweb_protocol::ids::Incarnation;
@@ -17,14 +16,14 @@ impl OwnedSlot<'_> {
         interest: Vec<RequesterInterest>,
         cx: &mut SlotContext<'_>,
     ) {
-        if let Some(data) = self.data_mut() {
-            interest.iter().for_each(|(_, channels)| data.commit_delivered(channels));
+        for (_, channels) in &interest {
+            self.commit_delivered(channels, cx.node);
         }
         if self.data().is_some_and(|data| !data.is_empty()) {
             self.open_log(false, cx.now, cx.node);
             self.relog_uncommitted(cx);
             self.reappend_detached(cx);
-            self.log_mut().into_iter().for_each(Log::mark_inherited);
+            self.log_or_open(cx).mark_inherited();
             self.schedule_events(cx.node);
         }
         let mut subscribers = Subscribers::default();
@@ -47,29 +46,11 @@ impl OwnedSlot<'_> {
         channels: Vec<ChannelInterest>,
         cx: &mut SlotContext<'_>,
     ) {
-        self.data_mut().into_iter().for_each(|data| data.commit_delivered(&channels));
+        self.commit_delivered(&channels, cx.node);
         self.catch_up(requester, &channels, cx);
         let subscribers = self.state.subscribers_mut(self.id, cx.node);
         channels.into_iter().for_each(|it| add_interest(subscribers, requester, it));
         self.presence().sync_all(cx);
-    }
-
-    /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
-    pub(super) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
-        let data = self.data_mut().filter(|data| data.detached_count() > 0);
-        let Some(detached) = data.map(|data| data.take_detached(cx.now)) else { return };
-        cx.node.journal.mark_for_rewrite(self.id);
-        for (channel, options, entry) in detached {
-            if entry.expires_at > cx.now {
-                cx.node.counters.publications_reappended += 1;
-                let message = entry.publication.message;
-                let key = self
-                    .data()
-                    .and_then(|data| data.idempotency_keys().find(entry.operation).cloned());
-                let origin = PublicationOrigin { operation: entry.operation, key, is_new: false };
-                self.append(&channel, options, origin, message, cx);
-            }
-        }
     }
 }
 

@@ -37,7 +37,7 @@ impl OwnedSlot<'_> {
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
         }
-        self.apply_user_change(Some(id), (user, ttl_ms), change, cx).operations.push(id);
+        self.propose_user_change(Some(id), (user, ttl_ms), change, cx).operations.push(id);
         None
     }
 
@@ -50,13 +50,13 @@ impl OwnedSlot<'_> {
     ) -> bool {
         let can_append = self.state.can_append(cx.node);
         if can_append {
-            self.apply_user_change(None, (user.clone(), 0), change, cx);
+            self.propose_user_change(None, (user.clone(), 0), change, cx);
         }
         can_append
     }
 
-    /// Applies and logs a change with a new stamp.
-    fn apply_user_change(
+    /// Proposes a change with a new stamp.
+    fn propose_user_change(
         &mut self,
         operation: Option<OperationId>,
         (user, ttl_ms): (Channel, u64),
@@ -66,21 +66,7 @@ impl OwnedSlot<'_> {
         let range = change.is_tracked().then(|| self.next_range());
         let stamped = StampedChange { stamp: self.next_stamp(), change };
         let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);
-        let (new, now) = (stamped.clone(), cx.now);
-        let creates_event = cx.node.webhook_filter.includes_change(&user, &new.change);
-        self.update_data(cx.node, |data| {
-            if creates_event {
-                data.record_event(&user, &new, now);
-            }
-            data.record_range(range, now);
-            data.update_user(&user, ttl_ms, operation, new, now);
-        });
-        if creates_event {
-            self.schedule_events(cx.node);
-        }
-
-        let change = Change::User { user, ttl_ms, operation, stamped, range };
-        self.append_to_log(change, cx)
+        self.propose(Change::User { user, ttl_ms, operation, stamped, range }, cx)
     }
 
     /// The outcome of an operation that was applied before. A record stores no operations, so the outcome follows from

@@ -1,12 +1,16 @@
 //! Regression tests for bugs that the simulations found, each reduced to the frames that reproduce it.
 use super::*;
 use orbweb_ownership::slot_data::SlotData;
+use orbweb_ownership::slot_data::{ChangeSource, NewPublication};
+use orbweb_protocol::backend::EventFilter;
+use orbweb_protocol::ids::StreamEpoch;
 use orbweb_protocol::ids::{Epoch, StreamEpoch};
 use orbweb_protocol::message::{OperationId, Publication};
 use orbweb_protocol::peer::{
     ChannelInterest, DetachedPublication, DetachedSnapshot, EntrySnapshot, InterestSpan,
     LastPosition, SlotComparison, SlotDigest, SlotInterest,
 };
+use orbweb_protocol::user::Stamp;
 
 #[test]
 fn an_owner_responds_to_a_requester_that_has_made_no_promise() {
@@ -108,16 +112,10 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
     let at = |offset| Position { offset, ..last_position };
     for number in 2..=4 {
         let operation = OperationId { requester: third, number };
-        let stream_epoch = (last_position.epoch.epoch, last_position.epoch.index);
-        theirs.append(
-            &alice(),
-            OPTIONS,
-            stream_epoch,
-            operation,
-            Arc::default(),
-            None,
-            Millis(mesh.now),
-        );
+        let StreamEpoch { epoch, index } = last_position.epoch;
+        let new = NewPublication::new(alice(), OPTIONS, operation, Arc::default());
+        let change = theirs.next_publication(new, Stamp { epoch, index });
+        theirs.apply(&change, ChangeSource::Proposal(&EventFilter::default()), Millis(mesh.now));
     }
     let known_positions = [LastPosition { channel: alice(), position: at(3) }];
     let mut snapshots = theirs.snapshot_parts(slot, &known_positions, Millis(mesh.now));

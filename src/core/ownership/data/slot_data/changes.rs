@@ -1,16 +1,62 @@
 //! Applies and commits the changes of a slot's replication log: on the owner, on its followers, and in a replay of the
 //! disk.
+use orbweb_protocol::backend::EventFilter;
+use std::sync::Arc;
+
 use super::SlotData;
 use super::detached::{Appended, DetachedEntry};
-use crate::data::stream::Entry;
+use crate::data::stream::{Entry, Stream};
 use crate::data::user::UserNotification;
-use orbweb_protocol::channel::Channel;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::{OperationId, Publication};
+use orbweb_protocol::message::{Message, OperationId, Publication};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::Change;
+use orbweb_protocol::peer::{Change, EntrySnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+
+/// Where a change comes from. A filter selects the webhook events that a change of a user's record creates.
+#[derive(Clone, Copy, Debug)]
+pub enum ChangeSource<'a> {
+    /// This node owns the slot, and has just made the change.
+    Proposal(&'a EventFilter),
+    /// Another node owns the slot, and has sent the change.
+    Owner(&'a EventFilter),
+    /// The disk. All events are created, because the filter isn't known yet.
+    Disk,
+}
+
+/// A publication that has no position yet.
+#[derive(Clone, Debug)]
+pub struct NewPublication {
+    /// The channel whose stream it continues or creates.
+    pub channel: Channel,
+    /// The channel's configuration, which the stream adopts.
+    pub options: ChannelOptions,
+    /// The operation that first published it.
+    pub operation: OperationId,
+    /// The payload with its metadata.
+    pub message: Arc<Message>,
+    /// Its idempotency key, if it has one.
+    pub key: Option<Arc<str>>,
+    /// How long it is retained: the history's TTL, or less if it comes from a backup.
+    pub ttl_ms: u64,
+    /// Whether it creates a webhook event.
+    pub creates_event: bool,
+}
+
+impl NewPublication {
+    /// A publication with the history's TTL, and without an idempotency key or a webhook event.
+    pub fn new(
+        channel: Channel,
+        options: ChannelOptions,
+        operation: OperationId,
+        message: Arc<Message>,
+    ) -> Self {
+        let (key, ttl_ms) = (None, options.history_ttl_ms);
+        Self { channel, options, operation, message, key, ttl_ms, creates_event: false }
+    }
+}
 
 /// The result of a commit.
 #[derive(Clone, PartialEq, Debug)]
@@ -37,13 +83,33 @@ pub struct CommittedPublication {
 }
 
 impl SlotData {
-    /// Applies a change that the slot's owner made.
-    pub fn apply(&mut self, change: &Change, now: Millis) {
+    /// Returns the change with this stamp that appends a publication.
+    pub fn next_publication(&self, new: NewPublication, stamp: Stamp) -> Change {
+        let NewPublication { channel, options, operation, message, key, ttl_ms, .. } = new;
+        let (previous, Position { epoch, offset }) = match self.stream(&channel) {
+            Some(stream) => (stream.position(), stream.next_position(stamp)),
+            None => (Stream::start(stamp), Position { offset: 1, ..Stream::start(stamp) }),
+        };
+        let previous = Some(previous).filter(|previous| previous.epoch != epoch);
+        let entry = EntrySnapshot {
+            publication: Publication { epoch, offset, message },
+            operation,
+            ttl_ms,
+        };
+        let event = new.creates_event.then(|| Box::new(stamp));
+        Change::Publish { channel, options, previous, entry, key, event }
+    }
+
+    /// Applies a change of the replication log.
+    pub fn apply(&mut self, change: &Change, source: ChangeSource<'_>, now: Millis) {
         self.invalidate_digest();
+        // The owner keeps removed publications until they are committed, because their senders wait for the result.
+        let is_proposal = matches!(source, ChangeSource::Proposal(_));
         match change {
             Change::Publish { channel, options, previous, entry, key, event } => {
-                if let Some(stamp) =
-                    event.as_deref().filter(|_| !is_disabled(Rule::FollowersKeepEvents))
+                if let Some(stamp) = event
+                    .as_deref()
+                    .filter(|_| is_proposal || !is_disabled(Rule::FollowersKeepEvents))
                 {
                     self.record_publication_event(channel, *stamp, &entry.publication, now);
                 }
@@ -58,15 +124,23 @@ impl SlotData {
                 self.applied.record(operation);
                 let position = entry.publication.position();
                 let ttl_ms = options.history_ttl_ms;
-                self.keys.record(channel, key.clone(), (operation, position), ttl_ms, now);
+                self.keys.record(channel, key.clone(), operation, position, ttl_ms, now);
                 let entry = match self.streams.get_mut(channel) {
                     Some(mut stream) => {
                         stream.set_options(*options);
-                        stream.append_replicated(previous, entry, now).err()
+                        let rejected = stream.append(previous, entry, now).err();
+                        if is_proposal {
+                            stream.continue_epoch();
+                        }
+                        rejected
                     }
                     None => Some(entry),
                 };
                 if let Some(entry) = entry {
+                    debug_assert!(
+                        !is_proposal,
+                        "{channel} doesn't end at {previous:?} on its owner"
+                    );
                     self.add_detached(
                         channel,
                         DetachedEntry { options: *options, previous, entry },
@@ -74,20 +148,29 @@ impl SlotData {
                     );
                 }
                 self.reattach(channel, Appended::Only(operation), now);
-                self.drop_removed(channel, false);
+                self.drop_removed(channel, is_proposal);
             }
             Change::CreateStream { channel, options, epoch } => {
                 self.create_stream(channel, *options, *epoch, now);
             }
             Change::DeleteStream { channel, position } => self.remove_stream(channel, *position),
             Change::User { user, ttl_ms, operation, stamped, range } => {
+                let creates_event = match source {
+                    ChangeSource::Proposal(filter) | ChangeSource::Owner(filter) => {
+                        filter.includes_change(user, &stamped.change)
+                    }
+                    ChangeSource::Disk => true,
+                };
+                if creates_event {
+                    self.record_event(user, stamped, now);
+                }
                 self.record_range(*range, now);
                 self.update_user(user, *ttl_ms, *operation, stamped.clone(), now);
             }
             Change::PurgeUserTombstones { user, up_to } => self.purge_user_tombstones(user, *up_to),
             Change::Remove { channel, removal, operation } => {
                 self.remove(channel, removal, *operation, now);
-                self.drop_removed(channel, false);
+                self.drop_removed(channel, is_proposal);
             }
             Change::EventsDelivered { watermarks, .. } => self.acknowledge_events(watermarks),
             Change::IdempotencyKey { channel, key, operation, range } => {
@@ -125,9 +208,7 @@ impl SlotData {
                 notification.map_or(Committed::Nothing, Committed::Record)
             }
             Change::Values { change, .. } => {
-                if let Some(table) = self.values.existing_mut() {
-                    table.commit(Stamp { epoch: change.epoch, index });
-                }
+                self.commit_values(Stamp { epoch: change.epoch, index });
                 Committed::Nothing
             }
             _ => Committed::Nothing,

@@ -94,7 +94,7 @@ impl SlotData {
                 let DetachedEntry { previous, entry, .. } = queue.remove(index);
                 attached.insert(entry.operation);
                 // This can't fail: the predecessor was just checked.
-                let _attached = stream.append_replicated(previous, entry, now);
+                let _attached = stream.append(previous, entry, now);
             }
             match appended {
                 Appended::Only(operation) => {

@@ -200,7 +200,7 @@ impl EventQueue {
 
 impl SlotData {
     /// Queues the event for a record change.
-    pub fn record_event(
+    pub(super) fn record_event(
         &mut self,
         subject: &Channel,
         StampedChange { stamp, change }: &StampedChange,
@@ -220,7 +220,7 @@ impl SlotData {
     }
 
     /// Queues the event for a publication.
-    pub fn record_publication_event(
+    pub(super) fn record_publication_event(
         &mut self,
         channel: &Channel,
         stamp: Stamp,
@@ -235,7 +235,7 @@ impl SlotData {
     }
 
     /// Records that the backend has acknowledged events.
-    pub fn acknowledge_events(&mut self, progress: &[EventWatermark]) {
+    pub(super) fn acknowledge_events(&mut self, progress: &[EventWatermark]) {
         self.invalidate_digest();
         self.events.advance(progress);
     }

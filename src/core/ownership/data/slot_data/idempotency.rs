@@ -96,7 +96,8 @@ impl LazyBox<IdempotencyKeys> {
         &mut self,
         channel: &Channel,
         key: Option<Arc<str>>,
-        (operation, position): (OperationId, Position),
+        operation: OperationId,
+        position: Position,
         ttl_ms: u64,
         now: Millis,
     ) {
@@ -337,7 +338,7 @@ impl SlotData {
     }
 
     /// Records the idempotency key of a publication that was delivered but isn't stored.
-    pub fn record_key_only(
+    pub(super) fn record_key_only(
         &mut self,
         channel: &Channel,
         key: Arc<str>,
@@ -346,7 +347,7 @@ impl SlotData {
     ) {
         self.invalidate_digest();
         self.applied.record(operation);
-        self.keys.record(channel, Some(key), (operation, NOT_STORED), 0, now);
+        self.keys.record(channel, Some(key), operation, NOT_STORED, 0, now);
     }
 
     /// All idempotency keys.

@@ -23,7 +23,7 @@ impl SlotData {
     }
 
     /// Applies a change to a record, which is then retained for at least `ttl_ms`.
-    pub fn update_user(
+    pub(super) fn update_user(
         &mut self,
         user: &Channel,
         ttl_ms: u64,
@@ -40,7 +40,7 @@ impl SlotData {
     }
 
     /// Records that this replica has applied the changes in a change range.
-    pub fn record_range(&mut self, range: Option<ChangeRange>, now: Millis) {
+    pub(super) fn record_range(&mut self, range: Option<ChangeRange>, now: Millis) {
         if let Some(range) = range {
             self.invalidate_digest();
             self.ranges.add(range, now);
@@ -105,7 +105,7 @@ impl SlotData {
     }
 
     /// Purges a record's tombstones up to a stamp, and removes the record if it is then empty.
-    pub fn purge_user_tombstones(&mut self, user: &Channel, up_to: Stamp) {
+    pub(super) fn purge_user_tombstones(&mut self, user: &Channel, up_to: Stamp) {
         let Some(mut record) = self.users.get_mut(user) else { return };
         record.purge_tombstones(up_to);
         let is_empty = record.is_empty();

@@ -100,7 +100,7 @@ impl Removals {
 }
 
 impl SlotData {
-    /// All publications currently in a channel's history, for [`SlotData::remove`]. Some may be uncommitted here even
+    /// All publications currently in a channel's history, for `Change::Remove`. Some may be uncommitted here even
     /// though a follower has already acknowledged them to their sender. `ttl_ms` is the history's TTL.
     pub fn removable(&self, channel: &Channel, ttl_ms: u64) -> Removal {
         let Some(stream) = self.stream(channel) else { return Removal::default() };
@@ -109,7 +109,7 @@ impl SlotData {
     }
 
     /// Removes publications on behalf of an operation.
-    pub fn remove(
+    pub(super) fn remove(
         &mut self,
         channel: &Channel,
         removal: &Removal,

@@ -158,7 +158,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use crate::data::slot_data::SlotData;
+    use crate::data::slot_data::{NewPublication, SlotData};
     use orbweb_protocol::channel::{Channel, ChannelOptions};
     use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
     use orbweb_protocol::message::{Message, OperationId};
@@ -223,8 +223,17 @@ mod tests {
                     let data = vec![b'x'; *bytes].into();
                     let message = Arc::new(Message { data, ..Message::default() });
                     let key = has_key.then(|| format!("key-{}", bytes % 7).into());
-                    let (channel, stamp) = (numbered_channel("c", *channel), (epoch, number));
-                    slot_data.append(&channel, OPTIONS, stamp, operation, message, key, now);
+                    let new = NewPublication::new(
+                        numbered_channel("c", *channel),
+                        OPTIONS,
+                        operation,
+                        message,
+                    );
+                    slot_data.append(
+                        NewPublication { key, ..new },
+                        Stamp { epoch, index: number },
+                        now,
+                    );
                 }
                 Step::Commit => slot_data.commit_all(Epoch::NONE),
                 Step::Wait { ms, is_owner } => {

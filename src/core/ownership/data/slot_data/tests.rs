@@ -5,8 +5,11 @@ use bytes::Bytes;
 
 use super::idempotency::KEYS_AFTER_MERGE_MAX;
 use super::{
-    DETACHED_LIMIT_MIN, IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS, SlotData, SnapshotAssembler,
+    ChangeSource, DETACHED_LIMIT_MIN, IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS, NewPublication,
+    SlotData, SnapshotAssembler,
 };
+use crate::data::stream::Stream;
+use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
 use orbweb_protocol::message::{Message, OperationId, Publication};
@@ -14,6 +17,7 @@ use orbweb_protocol::peer::{
     Change, DetachedPublication, DetachedSnapshot, EntrySnapshot, KeySnapshot, SlotSnapshot,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 use orbweb_protocol::version::version_key;
 
 const NOW: Millis = Millis(5);
@@ -25,6 +29,21 @@ const OPTIONS: ChannelOptions = ChannelOptions {
 };
 
 impl SlotData {
+    /// Appends a publication as an owner does. Returns the previous position, and the new one.
+    pub(super) fn append(
+        &mut self,
+        new: NewPublication,
+        stamp: Stamp,
+        now: Millis,
+    ) -> (Position, Position) {
+        let channel = new.channel.clone();
+        let last =
+            |data: &Self| data.stream(&channel).map_or(Stream::start(stamp), Stream::position);
+        let (previous, change) = (last(self), self.next_publication(new, stamp));
+        self.apply(&change, ChangeSource::Proposal(&EventFilter::default()), now);
+        (previous, last(self))
+    }
+
     /// Merges a snapshot that doesn't come from the slot's owner.
     fn merge(&mut self, snapshot: SlotSnapshot, now: Millis) -> bool {
         self.merge_from(snapshot, false, now)
@@ -38,8 +57,12 @@ fn with_publications(publications: u64, bytes: usize) -> SlotData {
         let epoch = Epoch { term: 1 + number / 700, owner: Incarnation(1) };
         let operation = OperationId { requester: Incarnation(2), number };
         let message = Message { data: Bytes::from(vec![b'x'; bytes]), ..Message::default() };
-        let (stamp, message) = ((epoch, number), Arc::new(message));
-        slot_data.append(&channel, OPTIONS, stamp, operation, message, None, NOW);
+        let (stamp, message) = (Stamp { epoch, index: number }, Arc::new(message));
+        slot_data.append(
+            NewPublication::new(channel.clone(), OPTIONS, operation, message),
+            stamp,
+            NOW,
+        );
     }
     slot_data
 }
@@ -66,17 +89,21 @@ fn an_empty_stream_is_superseded_by_that_of_a_later_owner() {
         |term| StreamEpoch { epoch: Epoch { term, owner: Incarnation(1) }, index: 1 };
     for (term, expected) in [(3, 3), (4, 4), (2, 4)] {
         let (options, epoch, channel) = (OPTIONS, stream_epoch(term), channel.clone());
-        slot_data.apply(&Change::CreateStream { channel, options, epoch }, NOW);
+        slot_data.apply(&Change::CreateStream { channel, options, epoch }, ChangeSource::Disk, NOW);
         assert_eq!(
             slot_data.last_positions()[0].position,
             Position { epoch: stream_epoch(expected), offset: 0 }
         );
     }
     let operation = OperationId { requester: Incarnation(2), number: 1 };
-    let stamp = (stream_epoch(4).epoch, 2);
-    slot_data.append(&channel, OPTIONS, stamp, operation, Arc::default(), None, NOW);
+    let stamp = Stamp { epoch: stream_epoch(4).epoch, index: 2 };
+    slot_data.append(
+        NewPublication::new(channel.clone(), OPTIONS, operation, Arc::default()),
+        stamp,
+        NOW,
+    );
     let (options, epoch) = (OPTIONS, stream_epoch(5));
-    slot_data.apply(&Change::CreateStream { channel, options, epoch }, NOW);
+    slot_data.apply(&Change::CreateStream { channel, options, epoch }, ChangeSource::Disk, NOW);
     assert_eq!(
         slot_data.last_positions()[0].position,
         Position { epoch: stream_epoch(4), offset: 1 }
@@ -100,8 +127,12 @@ fn long_diverged_branches_converge_on_both_replicas() {
         let epoch = Epoch { term: 2, owner: Incarnation(9) };
         let operation = OperationId { requester: Incarnation(3), number };
         let message = Message { data: Bytes::from(vec![b'y'; 1_000]), ..Message::default() };
-        let (stamp, message) = ((epoch, number), Arc::new(message));
-        theirs.append(&channel, OPTIONS, stamp, operation, message, None, NOW);
+        let (stamp, message) = (Stamp { epoch, index: number }, Arc::new(message));
+        theirs.append(
+            NewPublication::new(channel.clone(), OPTIONS, operation, message),
+            stamp,
+            NOW,
+        );
     }
     let merged = |mut one: SlotData, other: &SlotData| {
         let mut assembler = SnapshotAssembler::default();
@@ -144,9 +175,16 @@ fn a_replica_that_lags_sends_no_publications() {
 fn append_idempotent(slot_data: &mut SlotData, number: u64, now: Millis) -> OperationId {
     let channel = Channel::parse("keyed").expect("a name");
     let operation = OperationId { requester: Incarnation(2), number };
-    let stamp = (Epoch { term: 1, owner: Incarnation(1) }, number);
+    let stamp = Stamp { epoch: Epoch { term: 1, owner: Incarnation(1) }, index: number };
     let message = Arc::new(Message::default());
-    slot_data.append(&channel, OPTIONS, stamp, operation, message, Some("order-7".into()), now);
+    slot_data.append(
+        NewPublication {
+            key: Some("order-7".into()),
+            ..NewPublication::new(channel.clone(), OPTIONS, operation, message)
+        },
+        stamp,
+        now,
+    );
     operation
 }
 
@@ -221,9 +259,13 @@ fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
     let (mut ours, mut theirs) = (SlotData::default(), SlotData::default());
     append_idempotent(&mut ours, 1, NOW);
     let operation = OperationId { requester: Incarnation(3), number: 1 };
-    let stamp = (Epoch { term: 2, owner: Incarnation(7) }, 1);
+    let stamp = Stamp { epoch: Epoch { term: 2, owner: Incarnation(7) }, index: 1 };
     let (message, key) = (Arc::new(Message::default()), Some("order-7".into()));
-    theirs.append(&channel, OPTIONS, stamp, operation, message, key, NOW);
+    theirs.append(
+        NewPublication { key, ..NewPublication::new(channel.clone(), OPTIONS, operation, message) },
+        stamp,
+        NOW,
+    );
     for part in ours.snapshot_parts(Slot(1), &[], NOW) {
         theirs.merge(part, NOW);
     }
@@ -246,11 +288,17 @@ fn with_versions(
     let mut slot_data = SlotData::default();
     for (number, version) in (1..).zip(versions) {
         let operation = OperationId { requester: Incarnation(requester), number };
-        let stamp = (Epoch { term, owner: Incarnation(requester) }, number);
+        let stamp = Stamp { epoch: Epoch { term, owner: Incarnation(requester) }, index: number };
         let (message, key) = (Arc::new(Message::default()), Some(version_key("", version)));
-        let (_, publication) =
-            slot_data.append(&channel, options, stamp, operation, message, key, NOW);
-        slot_data.commit_publication(&channel, publication.position());
+        let (_, position) = slot_data.append(
+            NewPublication {
+                key,
+                ..NewPublication::new(channel.clone(), options, operation, message)
+            },
+            stamp,
+            NOW,
+        );
+        slot_data.commit_publication(&channel, position);
     }
     slot_data
 }
@@ -302,12 +350,20 @@ fn an_evicted_publication_is_not_appended_again() {
     let mut second = None;
     for number in 1..=6 {
         let operation = OperationId { requester: Incarnation(2), number };
-        let stamp = (Epoch { term: 1, owner: Incarnation(1) }, number);
+        let stamp = Stamp { epoch: Epoch { term: 1, owner: Incarnation(1) }, index: number };
         let message = Arc::new(Message::default());
-        let (previous, publication) =
-            slot_data.append(&channel, options, stamp, operation, message, None, NOW);
-        slot_data.commit_publication(&channel, publication.position());
+        let (previous, position) = slot_data.append(
+            NewPublication::new(channel.clone(), options, operation, message),
+            stamp,
+            NOW,
+        );
+        slot_data.commit_publication(&channel, position);
         if number == 2 {
+            let publication = Publication {
+                epoch: position.epoch,
+                offset: position.offset,
+                message: Arc::default(),
+            };
             let entry = EntrySnapshot { publication, operation, ttl_ms: 60_000 };
             second = Some(DetachedPublication { options, previous, entry });
         }
@@ -425,8 +481,11 @@ fn a_reappended_publication_starts_a_new_epoch() {
         NOW,
     );
     assert_eq!(slot_data.take_detached(NOW).len(), 1);
-    let stamp = (current.epoch.epoch, 8);
-    let (previous, publication) =
-        slot_data.append(&channel, OPTIONS, stamp, operation, Arc::default(), None, NOW);
-    assert_eq!((previous, publication.epoch.index), (current, 8));
+    let stamp = Stamp { epoch: current.epoch.epoch, index: 8 };
+    let (previous, position) = slot_data.append(
+        NewPublication::new(channel.clone(), OPTIONS, operation, Arc::default()),
+        stamp,
+        NOW,
+    );
+    assert_eq!((previous, position.epoch.index), (current, 8));
 }

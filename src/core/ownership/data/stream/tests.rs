@@ -1,10 +1,12 @@
 //! Tests of a stream's positions, limits and snapshots.
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::*;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::message::HistoryQuery;
+use orbweb_protocol::ids::{Epoch, Incarnation};
+use orbweb_protocol::message::{HistoryQuery, Message, Publication};
 use orbweb_protocol::peer::StreamSnapshot;
 
 mod diverged;
@@ -12,6 +14,24 @@ mod diverged;
 const NOW: Millis = Millis(1_000);
 
 impl Stream {
+    /// Appends a publication as an owner does.
+    fn publish(
+        &mut self,
+        stamp: Stamp,
+        options: ChannelOptions,
+        operation: OperationId,
+        message: Arc<Message>,
+        now: Millis,
+    ) -> Position {
+        let position @ Position { epoch, offset } = self.next_position(stamp);
+        let publication = Publication { epoch, offset, message };
+        let entry = Entry { publication, operation, expires_at: now + options.history_ttl_ms };
+        self.set_options(options);
+        self.append(self.position(), entry, now).expect("the next entry");
+        self.continue_epoch();
+        position
+    }
+
     /// Merges a snapshot that doesn't come from the slot's owner.
     fn merge(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
         self.merge_from(snapshot, false, now)
@@ -26,6 +46,10 @@ fn epoch(term: u64) -> Epoch {
     Epoch { term, owner: Incarnation(u128::from(term)) }
 }
 
+fn stamp(term: u64, index: u64) -> Stamp {
+    Stamp { epoch: epoch(term), index }
+}
+
 fn operation(number: u64) -> OperationId {
     OperationId { requester: Incarnation(9), number }
 }
@@ -33,8 +57,7 @@ fn operation(number: u64) -> OperationId {
 fn publish(stream: &mut Stream, term: u64, number: u64) -> Position {
     let options = stream.options;
     let message = Arc::new(Message { time_ms: number, ..Message::default() });
-    let position =
-        stream.append(epoch(term), number, options, operation(number), message, NOW).1.position();
+    let position = stream.publish(stamp(term, number), options, operation(number), message, NOW);
     stream.commit(position.offset);
     position
 }
@@ -91,8 +114,8 @@ fn a_response_fits_in_a_frame() {
     for number in 2..=4 {
         let message = Arc::new(Message { data: data.clone(), ..Message::default() });
         let id = operation(number);
-        let appended = stream.append(epoch(1), number, options(10), id, message, NOW);
-        stream.commit(appended.1.offset);
+        let appended = stream.publish(stamp(1, number), options(10), id, message, NOW);
+        stream.commit(appended.offset);
     }
     let read =
         |since| stream.read(HistoryQuery { limit: 10, since, reverse: false, bytes: u32::MAX });
@@ -178,7 +201,7 @@ fn an_uncommitted_publication_outlives_its_ttl() {
     let mut stream = stream(10, 1..=2);
     publish(&mut stream, 1, 3);
     let message = Arc::new(Message::default());
-    stream.append(epoch(1), 4, options(10), operation(4), message, NOW);
+    stream.publish(stamp(1, 4), options(10), operation(4), message, NOW);
     let remaining = |mut stream: Stream, after_ms, is_owner| {
         stream.expire(NOW + after_ms, is_owner);
         stream.entries().map(|entry| entry.publication.offset).collect::<Vec<_>>()
@@ -272,7 +295,7 @@ fn uncommitted_publications_are_retained_but_not_visible() {
     let saved = stream.committed();
     let message = Arc::new(Message::default());
     for number in 3..=5 {
-        stream.append(epoch(2), number, options(2), operation(number), message.clone(), NOW);
+        stream.publish(stamp(2, number), options(2), operation(number), message.clone(), NOW);
     }
     assert_eq!((stream.committed(), stream.len()), (saved, 3));
     assert_eq!(offsets(stream.resume(saved, READ_LEN_MAX)), [0u64; 0]);
@@ -289,7 +312,7 @@ fn uncommitted_publications_are_retained_but_not_visible() {
 fn a_snapshot_carries_the_committed_offset() {
     let mut ours = stream(10, 1..=3);
     let message = Arc::new(Message::default());
-    ours.append(epoch(1), 4, options(10), operation(4), message, NOW);
+    ours.publish(stamp(1, 4), options(10), operation(4), message, NOW);
     let mut theirs = Stream::from_snapshot(snapshot(&ours, 0), NOW).expect("a complete snapshot");
     assert_eq!(theirs.committed().offset, 3);
     ours.commit(4);
@@ -304,13 +327,11 @@ fn a_replicated_entry_is_appended_only_after_its_predecessor() {
     publish(&mut ours, 2, 3);
     publish(&mut ours, 2, 4);
     let (previous, last) = ours.entry(4).expect("the last one");
-    let early = theirs
-        .append_replicated(previous, last.clone(), NOW)
-        .expect_err("its predecessor is missing");
+    let early = theirs.append(previous, last.clone(), NOW).expect_err("its predecessor is missing");
     let (previous, first) = ours.entry(3).expect("the one before");
-    assert_eq!(theirs.append_replicated(previous, first.clone(), NOW), Ok(()));
+    assert_eq!(theirs.append(previous, first.clone(), NOW), Ok(()));
     let previous = theirs.position();
-    assert_eq!(theirs.append_replicated(previous, early, NOW), Ok(()));
+    assert_eq!(theirs.append(previous, early, NOW), Ok(()));
     theirs.commit(4);
     assert_eq!(theirs, ours);
 }

@@ -1,4 +1,5 @@
 //! Writes the replication log of an owned slot: opens it when the slot is won, and appends each change.
+use crate::data::slot_data::NewPublication;
 use crate::slot::log::{Log, Waiters};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
@@ -9,10 +10,15 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
 impl OwnedSlot<'_> {
-    /// Applies the next change to the data, and logs it.
-    pub(crate) fn propose(&mut self, change: Change, cx: &mut SlotContext<'_>) -> &mut Waiters {
-        self.update_data(cx.node, |data| data.apply(&change, cx.now));
-        self.append_to_log(change, cx)
+    /// Appends a publication to its stream. It is delivered when it is committed.
+    pub(in crate::slot) fn propose_publication(
+        &mut self,
+        new: NewPublication,
+        cx: &mut SlotContext<'_>,
+    ) -> &mut Waiters {
+        let stamp = self.next_stamp();
+        let change = self.open_data(cx.node).next_publication(new, stamp);
+        self.propose(change, cx)
     }
 
     /// Logs a change that the data has already, journals it, and schedules its replication.

@@ -1,17 +1,17 @@
 //! The owner's part of backups: it exports pages of its slot, and logs restored entries like any other change. A restore
 //! only fills empty places. So it can be repeated after any failure, and never replaces newer data.
-use std::sync::Arc;
 
 use super::operations::DedupResult;
+use crate::data::slot_data::NewPublication;
 use crate::data::stream::Stream;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::backup::{ExportPage, ExportQuery, Restore, SMALL_SLOT_BYTES, fingerprint};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::message::{Message, OperationId};
+use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, EntrySnapshot, Outcome, Response};
+use orbweb_protocol::peer::{Outcome, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;
 
@@ -58,7 +58,11 @@ impl OwnedSlot<'_> {
                 let refusal = check_stream(stream, offset, previous)
                     .or_else(|| self.state.check_capacity(self.id, true, cx.node));
                 if refusal.is_none() {
-                    self.append_restored(id, (channel, options), message, ttl_ms, cx);
+                    let new = NewPublication {
+                        ttl_ms,
+                        ..NewPublication::new(channel, options, id, message)
+                    };
+                    self.propose_publication(new, cx).operations.push(id);
                 }
                 refusal.map(Outcome::Failed)
             }
@@ -100,30 +104,6 @@ impl OwnedSlot<'_> {
             _ => (record.check_limits(change) == Some(ErrorCode::LimitExceeded))
                 .then_some(Restore::SKIPPED),
         }
-    }
-
-    /// Appends a publication with its remaining TTL.
-    fn append_restored(
-        &mut self,
-        operation: OperationId,
-        (channel, options): (Channel, ChannelOptions),
-        message: Arc<Message>,
-        ttl_ms: u64,
-        cx: &mut SlotContext<'_>,
-    ) {
-        let (stamp, now) = (self.next_stamp(), cx.now);
-        let at = (stamp.epoch, stamp.index);
-        let (previous, publication) = self.update_data(cx.node, |data| {
-            let with_ttl = ChannelOptions { history_ttl_ms: ttl_ms, ..options };
-            let appended = data.append(&channel, with_ttl, at, operation, message, None, now);
-            data.stream_mut(&channel).into_iter().for_each(|mut it| it.set_options(options));
-            appended
-        });
-
-        let previous = Some(previous).filter(|previous| previous.epoch != publication.epoch);
-        let entry = EntrySnapshot { publication, operation, ttl_ms };
-        let change = Change::Publish { channel, options, previous, entry, key: None, event: None };
-        self.append_to_log(change, cx).operations.push(operation);
     }
 }
 

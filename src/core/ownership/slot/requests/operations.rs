@@ -2,8 +2,8 @@
 //! responds when it is committed. A duplicate gets its result from the stored data.
 use std::sync::Arc;
 
+use crate::data::slot_data::NewPublication;
 use crate::data::stream::Stream;
-use crate::slot::log::Waiters;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::values::{OwnedValues, SequencedOperation};
@@ -12,10 +12,7 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{
-    Change, EntrySnapshot, Lane, Operation, OperationBody, Outcome, PeerFrame,
-};
-use orbweb_protocol::user::Stamp;
+use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
 
 /// The result of checking whether an operation is a duplicate.
 pub(super) enum DedupResult {
@@ -47,16 +44,6 @@ impl DedupResult {
     }
 }
 
-/// Where an appended publication comes from.
-pub(crate) struct PublicationOrigin {
-    /// The operation that published it.
-    pub(crate) operation: OperationId,
-    /// Its idempotency key.
-    pub(crate) key: Option<Arc<str>>,
-    /// Whether it was never in a stream before. Only then does it create a webhook event.
-    pub(crate) is_new: bool,
-}
-
 impl OwnedSlot<'_> {
     pub(super) fn handle_operation(
         &mut self,
@@ -81,7 +68,7 @@ impl OwnedSlot<'_> {
     ) -> Option<Outcome> {
         let Operation { lowest_pending: lowest, number, channel, options, body, .. } = operation;
         let id = OperationId { requester, number };
-        let applied = self.data_or_insert(&mut cx.node.slots_with_data).applied().last(requester);
+        let applied = self.open_data(cx.node).applied().last(requester);
         let decided = self.log_mut().map_or(0, |log| log.last_decided(requester));
         let expected = lowest.max(applied.max(decided) + 1);
         if number > expected {
@@ -122,7 +109,7 @@ impl OwnedSlot<'_> {
                 self.remove_history((id, is_retry), (channel, ttl_ms), cx)
             }
             OperationBody::PublishTransient { message, key } => {
-                let data = self.data_or_insert(&mut cx.node.slots_with_data);
+                let data = self.open_data(cx.node);
                 let is_duplicate = data.operation_of_key(&channel, &key, cx.now).is_some();
                 let outcome = self.publish_transient((id, is_retry), (channel, key), message, cx);
                 let is_decided = match outcome {
@@ -152,7 +139,7 @@ impl OwnedSlot<'_> {
         message: Arc<Message>,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let data = self.data_or_insert(&mut cx.node.slots_with_data);
+        let data = self.open_data(cx.node);
         let first_with_key =
             key.as_ref().and_then(|key| data.operation_of_key(&channel, key, cx.now));
         // A known key also proves that the operation was applied, not refused.
@@ -197,8 +184,12 @@ impl OwnedSlot<'_> {
         if stream.is_some_and(|it| it.has_later_operation(id)) && !is_disabled(Rule::NoLateAppend) {
             return Some(Outcome::Failed(ErrorCode::Internal));
         }
-        let origin = PublicationOrigin { operation: id, key, is_new: true };
-        self.append(&channel, options, origin, message, cx).operations.push(id);
+
+        let creates_event = cx.node.webhook_filter.includes_publications(&channel);
+        let new = NewPublication::new(channel, options, id, message);
+        self.propose_publication(NewPublication { key, creates_event, ..new }, cx)
+            .operations
+            .push(id);
         self.log_or_open(cx).mark_decided(id);
         None
     }
@@ -279,41 +270,5 @@ impl OwnedSlot<'_> {
             }
             None => DedupResult::New,
         }
-    }
-
-    /// Appends a publication to a stream. It is delivered when it is committed.
-    pub(crate) fn append(
-        &mut self,
-        channel: &Channel,
-        options: ChannelOptions,
-        PublicationOrigin { operation, key, is_new }: PublicationOrigin,
-        message: Arc<Message>,
-        cx: &mut SlotContext<'_>,
-    ) -> &mut Waiters {
-        let Stamp { epoch, index } = self.next_stamp();
-        let (at, idempotency_key, now) = ((epoch, index), key.clone(), cx.now);
-        let creates_event = is_new && cx.node.webhook_filter.includes_publications(channel);
-        let event = creates_event.then_some(Stamp { epoch, index });
-        let (previous, publication) = self.update_data(cx.node, |data| {
-            let appended =
-                data.append(channel, options, at, operation, message, idempotency_key, now);
-            if let Some(stamp) = event {
-                data.record_publication_event(channel, stamp, &appended.1, now);
-            }
-            appended
-        });
-        if event.is_some() {
-            self.schedule_events(cx.node);
-        }
-        let position = publication.position();
-        let is_consecutive =
-            previous.epoch == position.epoch && previous.offset + 1 == position.offset;
-        let previous = (!is_consecutive).then_some(previous);
-        let entry = EntrySnapshot { publication, operation, ttl_ms: options.history_ttl_ms };
-        let channel = channel.clone();
-
-        let event = event.map(Box::new);
-        let change = Change::Publish { channel, options, previous, entry, key, event };
-        self.append_to_log(change, cx)
     }
 }

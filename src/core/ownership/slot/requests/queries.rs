@@ -231,12 +231,7 @@ impl OwnedSlot<'_> {
             }
             let Stamp { epoch, index } = self.next_stamp();
             let epoch = StreamEpoch { epoch, index };
-            self.data_or_insert(&mut cx.node.slots_with_data)
-                .create_stream(channel, options, epoch, cx.now);
-            self.append_to_log(
-                Change::CreateStream { channel: channel.clone(), options, epoch },
-                cx,
-            );
+            self.propose(Change::CreateStream { channel: channel.clone(), options, epoch }, cx);
             return QueryResult::AfterCommit(Position { epoch, offset: 0 });
         };
         match self.uncommitted_creation(position) {

@@ -19,8 +19,7 @@ impl OwnedSlot<'_> {
             cx.node.counters.duplicate_operations += 1;
             // This is also correct after a change of owner: a snapshot carries an operation's number after all of its
             // effects.
-            let is_applied =
-                self.data_or_insert(&mut cx.node.slots_with_data).applied().contains(id);
+            let is_applied = self.open_data(cx.node).applied().contains(id);
             return self.state.previous_outcome((id, is_applied), id, cx.node).outcome();
         }
         // The publications to remove may exist only on missing nodes, and no live node knows their positions.
@@ -31,10 +30,10 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(ErrorCode::TooManyRequests));
         }
 
-        let removal = self.data_or_insert(&mut cx.node.slots_with_data).removable(&channel, ttl_ms);
-        self.update_data(cx.node, |data| data.remove(&channel, &removal, id, cx.now));
+        let removal = self.open_data(cx.node).removable(&channel, ttl_ms);
+
         let change = Change::Remove { channel, removal, operation: id };
-        self.append_to_log(change, cx).operations.push(id);
+        self.propose(change, cx).operations.push(id);
         None
     }
 }

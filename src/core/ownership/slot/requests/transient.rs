@@ -52,7 +52,7 @@ impl OwnedSlot<'_> {
         message: Arc<Message>,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let data = self.data_or_insert(&mut cx.node.slots_with_data);
+        let data = self.open_data(cx.node);
         let duplicate = match data.operation_of_key(&channel, &key, cx.now) {
             Some(first) => self.deduplicate(&channel, first, id, cx),
             None if is_retry => {
@@ -80,8 +80,7 @@ impl OwnedSlot<'_> {
 
     /// Returns the error for a publication with a new idempotency key, or `None` if there is capacity.
     pub(super) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
-        let full =
-            !self.data_or_insert(&mut node.slots_with_data).idempotency_keys().has_capacity();
+        let full = !self.open_data(node).idempotency_keys().has_capacity();
         let full = full.then_some(ErrorCode::TooManyRequests);
         full.or_else(|| self.state.check_capacity(self.id, true, node))
     }

@@ -121,7 +121,7 @@ impl OwnedValues<'_, '_> {
             self.prioritize_snapshots(cx);
         }
         if self.0.state.has_replicas(cx.node) {
-            self.commit_inherited();
+            self.0.commit_inherited_values(cx.node);
             self.0.try_commit(cx);
             self.0.serve_parked(cx);
         }
@@ -153,13 +153,6 @@ impl OwnedValues<'_, '_> {
             log.renew_snapshot_ids();
             cx.node.pending.needs_snapshot.insert(self.0.id);
         }
-    }
-
-    /// Marks the values of earlier owners as committed. All registered replicas must have them.
-    fn commit_inherited(&mut self) {
-        let epoch = self.0.next_stamp().epoch;
-        let table = self.0.data_mut().and_then(|data| data.values.existing_mut());
-        table.into_iter().for_each(|table| table.commit(Stamp { epoch, index: 0 }));
     }
 
     /// Keeps the replica set while all of its nodes are eligible, and otherwise chooses a new one. Returns false if

@@ -96,7 +96,7 @@ impl OwnedValues<'_, '_> {
         let workers = self.0.state.workers.get_or_insert_default();
         if workers.add(queue, IdleWorker { requester, number }, cx.now) {
             // Expiry runs only for slots with data.
-            self.0.data_or_insert(&mut cx.node.slots_with_data);
+            self.0.open_data(cx.node);
             return self.wake_workers(queue, cx);
         }
         let response = Response::Failed(ErrorCode::TooManyRequests);

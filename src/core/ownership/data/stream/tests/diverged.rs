@@ -48,7 +48,7 @@ fn a_client_on_a_fork_waits_until_the_shared_prefix_is_committed() {
     let mut ours = stream(10, 1..=3);
     let append = |stream: &mut Stream, term, number| {
         let message = Arc::new(Message { time_ms: number, ..Message::default() });
-        stream.append(epoch(term), number, options(10), operation(number), message, NOW);
+        stream.publish(stamp(term, number), options(10), operation(number), message, NOW);
     };
     append(&mut ours, 1, 4);
     let mut theirs = ours.clone();
@@ -119,7 +119,7 @@ fn a_fork_is_pruned_when_its_divergence_point_is_dropped() {
     assert!(ours.knows_epoch(fork_position) && ours.fork_positions().count() == 4, "{reason}");
     for number in 8..=12 {
         let (id, message) = (operation(number), Arc::default());
-        let position = ours.append(epoch(4), number, options, id, message, NOW).1.position();
+        let position = ours.publish(stamp(4, number), options, id, message, NOW);
         ours.commit(position.offset);
     }
     assert!(ours.expire(NOW, false) && !ours.knows_epoch(fork_position));
@@ -224,7 +224,7 @@ fn a_gap_is_reported_with_the_publications_after_it_even_if_the_branch_has_advan
             let previous = owner.position();
             publish(&mut owner, 3, number);
             let entry = owner.entries().last().cloned().expect("the last one");
-            follower.append_replicated(previous, entry, NOW).expect("the next entry");
+            follower.append(previous, entry, NOW).expect("the next entry");
         }
         let last_position = owner.position();
         follower.commit(last_position.offset);

@@ -1,0 +1,129 @@
+//! This node's replica of a slot. Only this module can modify it, and it does so in three ways:
+//!
+//! - It applies and commits the changes of the replication log: this file.
+//! - It merges data from another node or from the disk: `replica/merge.rs`.
+//! - It drops expired data: `replica/expiry.rs`.
+//!
+//! Each modification updates the memory accounting. All other code only reads the data.
+mod expiry;
+mod merge;
+
+use std::sync::Arc;
+
+use super::headroom::MemoryUsage;
+use super::log::Waiters;
+use super::node_state::{NodeState, SlotContext};
+use super::owned::OwnedSlot;
+use super::state::SlotState;
+use crate::data::slot_data::{ChangeSource, Committed, DataSize, SlotData};
+use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::peer::{Change, ChannelInterest};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
+
+/// The data of a slot. Most slots of an idle node have none.
+#[derive(Debug, Default)]
+pub(crate) struct Replica(Option<Box<AccountedData>>);
+
+#[derive(Debug, Default)]
+struct AccountedData {
+    data: SlotData,
+    /// The size that the node's memory usage includes.
+    size: DataSize,
+}
+
+impl AccountedData {
+    fn update<T>(&mut self, usage: &mut MemoryUsage, update: impl FnOnce(&mut SlotData) -> T) -> T {
+        let result = update(&mut self.data);
+        let size = self.data.size();
+        usage.record_resize(std::mem::replace(&mut self.size, size), size);
+        result
+    }
+
+    fn apply(&mut self, change: &Change, is_proposal: bool, now: Millis, node: &mut NodeState) {
+        let source = match is_proposal {
+            true => ChangeSource::Proposal(&node.webhook_filter),
+            false => ChangeSource::Owner(&node.webhook_filter),
+        };
+        self.update(&mut node.memory.usage, |data| data.apply(change, source, now));
+    }
+}
+
+impl Replica {
+    pub(crate) fn data(&self) -> Option<&SlotData> {
+        self.0.as_deref().map(|it| &it.data)
+    }
+
+    /// Creates empty data if there is none.
+    fn open(&mut self, slot: Slot, node: &mut NodeState) -> &mut AccountedData {
+        self.0.get_or_insert_with(|| {
+            node.slots_with_data.insert(slot);
+            Box::default()
+        })
+    }
+
+    /// Modifies the data, if there is any.
+    fn update<T>(
+        &mut self,
+        usage: &mut MemoryUsage,
+        update: impl FnOnce(&mut SlotData) -> T,
+    ) -> Option<T> {
+        self.0.as_deref_mut().map(|it| it.update(usage, update))
+    }
+
+    /// Makes the applied change with this index visible.
+    pub(super) fn commit(
+        &mut self,
+        index: u64,
+        change: &Change,
+        node: &mut NodeState,
+    ) -> Committed {
+        let committed = self.update(&mut node.memory.usage, |data| data.commit(index, change));
+        committed.unwrap_or(Committed::Nothing)
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Makes the slot's next change: applies it, logs it, and schedules its replication. Returns what waits for its
+    /// commit, which is nothing yet.
+    pub(crate) fn propose(&mut self, change: Change, cx: &mut SlotContext<'_>) -> &mut Waiters {
+        self.replica.open(self.id, cx.node).apply(&change, true, cx.now, cx.node);
+        self.schedule_events(cx.node);
+        self.append_to_log(change, cx)
+    }
+
+    /// Returns the data, and creates it if there is none. Only slots with data are visited by expiry and replication.
+    pub(crate) fn open_data(&mut self, node: &mut NodeState) -> &SlotData {
+        &self.replica.open(self.id, node).data
+    }
+
+    /// Commits the publications that a requester has delivered, because an earlier owner has committed them.
+    pub(super) fn commit_delivered(&mut self, channels: &[ChannelInterest], node: &mut NodeState) {
+        self.replica.update(&mut node.memory.usage, |data| data.commit_delivered(channels));
+    }
+
+    /// Commits the values of earlier owners. All registered replicas must have them.
+    pub(super) fn commit_inherited_values(&mut self, node: &mut NodeState) {
+        let start = Stamp { index: 0, ..self.next_stamp() };
+        self.replica.update(&mut node.memory.usage, |data| data.commit_values(start));
+    }
+}
+
+impl SlotState {
+    /// Applies and journals the next changes of the owner that this node follows.
+    pub(super) fn apply_replicated(&mut self, changes: &[Arc<Change>], cx: &mut SlotContext<'_>) {
+        let (slot, epoch) = (self.id, self.promised());
+        let Some((follower, replica)) = self.follower_mut() else { return };
+        for change in changes {
+            replica.open(slot, cx.node).apply(change, false, cx.now, cx.node);
+            let stamp = Stamp { epoch, index: follower.append(change) };
+            cx.node.journal.append_change(slot, stamp, follower.committed(), change);
+        }
+    }
+
+    /// Commits all data, because the owner of `epoch` has the same data and has committed it.
+    pub(crate) fn commit_all(&mut self, epoch: Epoch, node: &mut NodeState) {
+        self.replica.update(&mut node.memory.usage, |data| data.commit_all(epoch));
+        node.journal.commit_all(self.id);
+    }
+}

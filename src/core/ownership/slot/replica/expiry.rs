@@ -1,0 +1,193 @@
+//! Drops the expired data of a slot: publications, idle streams, values, tombstones, and the slot data itself once it
+//! is empty. Only the owner decides which streams and tombstones are deleted, and it replicates that to its followers.
+use crate::data::slot_data::{DataSize, IDEMPOTENCY_TTL_MS};
+use crate::data::values::REPLY_TTL_MS;
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::owned::OwnedSlot;
+use crate::slot::state::{Role, SlotState};
+use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues};
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::peer::{Change, PurgedKey};
+
+/// After a requester has been gone for this long, none of its operations is in flight or has a stored reply.
+const REQUESTER_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
+
+impl SlotState {
+    /// Drops what has expired.
+    pub(crate) fn expire(&mut self, cx: &mut SlotContext<'_>) {
+        // A follower keeps streams and tombstones until the owner deletes them. A claimant decides nothing before it
+        // owns the slot.
+        let (is_owner, is_claimant) = match self.role() {
+            Role::Owner(_) => (true, false),
+            Role::Claimant(_) => (false, true),
+            Role::Idle | Role::Follower(_) => (false, false),
+        };
+        let cluster = cx.node.cluster.clone();
+        // A live owner keeps this replica up to date, and decides what is deleted.
+        let is_follower = self.follower().is_some() && cluster.is_live(self.promised().owner);
+        let must_keep = is_claimant || is_follower;
+        if let Some(log) = self.owner_mut().and_then(|owned| owned.log.as_deref_mut()) {
+            log.retain_requesters(|requester| cluster.is_live(requester));
+            log.shrink();
+        }
+        if let Some((follower, _)) = self.follower_mut() {
+            follower.shrink();
+        }
+        if let Some(owned) = self.owner_mut() {
+            owned.workers.take_if(|workers| workers.expire(cx.now));
+        }
+        let is_replica =
+            is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
+        let (handoff, promised) = (self.handoff(), self.promised());
+        self.schedule_value_removal(cx);
+        let awaits_unreachable_replicas =
+            self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
+        let may_keep_tombstones =
+            cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
+        let dropped = self.replica.update(&mut cx.node.memory.usage, |data| {
+            data.expire(cx.now, is_owner);
+            data.prune_requesters(|requester| cluster.is_live(requester));
+            if is_replica {
+                data.touch(cx.now);
+            } else if handoff.is_safe_to_drop(data.digest()) {
+                let before = data.digest();
+                data.discard_stale(cx.now);
+                data.clear_events();
+                return data.digest() != before;
+            }
+            false
+        });
+        let (Some(dropped), Some(data)) = (dropped, self.data()) else { return };
+        // Buffered changes wait for a snapshot, and the owner won't send them again.
+        let empty = data.is_empty() && data.values.buffered_epoch() != Some(promised);
+        let keeps_tombstones = must_keep || awaits_unreachable_replicas && may_keep_tombstones;
+        let tombstones =
+            if keeps_tombstones { vec![] } else { data.purgeable_user_tombstones(cx.now) };
+        let idle = data.idle_streams(cx.now);
+        if dropped {
+            cx.node.journal.mark_for_rewrite(self.id);
+        }
+        for (channel, position) in idle {
+            // The stream proves that an idempotency key belongs to a publication. Without the stream, a retry would be
+            // appended again.
+            let has_idempotency_key =
+                self.data().is_some_and(|it| it.idempotency_keys().has_any_for(&channel));
+            let has_subscribers = self.owner().is_some_and(|owned| owned.has_subscribers(&channel));
+            if must_keep || has_idempotency_key || has_subscribers {
+                self.replica
+                    .update(&mut cx.node.memory.usage, |data| data.touch_stream(&channel, cx.now));
+            } else {
+                self.delete(Change::DeleteStream { channel, position }, cx);
+            }
+        }
+        for (user, up_to) in tombstones {
+            self.delete(Change::PurgeUserTombstones { user, up_to }, cx);
+        }
+        if let Some(mut owned) = self.owned() {
+            owned.expire_requesters(cx);
+            owned.presence().sync_all(cx);
+            owned.presence().expire_sessions(cx);
+        } else if empty {
+            self.drop_data(cx.node);
+        }
+    }
+
+    /// Deletes expired data. An owner proposes the change, if its log has capacity. Any other node applies it only to
+    /// its own replica. The journal doesn't need it, because the data also expires after a replay.
+    fn delete(&mut self, change: Change, cx: &mut SlotContext<'_>) {
+        match self.owned() {
+            Some(mut owned) if owned.state.can_append(cx.node) => {
+                owned.propose(change, cx);
+            }
+            Some(_) => {}
+            None => self.replica.open(self.id, cx.node).apply(&change, false, cx.now, cx.node),
+        }
+    }
+
+    /// Drops all data, and removes the slot from the set of slots with data.
+    pub(crate) fn drop_data(&mut self, node: &mut NodeState) {
+        if let Some(stored) = self.replica.0.take() {
+            node.slots_with_data.remove(&self.id);
+            node.memory.usage.record_resize(stored.size, DataSize::default());
+            node.journal.mark_for_rewrite(self.id);
+            self.reset_report();
+        }
+    }
+
+    /// Decides whether the tombstones are kept, and schedules the removal of those and of the values that are due.
+    fn schedule_value_removal(&mut self, cx: &mut SlotContext<'_>) {
+        let (slot, is_owner) = (self.id, self.owner().is_some());
+        let (keeps_tombstones, is_half_free) =
+            (cx.node.needs_tombstones(slot, cx.now), cx.node.memory.usage.is_half_free());
+        self.replica.update(&mut cx.node.memory.usage, |data| match data.values.existing_mut() {
+            Some(table) if keeps_tombstones => table.keep_tombstones(cx.now),
+            Some(table) if !is_half_free => table.release_tombstones(),
+            _ => {}
+        });
+        let Some(table) = self.data().map(|data| &data.values) else { return };
+        if is_owner && table.expired_keys(cx.now).next().is_some()
+            || table.purgeable_tombstones(cx.now).next().is_some()
+        {
+            cx.node.pending.due_values.insert(slot);
+        }
+    }
+
+    /// Removes some expired values and old tombstones. Returns their number.
+    pub(crate) fn remove_due_values(&mut self, cx: &mut SlotContext<'_>) -> usize {
+        let Some(data) = self.data() else { return 0 };
+        let expired = data.values.expired_keys(cx.now).take(KEYS_PER_CHANGE);
+        let expired: Vec<_> = expired.take_while(|_| self.owner().is_some()).cloned().collect();
+        let tombstones = data.values.purgeable_tombstones(cx.now).take(KEYS_PER_CHANGE).collect();
+        let purged = self.purge_tombstones(tombstones, cx);
+        let removed =
+            self.owned().map_or(0, |mut owned| OwnedValues(&mut owned).remove(expired, cx));
+        cx.node.counters.values_expired += removed as u64;
+        purged + removed
+    }
+
+    /// Returns the number of purged tombstones.
+    fn purge_tombstones(&mut self, keys: Vec<PurgedKey>, cx: &mut SlotContext<'_>) -> usize {
+        let count = keys.len();
+        // Without a history, the fingerprint includes the tombstones, so the owner decides for all replicas.
+        let is_local = match self.role() {
+            _ if self.data().is_some_and(|data| data.values.has_history()) => true,
+            Role::Owner(_) | Role::Claimant(_) => false,
+            Role::Follower(_) => !cx.node.cluster.is_live(self.promised().owner),
+            Role::Idle => true,
+        };
+        if is_local && count > 0 {
+            self.replica.update(&mut cx.node.memory.usage, |data| data.values.purge_locally(&keys));
+            return count;
+        }
+        match self.owned().filter(|owned| count > 0 && owned.state.can_append(cx.node)) {
+            Some(mut owned) => owned.propose(Change::PurgeValueTombstones { keys }, cx),
+            None => return 0,
+        };
+        count
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Deletes the deduplication state of requesters that are gone, once their publications and idempotency keys have
+    /// expired. Each restart of a node leaves such a requester behind in every slot.
+    fn expire_requesters(&mut self, cx: &mut SlotContext<'_>) {
+        let can_append = self.state.can_append(cx.node);
+        let Some(data) = self.data().filter(|_| can_append) else { return };
+        let known = data.applied().last_operations().map(|last| last.requester);
+        let mut requesters: Vec<_> = known.filter(|it| !cx.node.cluster.is_live(*it)).collect();
+        if requesters.is_empty() {
+            return;
+        }
+        let ttls = data.streams().map(|(_, stream)| stream.options().history_ttl_ms);
+        let longest_ms = ttls
+            .chain((!data.idempotency_keys().is_empty()).then_some(IDEMPOTENCY_TTL_MS))
+            .max()
+            .unwrap_or(0);
+        requesters.retain(|it| {
+            cx.node.departures.absent_ms(*it, cx.now) >= REQUESTER_EXPIRY_MS + longest_ms
+        });
+        if !requesters.is_empty() {
+            self.propose(Change::ForgetRequesters { requesters }, cx);
+        }
+    }
+}

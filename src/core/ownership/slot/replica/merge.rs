@@ -1,0 +1,187 @@
+//! Adds data that isn't in the replication log to a replica: a pulled snapshot, or the data of a disk. Also removes the
+//! detached publications that a merge leaves behind.
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Replica;
+use crate::data::lazy_box::LazyBox;
+use crate::data::slot_data::{NewPublication, SlotData};
+use crate::data::values::ValueTable;
+use crate::slot::follower::FollowerState;
+use crate::slot::handoff::ReportedReplica;
+use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::owned::OwnedSlot;
+use crate::slot::state::SlotState;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::{SlotSnapshot, TablePart};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
+
+/// The result of merging a snapshot.
+pub(crate) struct MergeResult {
+    /// Whether the data has changed.
+    pub(crate) changed: bool,
+    /// Whether all of the snapshot could be applied to the local data.
+    pub(crate) is_complete: bool,
+    /// Whether this node, which neither owns nor claims the slot, has refused the snapshot's values.
+    pub(crate) is_refused: bool,
+    /// The highest epoch in the streams and records that the snapshot contains.
+    pub(crate) epoch: Option<Epoch>,
+}
+
+impl SlotState {
+    /// Merges a snapshot from a node into the local data.
+    pub(crate) fn merge(
+        &mut self,
+        mut snapshot: SlotSnapshot,
+        from: Incarnation,
+        now: Millis,
+        node: &mut NodeState,
+    ) -> MergeResult {
+        if let Some(log) = self.log() {
+            log.limit_committed(&mut snapshot);
+        }
+        let streams = snapshot.streams.iter().map(|stream| &stream.channel);
+        let users = snapshot.users.iter().map(|user| &user.user);
+        let channels: Vec<Channel> = streams.chain(users).cloned().collect();
+        let promised = self.promised();
+        let from_owner = promised.owner == from;
+        // The disk knows less about what is committed, and may be missing out-of-order changes. So a replay could merge
+        // two value tables differently.
+        let has_table =
+            snapshot.extensions.as_ref().is_some_and(|extensions| extensions.table_part.is_some());
+        let table = self.data().map(|data| &data.values).filter(|_| has_table);
+        let is_owner = promised.owner == node.me;
+        // A replay would also merge the values that a follower refuses.
+        let has_values =
+            snapshot.extensions.as_ref().is_some_and(|extensions| extensions.values.is_some());
+        if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
+            || has_values && !is_owner && !from_owner
+        {
+            node.journal.mark_for_rewrite(self.id);
+        }
+        node.journal.append_snapshot(&snapshot, from_owner);
+        let stored = self.replica.open(self.id, node);
+        let result = stored.update(&mut node.memory.usage, |data| {
+            let before = data.digest();
+            let is_refused =
+                !is_owner && !install_values(&mut data.values, &mut snapshot, from_owner, now);
+            let is_applied = data.merge_from(snapshot, from_owner, now);
+            // The owner's changes must continue its table.
+            let has_gap = !is_refused
+                && from_owner
+                && has_table
+                && data.values.buffered_epoch() == Some(promised);
+            MergeResult {
+                changed: data.digest() != before,
+                is_complete: is_applied && !has_gap,
+                is_refused,
+                epoch: data.max_epoch_of(&channels),
+            }
+        });
+        if result.is_refused && from_owner {
+            let data = &stored.data;
+            // The owner may have pulled an equal table from a node that didn't know which changes are committed.
+            let Stamp { epoch, index } = data.values.committed();
+            let digest = xxh3_64_with_seed(&epoch.term.to_le_bytes(), data.digest() ^ index);
+            self.handoff_mut().reported = Some(ReportedReplica { digest, owner_has_data: false });
+            node.pending.orphan_report.schedule_soon(now);
+        }
+        result
+    }
+
+    /// Makes the data of a disk the slot's data. The slot has none yet.
+    pub(crate) fn restore_data(&mut self, restored: SlotData, node: &mut NodeState) {
+        debug_assert!(self.data().is_none(), "{:?} is restored twice", self.id);
+        self.replica.open(self.id, node).update(&mut node.memory.usage, |data| *data = restored);
+    }
+
+    /// Drops the detached publications that the streams make redundant. Call this only if the streams match the owner's.
+    pub(in crate::slot) fn drop_redundant_detached(&mut self, now: Millis, node: &mut NodeState) {
+        self.replica.drop_detached(self.id, node, |data| data.drop_redundant_detached(now));
+    }
+
+    /// Drops detached publications from before the current epoch. Call this only if the epoch's owner has all data that
+    /// was here, and this node has all of the owner's data. The owner has then appended those publications again, and
+    /// may have evicted them since. Detached publications from the owner's replication log are kept, because they count
+    /// as stored.
+    pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
+        let (slot, promised) = (self.id, self.promised());
+        let (follower, replica) = match self.follower_mut() {
+            Some((follower, replica)) => (Some(&*follower), replica),
+            None => (None, &mut self.replica),
+        };
+        replica.drop_detached(slot, node, |data| {
+            let in_owner_log =
+                follower.map(FollowerState::pending_publications).unwrap_or_default();
+            data.drop_detached(|channel, position| {
+                position.epoch.epoch < promised && !in_owner_log.contains(&(channel, position))
+            });
+        });
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
+    pub(in crate::slot) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
+        let mut detached = Vec::new();
+        self.replica.drop_detached(self.id, cx.node, |data| detached = data.take_detached(cx.now));
+        for (channel, options, entry) in detached {
+            if entry.expires_at > cx.now {
+                cx.node.counters.publications_reappended += 1;
+                let key = self.open_data(cx.node).idempotency_keys().find(entry.operation).cloned();
+                let new = NewPublication::new(
+                    channel,
+                    options,
+                    entry.operation,
+                    entry.publication.message,
+                );
+                self.propose_publication(NewPublication { key, ..new }, cx);
+            }
+        }
+    }
+}
+
+impl Replica {
+    /// Runs `drop` if there are detached publications. The journal can't express their removal, so the slot is rewritten.
+    fn drop_detached(
+        &mut self,
+        slot: Slot,
+        node: &mut NodeState,
+        drop: impl FnOnce(&mut SlotData),
+    ) {
+        let count = |replica: &Self| replica.data().map_or(0, SlotData::detached_count);
+        let before = count(self);
+        if before > 0 {
+            self.update(&mut node.memory.usage, drop);
+        }
+        if count(self) != before {
+            node.journal.mark_for_rewrite(slot);
+        }
+    }
+}
+
+/// Moves the values of a snapshot into a follower's table. Returns false if they are refused: they aren't from the
+/// owner, or the owner must merge this table first.
+fn install_values(
+    table: &mut LazyBox<ValueTable>,
+    snapshot: &mut SlotSnapshot,
+    from_owner: bool,
+    now: Millis,
+) -> bool {
+    let Some(extensions) = snapshot.extensions.as_deref_mut() else { return true };
+    let Some(values) = extensions.values.take() else { return true };
+    let is_installed = match extensions.table_part.take() {
+        _ if !from_owner => false,
+        Some(TablePart::Last(version)) => table.install_table(&values, version, now),
+        _ => {
+            table.merge_part(&values, now);
+            true
+        }
+    };
+    if !is_installed {
+        // A node that knows an operation's number must have its effects.
+        snapshot.applied.clear();
+    }
+    is_installed
+}
