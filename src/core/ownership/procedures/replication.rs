@@ -180,15 +180,9 @@ impl Slots {
         let backlog = slots.len();
         slots.retain(|slot| {
             let is_sending = |node| served.is_sending(node, *slot, cx.now);
-            let Some(mut owned) = self.owned(*slot) else { return false };
-            let (term, takeover_index) = (owned.term(), owned.state.values.takeover_index);
-            let Some((log, data)) = owned.log_and_data() else { return false };
-            !log.request_snapshots(
-                (term, data, takeover_index),
-                (is_sending, backlog),
-                cx.now,
-                &mut requests,
-            )
+            self.owned(*slot).is_some_and(|mut it| {
+                !it.request_snapshots(is_sending, backlog, cx.now, &mut requests)
+            })
         });
         for (node, node_requests) in requests {
             for slots in node_requests.chunks(SLOTS_PER_FRAME) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::data::slot_data::ENTRY_OVERHEAD_BYTES;
-pub(crate) use followers::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
+pub(crate) use followers::{FOLLOWER_TIMEOUT_MS, FollowerProgress, SyncState};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
@@ -196,8 +196,7 @@ impl Log {
             let from = self.committed;
             (follower.from, follower.acked, follower.sent) = (from, from, from);
             follower.delivered_after = from;
-            self.last_snapshot_id += 1;
-            (follower.snapshot_id, follower.snapshot_requested_at) = (self.last_snapshot_id, None);
+            follower.invalidate_snapshot(&mut self.last_snapshot_id);
             self.has_lagging_follower = true;
         }
     }

@@ -150,11 +150,6 @@ impl OwnedSlot<'_> {
         self.state.log.as_deref_mut()
     }
 
-    /// The replication log, mutably, and the data.
-    pub(crate) fn log_and_data(&mut self) -> Option<(&mut Log, &SlotData)> {
-        self.state.log.as_deref_mut().zip(self.replica.data())
-    }
-
     /// The slot and the term in which this node owns it.
     pub(crate) fn term(&self) -> SlotTerm {
         SlotTerm { slot: self.id, term: self.epoch.term }

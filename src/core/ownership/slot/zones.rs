@@ -43,14 +43,10 @@ impl Log {
     /// Promotes the substitute if no follower in another zone responds, because values need a full replica there.
     pub(crate) fn promote_substitute_for_zones(&mut self, node: &NodeState, now: Millis) {
         let responsive = self.followers.iter().filter(|(_, follower)| {
-            !follower.is_substitute && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS
+            !follower.is_substitute() && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS
         });
-        if node.cluster.satisfies_zones(responsive.map(|(node, _)| *node).chain([node.me])) {
-            return;
-        }
-        let substitute = self.followers.iter().find(|(_, follower)| follower.is_substitute);
-        if let Some(substitute) = substitute.map(|(node, _)| *node) {
-            self.promote(substitute);
+        if !node.cluster.satisfies_zones(responsive.map(|(node, _)| *node).chain([node.me])) {
+            self.promote_substitute();
         }
     }
 }

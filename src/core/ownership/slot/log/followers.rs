@@ -23,31 +23,61 @@ pub(crate) struct FollowerProgress {
     pub(crate) acked: u64,
     /// The index of the last change that was sent to it.
     pub(crate) sent: u64,
-    /// The ID of the snapshot that the follower must have, and of the one that it has. A log never reuses an ID: a node
-    /// that was declared dead and has returned may still respond to an earlier request.
-    pub(crate) snapshot_id: u64,
-    pub(crate) acked_snapshot_id: u64,
-    /// When the follower was asked to pull the snapshot.
-    pub(crate) snapshot_requested_at: Option<Millis>,
-    /// The ID of the snapshot that blocks requests.
-    pub(crate) urgent_snapshot_id: u64,
+    pub(crate) sync: SyncState,
     /// The timer for the next acknowledgement.
     pub(crate) ack_timer: ResponseTimer,
     /// When the unacknowledged changes were last retransmitted, if they were.
     pub(crate) retried_at: Option<Millis>,
     /// The backoff until the next retransmission; 0 = the follower is responsive.
     pub(crate) retry_ms: u64,
-    /// Whether it substitutes for an unresponsive follower.
-    pub(crate) is_substitute: bool,
+
     /// The follower has delivered the publications after this index, up to `acked`, to its clients.
     pub(crate) delivered_after: u64,
 }
 
+/// Whether a follower has the data from before the changes that it is sent. A log never reuses the ID of a snapshot: a
+/// node that was declared dead and has returned may still respond to an earlier request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SyncState {
+    /// It substitutes for an unresponsive follower, and gets only the changes.
+    Substitute,
+    /// It must pull a snapshot.
+    NeedsSnapshot {
+        id: u64,
+        /// When it was asked to.
+        requested_at: Option<Millis>,
+        /// Whether requests wait for the snapshot.
+        is_urgent: bool,
+    },
+    /// It is a full replica. The ID is 0 if it has followed the slot since it was empty.
+    Full { snapshot_id: u64 },
+}
+
+impl SyncState {
+    /// Needs the snapshot with the next ID.
+    pub(super) fn next_snapshot(last_id: &mut u64) -> Self {
+        *last_id += 1;
+        Self::NeedsSnapshot { id: *last_id, requested_at: None, is_urgent: false }
+    }
+}
+
 impl FollowerProgress {
+    pub(crate) fn is_substitute(&self) -> bool {
+        self.sync == SyncState::Substitute
+    }
+
+    /// Makes the follower pull a new snapshot, unless it is a substitute. Either way, this uses up an ID.
+    pub(super) fn invalidate_snapshot(&mut self, last_id: &mut u64) {
+        let needs_snapshot = SyncState::next_snapshot(last_id);
+        if !self.is_substitute() {
+            self.sync = needs_snapshot;
+        }
+    }
+
     /// Whether the follower has a snapshot, not only the changes after `from`. It may still be missing the latest
     /// changes.
     pub(crate) fn is_full_replica(&self) -> bool {
-        !self.is_substitute && self.acked_snapshot_id == self.snapshot_id
+        matches!(self.sync, SyncState::Full { .. })
     }
 
     /// How long the follower has not acknowledged what it should have received; 0 if it has acknowledged everything.
@@ -65,27 +95,22 @@ impl Log {
     /// substitute.
     pub(crate) fn add_follower(&mut self, node: Incarnation, is_substitute: bool, now: Millis) {
         let from = self.committed;
-        let snapshot_id = if self.started_empty && from == 0 { 0 } else { self.next_snapshot_id() };
-        let new = FollowerProgress {
+        let sync =
+            if is_substitute { SyncState::Substitute } else { SyncState::Full { snapshot_id: 0 } };
+        let mut new = FollowerProgress {
             from,
             acked: from,
             sent: from,
-            snapshot_id,
-            acked_snapshot_id: 0,
-            snapshot_requested_at: None,
-            urgent_snapshot_id: 0,
+            sync,
             ack_timer: ResponseTimer::start(now),
             retried_at: None,
             retry_ms: 0,
-            is_substitute,
             delivered_after: from,
         };
+        if !self.started_empty || from > 0 {
+            new.invalidate_snapshot(&mut self.last_snapshot_id);
+        }
         self.followers.insert(node, new);
-    }
-
-    fn next_snapshot_id(&mut self) -> u64 {
-        self.last_snapshot_id += 1;
-        self.last_snapshot_id
     }
 
     /// Whether a node is a full replica of the slot. It may still be missing the latest changes.
@@ -95,10 +120,15 @@ impl Log {
 
     /// Promotes a substitute to a regular follower, which must pull a snapshot.
     pub(crate) fn promote(&mut self, node: Incarnation) {
-        let snapshot_id = self.next_snapshot_id();
-        if let Some(follower) = self.followers.get_mut(&node) {
-            (follower.is_substitute, follower.snapshot_id, follower.snapshot_requested_at) =
-                (false, snapshot_id, None);
+        let follower = self.followers.get_mut(&node).expect("only a follower is promoted");
+        debug_assert!(follower.is_substitute(), "{node:?} is promoted from {:?}", follower.sync);
+        follower.sync = SyncState::next_snapshot(&mut self.last_snapshot_id);
+    }
+
+    /// Promotes the substitute, if there is one.
+    pub(crate) fn promote_substitute(&mut self) {
+        if let Some((&node, _)) = self.followers.iter().find(|(_, it)| it.is_substitute()) {
+            self.promote(node);
         }
     }
 
@@ -106,23 +136,19 @@ impl Log {
     /// Returns whether a request must be sent to a follower.
     pub(crate) fn prioritize_snapshots(&mut self, required: usize, now: Millis) -> bool {
         let is_responsive = |it: &&FollowerProgress| {
-            !it.is_substitute && it.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS
+            !it.is_substitute() && it.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS
         };
         if self.followers.values().filter(is_responsive).count() + 1 < required {
-            let substitute =
-                self.followers.iter().find(|(_, it)| it.is_substitute).map(|(node, _)| *node);
-            substitute.into_iter().for_each(|substitute| self.promote(substitute));
+            self.promote_substitute();
         }
         let mut must_request = false;
-        for follower in
-            self.followers.values_mut().filter(|it| !it.is_substitute && !it.is_full_replica())
-        {
-            if std::mem::replace(&mut follower.urgent_snapshot_id, follower.snapshot_id)
-                != follower.snapshot_id
-            {
-                follower.snapshot_requested_at = None;
+        for follower in self.followers.values_mut() {
+            if let SyncState::NeedsSnapshot { requested_at, is_urgent, .. } = &mut follower.sync {
+                if !std::mem::replace(is_urgent, true) {
+                    *requested_at = None;
+                }
+                must_request |= requested_at.is_none();
             }
-            must_request |= follower.snapshot_requested_at.is_none();
         }
         must_request
     }
@@ -179,9 +205,9 @@ impl Log {
         if self
             .followers
             .values()
-            .all(|f| f.is_substitute || f.is_full_replica() && f.acked == last)
+            .all(|f| f.is_substitute() || f.is_full_replica() && f.acked == last)
         {
-            self.followers.retain(|_, follower| !follower.is_substitute);
+            self.followers.retain(|_, follower| !follower.is_substitute());
         }
     }
 
@@ -215,8 +241,12 @@ impl Log {
 
     /// Whether any follower has a snapshot, or was asked to pull one.
     pub(crate) fn has_requested_snapshots(&self) -> bool {
-        self.followers.values().any(|it| {
-            it.is_full_replica() || it.snapshot_requested_at.is_some() || it.urgent_snapshot_id > 0
+        self.followers.values().any(|it| match it.sync {
+            SyncState::Substitute => false,
+            SyncState::NeedsSnapshot { requested_at, is_urgent, .. } => {
+                requested_at.is_some() || is_urgent
+            }
+            SyncState::Full { .. } => true,
         })
     }
 
@@ -224,8 +254,7 @@ impl Log {
     pub(crate) fn renew_snapshot_ids(&mut self) {
         self.started_empty = false;
         for follower in self.followers.values_mut() {
-            self.last_snapshot_id += 1;
-            (follower.snapshot_id, follower.snapshot_requested_at) = (self.last_snapshot_id, None);
+            follower.invalidate_snapshot(&mut self.last_snapshot_id);
         }
     }
 }

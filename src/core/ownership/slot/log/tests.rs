@@ -127,7 +127,10 @@ fn a_follower_and_its_substitute_do_not_count_if_both_miss_a_change() {
 fn a_returning_follower_gets_a_new_snapshot_id() {
     let mut log = log(10, 10);
     let mut ids = Vec::new();
-    let snapshot_id = |log: &Log| log.followers.get(&SLOW).map(|follower| follower.snapshot_id);
+    let snapshot_id = |log: &Log| match log.followers.get(&SLOW).map(|follower| follower.sync) {
+        Some(SyncState::NeedsSnapshot { id, .. }) => id,
+        other => panic!("{other:?}"),
+    };
     for _ in 0..3 {
         log.followers.remove(&SLOW);
         log.add_follower(SLOW, false, Millis(0));

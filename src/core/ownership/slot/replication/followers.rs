@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use crate::data::slot_data::SlotData;
-use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log};
+use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log, SyncState};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::transit::{ResponseTimer, Transit};
@@ -98,6 +97,47 @@ impl OwnedSlot<'_> {
         self.try_commit(cx);
     }
 
+    /// Adds a request to `requests` for each follower that must be asked to pull a snapshot. Returns whether all
+    /// followers are full replicas.
+    ///
+    /// `is_sending` returns whether a snapshot is in flight to a node. `backlog` is the number of its slots that wait for a snapshot.
+    pub(crate) fn request_snapshots(
+        &mut self,
+        is_sending: impl Fn(Incarnation) -> bool,
+        backlog: usize,
+        now: Millis,
+        requests: &mut BTreeMap<Incarnation, Vec<FollowRequest>>,
+    ) -> bool {
+        let (SlotTerm { slot, term }, takeover_index) =
+            (self.term(), self.state.values.takeover_index);
+        let Some((log, data)) = self.state.log.as_deref_mut().zip(self.replica.data()) else {
+            return true;
+        };
+        let committed = log.uncommitted_len() == 0;
+        let mut all_complete = true;
+        for (node, follower) in &mut log.followers {
+            let is_responsive = follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
+            let SyncState::NeedsSnapshot { id: number, ref mut requested_at, is_urgent: urgent } =
+                follower.sync
+            else {
+                continue;
+            };
+            all_complete = false;
+            let backlog_ms = if urgent { 0 } else { backlog as u64 * SNAPSHOT_RETRY_MS_PER_SLOT };
+            let recent =
+                requested_at.is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS + backlog_ms);
+            // A follower that has not received `Change::TakeOverValues` yet might pull a snapshot that it doesn't need.
+            let is_early = follower.acked < takeover_index && is_responsive;
+            if !recent && !is_early && !is_sending(*node) {
+                *requested_at = Some(now);
+                let request =
+                    FollowRequest { slot, term, number, digest: data.digest(), committed, urgent };
+                requests.entry(*node).or_default().push(request);
+            }
+        }
+        all_complete
+    }
+
     /// Handles a follower's acknowledgement of a snapshot.
     pub(crate) fn handle_snapshot_ack(
         &mut self,
@@ -106,10 +146,11 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) {
         let follower = self.log_mut().and_then(|log| log.followers.get_mut(&from));
-        let is_requested =
-            |it: &&mut FollowerProgress| it.snapshot_id == snapshot.number && !it.is_substitute;
-        if let Some(follower) = follower.filter(is_requested) {
-            follower.acked_snapshot_id = snapshot.number;
+        if let Some(FollowerProgress { sync, .. }) = follower
+            && let SyncState::NeedsSnapshot { id, .. } | SyncState::Full { snapshot_id: id } = *sync
+            && id == snapshot.number
+        {
+            *sync = SyncState::Full { snapshot_id: id };
             self.try_commit(cx);
             self.assign_followers(cx.now, cx.node);
         }
@@ -129,7 +170,7 @@ impl Log {
         self.followers.retain(|node, _| cluster.is_live(*node));
         for node in &targets {
             match self.followers.get_mut(node) {
-                Some(follower) if !follower.is_substitute => continue,
+                Some(follower) if !follower.is_substitute() => continue,
                 Some(_) => self.promote(*node),
                 None => self.add_follower(*node, false, now),
             }
@@ -145,7 +186,7 @@ impl Log {
         };
         if targets.iter().all(is_ready) {
             self.followers
-                .retain(|node, follower| targets.contains(node) || follower.is_substitute);
+                .retain(|node, follower| targets.contains(node) || follower.is_substitute());
         }
         if registry.is_active() {
             pending.to_reconcile.insert(slot);
@@ -168,7 +209,7 @@ impl Log {
         let mut has_rewound = false;
         for (node, follower) in &mut self.followers {
             has_rewound |= follower.rewind_if_lost(*node, transit, now);
-            if follower.is_substitute {
+            if follower.is_substitute() {
                 substitute = Some(*node);
             } else {
                 longest_unresponsive_ms =
@@ -202,44 +243,6 @@ impl Log {
             }
             Some(_) => {}
         }
-    }
-
-    /// Adds a request to `requests` for each follower that must be asked to pull a snapshot. Returns whether all
-    /// followers are full replicas.
-    ///
-    /// `is_sending` returns whether a snapshot is in flight to a node. The owner took over the values in its data at
-    /// `takeover_index`. `backlog` is the number of its slots that wait for a snapshot.
-    pub(crate) fn request_snapshots(
-        &mut self,
-        (SlotTerm { slot, term }, data, takeover_index): (SlotTerm, &SlotData, u64),
-        (is_sending, backlog): (impl Fn(Incarnation) -> bool, usize),
-        now: Millis,
-        requests: &mut BTreeMap<Incarnation, Vec<FollowRequest>>,
-    ) -> bool {
-        let committed = self.uncommitted_len() == 0;
-        let mut all_complete = true;
-        for (node, follower) in &mut self.followers {
-            if follower.is_full_replica() || follower.is_substitute {
-                continue;
-            }
-            all_complete = false;
-            let urgent = follower.urgent_snapshot_id == follower.snapshot_id;
-            let backlog_ms = if urgent { 0 } else { backlog as u64 * SNAPSHOT_RETRY_MS_PER_SLOT };
-            let recent = follower
-                .snapshot_requested_at
-                .is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS + backlog_ms);
-            // A follower that has not received `Change::TakeOverValues` yet might pull a snapshot that it doesn't need.
-            let is_early = follower.acked < takeover_index
-                && follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
-            if !recent && !is_early && !is_sending(*node) {
-                follower.snapshot_requested_at = Some(now);
-                let (snapshot_id, digest) = (follower.snapshot_id, data.digest());
-                let followed =
-                    FollowRequest { slot, term, number: snapshot_id, digest, committed, urgent };
-                requests.entry(*node).or_default().push(followed);
-            }
-        }
-        all_complete
     }
 
     /// Passes the changes for each follower to `send`. `commits_alone` returns whether a change is committed as
