@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 
 use crate::owner::Ownership;
+use crate::slot::values::ValuePhase;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{KeyCount, KeySpace, KeySummary, ValueUsage};
 
@@ -15,7 +16,11 @@ impl Ownership {
         let is_serving = self.node.cluster.required_replicas() > 0;
         let served = self.slots.iter().filter(|slot| {
             slot.owner().is_some_and(|owned| {
-                is_serving && !owned.may_miss_values(now) && !owned.awaits_replicas(&self.node)
+                is_serving
+                    && matches!(
+                        owned.value_phase(&self.node, now),
+                        ValuePhase::Unused | ValuePhase::Serving
+                    )
             })
         });
         let mut summary =

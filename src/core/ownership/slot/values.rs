@@ -27,7 +27,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest};
 pub(crate) use removal::KEYS_PER_CHANGE;
-pub(crate) use replicas::{OwnerValueState, ValueSource};
+pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
 pub(crate) use workers::IdleWorkers;
 
@@ -49,14 +49,14 @@ impl OwnedValues<'_, '_> {
         self.0.data().map_or(ValueTable::EMPTY, |data| &data.values)
     }
 
-    /// Whether a request can be served at once. If not, it waits until the slot has its registered replicas.
-    fn accepts_requests(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        let accepts = self.0.state.may_miss_values(cx.now) || self.0.state.has_replicas(cx.node);
-        if !accepts {
+    /// The phase for a request that has arrived. If the request must wait for a replica set, schedules its registration.
+    fn phase_for_request(&self, cx: &mut SlotContext<'_>) -> ValuePhase {
+        let phase = self.0.state.value_phase(cx.node, cx.now);
+        if let ValuePhase::Unused | ValuePhase::Registering = phase {
             cx.node.registry.activate();
             cx.node.pending.to_reconcile.insert(self.0.id);
         }
-        accepts
+        phase
     }
 
     /// Whether an operation can be served at once. A slot's first operation starts the version vector
@@ -65,7 +65,7 @@ impl OwnedValues<'_, '_> {
         if !self.0.state.may_miss_values(cx.now) {
             self.take_over(cx);
         }
-        self.accepts_requests(cx)
+        matches!(self.phase_for_request(cx), ValuePhase::Recovering | ValuePhase::Serving)
     }
 
     /// Whether an operation may have been executed, and it is unknown whether it took effect.

@@ -1,7 +1,7 @@
 //! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
-use super::OwnedValues;
 use super::workers::Awaited;
+use super::{OwnedValues, ValuePhase};
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
 use crate::slot::log::{DEFERRED_MAX, DeferredResponse};
@@ -25,7 +25,7 @@ impl SlotState {
         let owned = self.owner()?;
         let table = self.data().map_or(ValueTable::EMPTY, |data| &data.values);
         let state = table.committed_state(key, now)?;
-        let is_ready = !owned.may_miss_values(now) && owned.has_replicas(node);
+        let is_ready = owned.value_phase(node, now) == ValuePhase::Serving;
         (is_ready && owned.has_lease_for_values(node, now)).then_some(state)
     }
 }
@@ -37,15 +37,17 @@ impl OwnedValues<'_, '_> {
         received_at: Millis,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let (slot, must_refuse) = (self.0.id, self.0.state.may_miss_values(cx.now));
-        if must_refuse || !self.accepts_requests(cx) {
-            return must_refuse;
+        match self.phase_for_request(cx) {
+            ValuePhase::Recovering => true,
+            ValuePhase::Unused | ValuePhase::Registering => false,
+            ValuePhase::Serving => {
+                let has_lease = self.0.state.has_lease_for_values(cx.node, received_at);
+                if !has_lease {
+                    self.0.state.request_lease(self.0.id, cx);
+                }
+                has_lease
+            }
         }
-        let has_lease = self.0.state.has_lease_for_values(cx.node, received_at);
-        if !has_lease {
-            self.0.state.request_lease(slot, cx);
-        }
-        has_lease
     }
 
     /// Logs the removal of an expired key, before any client sees it as expired. Returns false if the replication log

@@ -1,6 +1,6 @@
 //! Removes expired values and evicted values, a bounded number at a time. Only the owner removes a
 //! value, by a change in its replication log. Otherwise a replica with a slower clock could serve it after a failover.
-use super::OwnedValues;
+use super::{OwnedValues, ValuePhase};
 use crate::slot::node_state::{NodeState, SlotContext};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -26,8 +26,7 @@ impl OwnedValues<'_, '_> {
         let (state, node) = (&self.0.state, &*cx.node);
         let epoch = self.0.next_stamp().epoch;
         self.table().is_taken_over_in(epoch)
-            && !state.may_miss_values(cx.now)
-            && state.has_replicas(node)
+            && state.value_phase(node, cx.now) == ValuePhase::Serving
             && state.can_append(node)
     }
 

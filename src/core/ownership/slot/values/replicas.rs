@@ -20,6 +20,19 @@ use orbweb_protocol::peer::{Change, ReplicaSet};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
+/// How an owner responds to requests for the values of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ValuePhase {
+    /// Missing nodes may have later values, so requests are refused.
+    Recovering,
+    /// No node has used values yet, so no slot has a replica set. The first request changes that.
+    Unused,
+    /// Requests wait until a set is registered, and its replicas have the values.
+    Registering,
+    /// Requests are executed.
+    Serving,
+}
+
 /// Where an owner got the slot's values from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum ValueSource {
@@ -45,7 +58,20 @@ pub(crate) struct OwnerValueState {
 }
 
 impl OwnerState {
-    /// Whether missing nodes may have later values. The owner then refuses all requests for values.
+    /// The phase isn't stored, because it also changes with the time, the registry and the followers' progress.
+    pub(crate) fn value_phase(&self, node: &NodeState, now: Millis) -> ValuePhase {
+        if self.may_miss_values(now) {
+            ValuePhase::Recovering
+        } else if self.replicated_index(node).is_some() {
+            ValuePhase::Serving
+        } else if node.registry.is_active() {
+            ValuePhase::Registering
+        } else {
+            ValuePhase::Unused
+        }
+    }
+
+    /// Whether the phase is [`ValuePhase::Recovering`].
     pub(crate) fn may_miss_values(&self, now: Millis) -> bool {
         match self.values.source {
             ValueSource::Missing => true,
@@ -56,16 +82,10 @@ impl OwnerState {
         }
     }
 
-    /// Whether requests for values can be executed.
-    pub(crate) fn has_replicas(&self, node: &NodeState) -> bool {
-        self.replicated_index(node).is_some()
-    }
-
-    /// Whether this owner has the values, but no registered replica set that could commit them.
+    /// Whether this owner has the values, but no registered replica set that could commit them. It may still wait for
+    /// missing nodes, too.
     pub(crate) fn awaits_replicas(&self, node: &NodeState) -> bool {
-        node.registry.is_active()
-            && self.values.source != ValueSource::Missing
-            && !self.has_replicas(node)
+        self.value_phase(node, Millis(u64::MAX)) == ValuePhase::Registering
     }
 
     /// The index up to which all registered replicas have the replication log. `None` unless a majority has registered
@@ -116,11 +136,11 @@ impl OwnedValues<'_, '_> {
         if !cx.node.registry.is_active() {
             return self.register_as_empty(cx);
         }
-        if !self.choose_replicas(cx) || !self.0.state.has_replicas(cx.node) {
+        if !self.choose_replicas(cx) || self.0.state.awaits_replicas(cx.node) {
             cx.node.pending.awaiting_replicas.insert(slot);
             self.prioritize_snapshots(cx);
         }
-        if self.0.state.has_replicas(cx.node) {
+        if !self.0.state.awaits_replicas(cx.node) {
             self.0.commit_inherited_values(cx.node);
             self.0.try_commit(cx);
             self.0.serve_parked(cx);
