@@ -1,13 +1,13 @@
 //! Checks that a node's memory accounting is close to the resident memory of its process. This is a separate test
 //! binary, so that nothing else allocates or frees memory meanwhile. It reads `/proc`.
 #![cfg(target_os = "linux")]
-use orbweb_protocol::user::Stamp;
-use orbweb_protocol::backend::EventFilter;
 use orbweb_ownership::slot_data::{ChangeSource, NewPublication, SlotData};
+use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 const OPTIONS: ChannelOptions = ChannelOptions {
     history_size: 100,
@@ -30,12 +30,13 @@ fn accounted_memory_is_close_to_resident_memory() {
         let (before, mut slot_data) = (resident_bytes(), SlotData::default());
         for number in 0..streams * per_stream {
             let channel = Channel::parse(&format!("chat:{}", number % streams)).expect("a name");
-            let stamp = Stamp { epoch: Epoch { term: 1, owner: Incarnation(1) }, index: number + 1 };
+            let stamp =
+                Stamp { epoch: Epoch { term: 1, owner: Incarnation(1) }, index: number + 1 };
             let operation = OperationId { requester: Incarnation(9), number: number + 1 };
             let message = Message { data: vec![b'x'; bytes].into(), ..Message::default() };
             let new = NewPublication::new(channel, OPTIONS, operation, message.into());
-let change = slot_data.next_publication(new, stamp);
-slot_data.apply(&change, ChangeSource::Proposal(&EventFilter::default()), Millis(1));
+            let change = slot_data.next_publication(new, stamp);
+            slot_data.apply(&change, ChangeSource::Proposal(&EventFilter::default()), Millis(1));
         }
         let (accounted, resident) = (slot_data.bytes(), resident_bytes() - before);
         let ratio = accounted.max(resident) as f64 / accounted.min(resident) as f64;

@@ -91,9 +91,8 @@ impl ViewTracker {
             self.admit(now, member.id.incarnation, &eligibility.qualified);
         }
         let distrusted = self.distrusted();
-        let mut view = eligibility
-            .eligible
-            .without_distrusted(&eligibility.candidates, (self.me, &distrusted));
+        let mut view =
+            eligibility.eligible.without_distrusted(&eligibility.candidates, self.me, &distrusted);
         if view.is_empty() && !eligibility.eligible.is_empty() {
             // The majority distrusts every eligible node. An empty view would be useless, so all of them enter.
             view = eligibility.eligible.clone();

@@ -191,7 +191,7 @@ impl StateMachine {
                 return self.ownership.handle_replicate(from, tails, awaits_position, now, out);
             }
             PeerFrame::Owned { slots, is_preferred_owner } => {
-                self.ownership.handle_owned(from, (&slots, is_preferred_owner), now, out);
+                self.ownership.handle_owned(from, &slots, is_preferred_owner, now, out);
                 let mut context = context(self.slots, &self.ownership, now, out, actions);
                 return self.router.handle_owned(from, &slots, &mut context);
             }

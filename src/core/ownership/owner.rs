@@ -11,7 +11,7 @@ use super::procedures::handover::Handovers;
 use super::procedures::learner::Learner;
 use super::procedures::leases::Leases;
 use super::procedures::orphans::Orphans;
-use super::procedures::pull::Pulls;
+use super::procedures::pull::{PartId, PullId, PulledPart, Pulls};
 use super::procedures::registration::Registrations;
 use super::procedures::replication::ReplicationTimers;
 pub use super::procedures::slots::Roles;
@@ -96,8 +96,8 @@ impl Ownership {
         let joined: Vec<Incarnation> = joined.copied().collect();
         self.node.departures.record_arrivals(&joined, &cluster, now);
         let owned = self.slots.iter().filter(|slot| slot.owner().is_some()).map(|slot| slot.id);
-        self.slots.announce(Lane::Data, &joined, (owned, false), out);
-        self.node.departures.record_replication_factor((before.copies, cluster.copies), now);
+        self.slots.announce(Lane::Data, &joined, owned, false, out);
+        self.node.departures.record_replication_factor(before.copies, cluster.copies, now);
         if before.view != cluster.view {
             self.claims.handle_view_change(cluster.view.len(), now);
             self.handovers.view_changed_at = now;
@@ -114,7 +114,9 @@ impl Ownership {
         let is_ours =
             |slot| slots.owns(slot) || cluster.placement.preferred_owner(slot) == Some(me);
         self.orphans.retain(|node| cluster.is_live(node), is_ours);
-        self.slots.iter_mut().for_each(SlotState::reset_replicated_digest);
+        for state in self.slots.iter_mut() {
+            state.reset_replicated_digest();
+        }
         self.node.pending.orphan_report.schedule_soon(now);
         self.claim_due_slots(now, out);
         self.slots.all_owned().for_each(|mut slot| slot.assign_followers(now, &mut self.node));
@@ -204,21 +206,22 @@ impl Ownership {
                 self.node.transit.handle_probe(from, lane, sent_at)
             }
             PeerFrame::ProbeReply { lane, sent_at } => {
-                self.node.transit.handle_reply((from, lane), sent_at, now);
+                self.node.transit.handle_reply(from, lane, sent_at, now);
             }
             PeerFrame::Digest { slots } => {
                 self.slots.compare_interest(from, &slots, &mut self.node.context(now, out));
             }
             PeerFrame::Promise(response) => self.handle_promise(from, response, now, out),
             PeerFrame::Pull { claim, pull, slots } => {
-                self.pulls.served.start(from, (claim, pull), slots, (&self.slots, now), out);
+                self.pulls.served.start(from, PullId { claim, pull }, slots, &self.slots, now, out);
             }
             PeerFrame::Pulled { claim, pull, number, snapshots, last } => {
-                self.handle_pulled(from, claim, (pull, number), (snapshots, last), now, out);
+                let part = PulledPart { id: PartId { pull, number }, claim, snapshots, last };
+                self.handle_pulled(from, part, now, out);
             }
             PeerFrame::OrphanReport { slots } => self.handle_orphan_report(from, slots, now, out),
             PeerFrame::PulledAck { pull, number } => {
-                self.pulls.served.acknowledge(from, (pull, number), (&self.slots, now), out);
+                self.pulls.served.acknowledge(from, PartId { pull, number }, &self.slots, now, out);
             }
             PeerFrame::Replicated { slots } => {
                 self.slots.handle_acks(from, slots, &mut self.node.context(now, out));
@@ -229,28 +232,28 @@ impl Ownership {
                 self.slots.handle_snapshot_acks(from, &slots, &mut self.node.context(now, out));
             }
             PeerFrame::LeaseRequest { number, slots } => {
-                self.handle_lease_request(from, (number, slots), now, out);
+                self.handle_lease_request(from, number, slots, now, out);
             }
             PeerFrame::LeaseGrant { number, slots } => {
                 self.handle_lease_grant(from, number, slots, now, out);
             }
             PeerFrame::OrphanAck { slots } => {
                 for AckedOrphan { slot, digest, is_full_replica } in slots {
-                    let state = self.slots.get_mut(slot).filter(|it| it.promised().owner == from);
-                    let node = &mut self.node;
-                    state
-                        .into_iter()
-                        .for_each(|state| state.record_replicated(digest, is_full_replica, node));
+                    if let Some(state) =
+                        self.slots.get_mut(slot).filter(|it| it.promised().owner == from)
+                    {
+                        state.record_replicated(digest, is_full_replica, &mut self.node);
+                    }
                 }
             }
             PeerFrame::Register { number, sets } => {
-                self.handle_register(from, (number, &sets), now, out)
+                self.handle_register(from, number, &sets, now, out)
             }
             PeerFrame::Registered { number, rejected } => {
-                self.handle_registered(from, (number, &rejected), now, out);
+                self.handle_registered(from, number, &rejected, now, out);
             }
             PeerFrame::Handover { view_hash, held } => {
-                self.handle_handover(from, (view_hash, held), now, out);
+                self.handle_handover(from, view_hash, held, now, out);
             }
             PeerFrame::CaughtUp => self.learner.record_caught_up(from, &self.node, out),
             other => return Some(other),
@@ -359,7 +362,7 @@ impl Ownership {
         SlotCounters { claims_started, refused_for_memory, ..self.node.counters }
     }
 
-    /// The memory usage.
+    /// The memory usage. The headroom also shows whether the disk has failed.
     pub fn usage(&self) -> MemoryUsage {
         let usage = self.node.memory.usage;
         let is_disk_failing = self.node.journal.unsynced.is_disk_failing();

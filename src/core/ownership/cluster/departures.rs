@@ -176,7 +176,8 @@ impl Departures {
     pub(crate) fn merge_reported(
         &mut self,
         failed: &[FailedMember],
-        (me, cluster): (Incarnation, &ClusterState),
+        me: Incarnation,
+        cluster: &ClusterState,
         now: Millis,
     ) {
         for FailedMember { node, ago_ms } in failed.iter().copied() {
@@ -191,7 +192,7 @@ impl Departures {
     }
 
     /// Records the replication factor before and after a change of the cluster state.
-    pub(crate) fn record_replication_factor(&mut self, (before, after): (u8, u8), now: Millis) {
+    pub(crate) fn record_replication_factor(&mut self, before: u8, after: u8, now: Millis) {
         if before > 0 && after > before {
             let min_replicas = self.min_replicas(before.into(), now) as u8;
             self.previous_factor = Some((min_replicas, now + REPLICATION_GRACE_MS));
@@ -252,7 +253,7 @@ mod tests {
         let mut departures = Departures::default();
         let (raised_at, grace_end) = (Millis(1_000), Millis(1_000) + REPLICATION_GRACE_MS);
         for (before, after) in [(0, 2), (2, 1), (1, 2), (2, 3)] {
-            departures.record_replication_factor((before, after), raised_at);
+            departures.record_replication_factor(before, after, raised_at);
         }
         departures.record_departure(Incarnation(1), &cluster, grace_end);
         let committed_missing_until =

@@ -58,7 +58,9 @@ impl ClusterState {
     /// A hash of the set of live nodes.
     pub fn live_hash(&self) -> u64 {
         let mut hash = Xxh3::new();
-        self.live.iter().for_each(|node| hash.update(&node.0.to_le_bytes()));
+        for node in &self.live {
+            hash.update(&node.0.to_le_bytes());
+        }
         hash.digest()
     }
 

@@ -94,7 +94,9 @@ impl View {
             hash.update(&member.id.incarnation.0.to_le_bytes());
             hash.update(&member.weight.to_le_bytes());
         }
-        self.standby.iter().for_each(|node| hash.update(&node.0.to_le_bytes()));
+        for node in &self.standby {
+            hash.update(&node.0.to_le_bytes());
+        }
         hash.digest()
     }
 }
@@ -144,9 +146,9 @@ impl Links {
 /// A member that is live and `up`, as gossip describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
-    /// The member.
+    /// Its identity and weight, as a view would have them.
     pub member: Member,
-    /// Its links.
+    /// Which other nodes it reaches.
     pub links: Links,
     /// The nodes that left the view and that this member doesn't readmit yet (flap damping), sorted.
     pub distrusted: Vec<IncarnationHash>,
@@ -199,15 +201,15 @@ impl View {
     }
 
     /// Returns this view without the members that more than half of the view's members still distrust
-    /// ([`Candidate::distrusted`]). `own` is this node with its own list, which is newer than its gossip. When a partition
+    /// ([`Candidate::distrusted`]). `own_list` is this node with its own list, which is newer than its gossip. When a partition
     /// heals, the nodes on both sides first adopt the larger side as the view. Later, they all admit the other nodes at
     /// the same time.
     pub fn without_distrusted(
         &self,
         candidates: &[Candidate],
-        own: (Incarnation, &[IncarnationHash]),
+        me: Incarnation,
+        own_list: &[IncarnationHash],
     ) -> Self {
-        let (me, own_list) = own;
         let voters = candidates.iter().filter(|c| self.contains(c.member.id.incarnation));
         let lists =
             voters.map(|c| if c.member.id.incarnation == me { own_list } else { &c.distrusted });

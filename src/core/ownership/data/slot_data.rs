@@ -54,7 +54,7 @@ pub struct SlotData {
     streams: SizedMap<Box<Stream>>,
     applied: AppliedOperations,
     detached: BTreeMap<Channel, Vec<DetachedEntry>>,
-    /// The idempotency keys.
+    /// Idempotency keys. They outlive their publications.
     keys: LazyBox<IdempotencyKeys>,
     /// Keyed by inbox.
     users: SizedMap<UserRecord>,
@@ -293,7 +293,9 @@ impl SlotData {
             self.prune_superseded_versions();
         }
         self.expire_removals(now);
-        self.values.existing_mut().into_iter().for_each(|values| values.expire_replies(now));
+        if let Some(values) = self.values.existing_mut() {
+            values.expire_replies(now);
+        }
         self.values.free_if_empty();
         let before = self.detached_count();
         self.detached.retain(|_, detached| {

@@ -109,7 +109,7 @@ impl Stream {
         let Self { epoch_history, forks, .. } =
             std::mem::replace(self, Self::new(options, epoch, now));
         self.forks = forks;
-        self.record_fork(&epoch_history, &VecDeque::new(), (0, false));
+        self.record_fork(&epoch_history, &VecDeque::new(), 0, false);
     }
 
     /// Marks the publications up to `offset` as committed.

@@ -175,7 +175,9 @@ impl UserRecord {
 
     /// Marks all changes as committed.
     pub fn commit_all(&mut self) {
-        self.fields.iter_mut().for_each(|state| state.visible = Visible::Last);
+        for state in &mut self.fields {
+            state.visible = Visible::Last;
+        }
     }
 
     /// Changes that aren't known to be committed.

@@ -334,7 +334,9 @@ impl ValueTable {
         self.touched_at = now;
         self.replies.merge(snapshot, self.epoch, lowest_pending, now);
         self.epoch = self.epoch.max(snapshot.epoch);
-        snapshot.values.iter().for_each(|value| self.merge_value(value, now));
+        for value in &snapshot.values {
+            self.merge_value(value, now);
+        }
     }
 
     fn merge_value(&mut self, snapshot: &ValueSnapshot, now: Millis) {

@@ -188,7 +188,8 @@ impl Claims {
         from: Incarnation,
         number: u64,
         digests: &[SlotDigest],
-        (slots, pulls): (&Slots, &Pulls),
+        slots: &Slots,
+        pulls: &Pulls,
     ) -> Vec<SlotPositions> {
         let Some(claim) = self.open.get(&number) else { return vec![] };
         if is_disabled(Rule::PullBeforeServing) {
@@ -302,7 +303,9 @@ impl Ownership {
             won_at: None,
             values: ValueRecovery::default(),
         };
-        cluster.live.iter().for_each(|node| claim.prepare(*node, now, out));
+        for node in &cluster.live {
+            claim.prepare(*node, now, out);
+        }
         self.claims.open.insert(number, claim);
     }
 
@@ -331,15 +334,14 @@ impl Ownership {
             claim.values.record_sets(from, &response.replica_sets, &mut self.node.registry, now);
         }
         let NodeState { me, departures, cluster, .. } = &mut self.node;
-        departures.merge_reported(&response.failed, (*me, cluster), now);
+        departures.merge_reported(&response.failed, *me, cluster, now);
         let digests: BTreeMap<Slot, SlotDigest> =
             response.digests.iter().map(|digest| (digest.slot, *digest)).collect();
         let mut pulls = Vec::new();
         let missing = match from == self.node.me {
             true => vec![],
             false => {
-                let local_state = (&self.slots, &self.pulls);
-                self.claims.slots_to_pull(from, number, &response.digests, local_state)
+                self.claims.slots_to_pull(from, number, &response.digests, &self.slots, &self.pulls)
             }
         };
         for missing in split_into_pulls(missing) {
@@ -376,9 +378,9 @@ impl Ownership {
                 // If the slot was lost and won again since, the node has yet to respond to the later claim.
                 let owned =
                     self.slots.owned(*slot).filter(|it| claim.won_at == Some(it.state.won_at));
-                owned
-                    .into_iter()
-                    .for_each(|it| it.state.unreported_requesters.retain(|node| *node != from));
+                if let Some(it) = owned {
+                    it.state.unreported_requesters.retain(|node| *node != from);
+                }
             }
         }
         self.check_claim(number, now, out);

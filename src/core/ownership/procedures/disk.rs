@@ -81,7 +81,9 @@ impl Ownership {
             for applied in applied {
                 let state = self.slots.get_mut(applied.slot);
                 let cx = &mut self.node.context(now, out);
-                state.into_iter().for_each(|state| state.record_synced(applied, cx));
+                if let Some(state) = state {
+                    state.record_synced(applied, cx);
+                }
             }
             for (owner, snapshot) in snapshots.into_values() {
                 if self.slots.promised(snapshot.slot) == (Epoch { term: snapshot.term, owner }) {

@@ -110,7 +110,8 @@ impl Ownership {
     pub(crate) fn handle_handover(
         &mut self,
         owner: Incarnation,
-        (view_hash, slots): (u64, Vec<SlotRange>),
+        view_hash: u64,
+        slots: Vec<SlotRange>,
         now: Millis,
         out: &mut Output,
     ) {

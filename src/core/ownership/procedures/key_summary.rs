@@ -33,7 +33,9 @@ impl Ownership {
             if !summary.served.contains(*slot) {
                 continue;
             }
-            table.counts().iter().for_each(|(space, it)| *counts.entry(*space).or_default() += *it);
+            for (space, it) in table.counts() {
+                *counts.entry(*space).or_default() += *it;
+            }
             for key in table.expired_keys(now).take(budget) {
                 let count = counts.entry(key.space()).or_default();
                 (count.keys, count.with_ttl, budget) =

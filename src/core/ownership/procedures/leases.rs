@@ -133,7 +133,8 @@ impl Ownership {
     pub(crate) fn handle_lease_request(
         &mut self,
         owner: Incarnation,
-        (number, slots): (u64, Vec<SlotTerm>),
+        number: u64,
+        slots: Vec<SlotTerm>,
         now: Millis,
         out: &mut Output,
     ) {
@@ -171,7 +172,9 @@ impl Ownership {
             let Some(owned) = self.slots.owned_in(slot, term) else { continue };
             let mut confirmed =
                 self.leases.record_confirmation(slot_term, grantor, at, |all| all.len() >= needed);
-            confirmed.into_iter().for_each(|at| owned.state.lease.confirm(at));
+            if let Some(at) = confirmed {
+                owned.state.lease.confirm(at);
+            }
             let values = &mut owned.state.values;
             if let Some(set) = values.set.as_deref() {
                 // The next owner gets a response from a replica, and from a majority that knows the set.

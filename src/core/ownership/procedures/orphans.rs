@@ -209,7 +209,7 @@ impl Ownership {
             // A node that doesn't know this owner yet gets an announcement first, so that it accepts the
             // acknowledgement.
             let slots = replicated.iter().map(|replicated| replicated.slot);
-            self.slots.announce(Lane::Control, &[from], (slots, false), out);
+            self.slots.announce(Lane::Control, &[from], slots, false, out);
             out.send(from, Lane::Control, PeerFrame::OrphanAck { slots: replicated });
         }
         if !missing.is_empty() {

@@ -40,9 +40,9 @@ impl Slots {
         }
         self.connections_rechecked_at = cx.now;
         for (slot, user) in std::mem::take(&mut cx.node.pending.connection_rechecks) {
-            self.owned(slot)
-                .into_iter()
-                .for_each(|mut slot| slot.presence().sync_connections(&user, cx));
+            if let Some(mut slot) = self.owned(slot) {
+                slot.presence().sync_connections(&user, cx);
+            }
         }
     }
 }

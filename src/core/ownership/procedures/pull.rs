@@ -1,6 +1,6 @@
 //! Pulls: a node requests the data that it is missing for some slots from a node with a replica, the *sender*. The
 //! snapshots arrive in parts, within a byte budget, so that they neither overflow a link nor delay other frames on it.
-//! This file is the requester's side, and `pull/sender.rs` is the sender's.
+//! This file is the receiver's side, and `pull/sender.rs` is the sender's.
 mod sender;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -29,6 +29,28 @@ const FIRST_PART_TIMEOUT_MS: u64 = 1_000;
 const NEXT_PART_TIMEOUT_MS: u64 = 2_000;
 /// Both sides probe the bulk lane once a pull has made no progress for this long.
 const PROBE_AFTER_MS: u64 = 500;
+
+/// The numbers of a pull and of its claim, both assigned by the node that pulls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PullId {
+    pub(crate) claim: u64,
+    pub(crate) pull: u64,
+}
+
+/// Identifies a part of a pull. Parts are numbered from 1.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PartId {
+    pub(crate) pull: u64,
+    pub(crate) number: u64,
+}
+
+/// A received [`PeerFrame::Pulled`].
+pub(crate) struct PulledPart {
+    pub(crate) id: PartId,
+    pub(crate) claim: u64,
+    pub(crate) snapshots: Vec<SlotSnapshot>,
+    pub(crate) last: bool,
+}
 
 /// A pull that this node has started.
 #[derive(Debug)]
@@ -178,8 +200,8 @@ impl Pulls {
 
     fn receive_part(
         &mut self,
-        (from, pull): (Incarnation, u64),
-        number: u64,
+        from: Incarnation,
+        PartId { pull, number }: PartId,
         snapshots: Vec<SlotSnapshot>,
         now: Millis,
     ) -> PartResult {
@@ -227,15 +249,13 @@ impl Ownership {
     pub(crate) fn handle_pulled(
         &mut self,
         from: Incarnation,
-        claim: u64,
-        (pull, number): (u64, u64),
-        (snapshots, last): (Vec<SlotSnapshot>, bool),
+        PulledPart { id: id @ PartId { pull, number }, claim, snapshots, last }: PulledPart,
         now: Millis,
         out: &mut Output,
     ) {
         // This counts even for a pull that was dropped: the snapshots that a claim waits for may come after its parts.
         self.claims.record_transfer(from, now);
-        let assembled = match self.pulls.receive_part((from, pull), number, snapshots, now) {
+        let assembled = match self.pulls.receive_part(from, id, snapshots, now) {
             PartResult::Duplicate => return,
             PartResult::Refused => return cancel_pull(from, pull, out),
             PartResult::Accepted(snapshots) => snapshots,
@@ -297,7 +317,7 @@ fn has_expired(
     now: Millis,
 ) -> bool {
     if now.since(timer.started_at()) >= PROBE_AFTER_MS {
-        transit.pause_timer(timer, (node, Lane::Bulk), now);
+        transit.pause_timer(timer, node, Lane::Bulk, now);
     }
     timer.elapsed_ms(now) >= IDLE_TIMEOUT_MS
 }

@@ -87,10 +87,9 @@ impl Ownership {
                 }
                 self.registrations.reconciled_this_tick += usize::from(!has_waiters);
                 let cx = &mut self.node.context(now, out);
-                self.slots
-                    .owned(slot)
-                    .iter_mut()
-                    .for_each(|owned| OwnedValues(owned).reconcile(cx));
+                if let Some(mut owned) = self.slots.owned(slot) {
+                    OwnedValues(&mut owned).reconcile(cx);
+                }
             }
             if self.node.registry.close_batch() {
                 self.send_batches(now, out);
@@ -141,7 +140,7 @@ impl Ownership {
             let progress = self.registrations.nodes.entry(*node).or_default();
             let is_lost = |at| {
                 now.since(at) >= REGISTER_RETRY_MS
-                    && !transit.is_in_transit((*node, Lane::Data), at, now)
+                    && !transit.is_in_transit(*node, Lane::Data, at, now)
             };
             if progress.registered < registry.last_closed && progress.sent_at.is_none_or(is_lost) {
                 progress.sent_at = Some(now);
@@ -176,7 +175,8 @@ impl Ownership {
     pub(crate) fn handle_registered(
         &mut self,
         from: Incarnation,
-        (number, rejected): (u64, &[SlotEpoch]),
+        number: u64,
+        rejected: &[SlotEpoch],
         now: Millis,
         out: &mut Output,
     ) {
@@ -218,7 +218,8 @@ impl Ownership {
     pub(crate) fn handle_register(
         &mut self,
         owner: Incarnation,
-        (number, sets): (u64, &[Registration]),
+        number: u64,
+        sets: &[Registration],
         now: Millis,
         out: &mut Output,
     ) {

@@ -59,6 +59,12 @@ struct PartialRewrite {
     data: SlotData,
 }
 
+/// The number of a part of a rewrite, counted from 0, and how many parts there are.
+struct PartNumber {
+    part: u32,
+    parts: u32,
+}
+
 impl ReplayedSlot {
     fn new(is_intact: bool) -> Self {
         let (promised, follower) = (Epoch::NONE, (Epoch::NONE, FollowerState::new(0)));
@@ -84,9 +90,10 @@ impl ReplayedSlot {
     /// are dropped.
     fn add_part(
         &mut self,
-        (part, parts): (u32, u32),
+        PartNumber { part, parts }: PartNumber,
         snapshot: SlotSnapshot,
-        (file, now): (u64, Millis),
+        file: u64,
+        now: Millis,
     ) {
         if part == 0 {
             self.rewrite = Some(PartialRewrite { file, ..PartialRewrite::default() });
@@ -148,7 +155,7 @@ impl RecoveredState {
             Record::Slot { promised, part, parts, snapshot } => {
                 let slot = self.slot(snapshot.slot);
                 slot.promised = slot.promised.max(promised);
-                slot.add_part((part, parts), snapshot, (file, now));
+                slot.add_part(PartNumber { part, parts }, snapshot, file, now);
             }
             Record::Changes { slot, epoch, after, changes, committed } => {
                 let slot = self.slot(slot);

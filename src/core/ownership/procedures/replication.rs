@@ -153,7 +153,9 @@ impl Slots {
         for slot in cx.node.pending.unsent_commits.take() {
             let Some(owned) = self.owned(slot) else { continue };
             let log = owned.state.log.as_deref();
-            log.into_iter().for_each(|log| log.collect_commits(owned.term(), &mut commits));
+            if let Some(log) = log {
+                log.collect_commits(owned.term(), &mut commits);
+            }
         }
         for (node, tails) in commits {
             for tails in tails.chunks(SLOTS_PER_FRAME) {

@@ -156,7 +156,9 @@ impl Slots {
     /// Ends this node's claim of a slot, without a promise to another node.
     pub(crate) fn abandon_claim(&mut self, slot: Slot) {
         self.invalidate_roles();
-        self.get_mut(slot).into_iter().for_each(SlotState::abandon_claim);
+        if let Some(state) = self.get_mut(slot) {
+            state.abandon_claim();
+        }
     }
 
     /// Counts this node's roles. `is_preferred_owner` returns whether this node is the preferred owner of a slot.
@@ -192,7 +194,8 @@ impl Slots {
         &self,
         lane: Lane,
         to: &[Incarnation],
-        (slots, is_preferred_owner): (impl Iterator<Item = Slot>, bool),
+        slots: impl Iterator<Item = Slot>,
+        is_preferred_owner: bool,
         out: &mut Output,
     ) {
         if to.is_empty() {
@@ -228,7 +231,9 @@ impl Slots {
         let slots: Vec<Slot> = rest.by_ref().take(limit).collect();
         self.expire_from = rest.next().unwrap_or(Slot(0));
         for slot in slots {
-            self.get_mut(slot).into_iter().for_each(|slot| slot.expire(cx));
+            if let Some(slot) = self.get_mut(slot) {
+                slot.expire(cx);
+            }
         }
         self.remove_due_values(cx);
     }

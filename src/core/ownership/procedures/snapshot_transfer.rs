@@ -65,7 +65,9 @@ impl PendingSnapshots {
     /// has not won it yet.
     pub(crate) fn record_detached(&mut self, slot: Slot, pull: u64) {
         let pending = self.0.get_mut(&slot).filter(|pending| pending.pull == Some(pull));
-        pending.into_iter().for_each(|pending| pending.owner_has_data = false);
+        if let Some(pending) = pending {
+            pending.owner_has_data = false;
+        }
     }
 
     /// The owner and the slots of the next pull. `None` if there is nothing more to pull, or enough is in flight.

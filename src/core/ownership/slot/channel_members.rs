@@ -23,7 +23,9 @@ impl PresenceTracker<'_, '_> {
             let frame = PeerFrame::Presence { slot: self.slot.id, channel, info, joined };
             cx.out.send_all(&requesters, Lane::Data, frame);
         }
-        entries.iter().for_each(|entry| self.sync_status(entry, cx));
+        for entry in &entries {
+            self.sync_status(entry, cx);
+        }
     }
 
     /// Records the users who are in a channel and aren't recorded yet.
@@ -37,6 +39,8 @@ impl PresenceTracker<'_, '_> {
             .filter(|channel| cx.node.webhook_filter.includes_members(channel));
         let entries = channels.flat_map(|channel| subscribers.presence_entries(channel));
         let unrecorded: Vec<Channel> = entries.filter(|entry| !self.is_online(entry)).collect();
-        unrecorded.iter().for_each(|entry| self.sync_status(entry, cx));
+        for entry in &unrecorded {
+            self.sync_status(entry, cx);
+        }
     }
 }

@@ -86,11 +86,10 @@ impl MemoryUsage {
 
     /// Recomputes the headroom.
     pub(crate) fn update_headroom(&mut self, cluster: &ClusterState, values_max: Option<u64>) {
-        let (members, standby) = (cluster.view.len(), cluster.view.standby().len());
-        let max = match members - standby > usize::from(cluster.copies) {
-            true => {
-                without_reserve(self.max_bytes, (members, standby), cluster.failure_domain_len())
-            }
+        let size =
+            ClusterSize { members: cluster.view.len(), standby: cluster.view.standby().len() };
+        let max = match size.members - size.standby > usize::from(cluster.copies) {
+            true => without_reserve(self.max_bytes, size, cluster.failure_domain_len()),
             false => self.max_bytes,
         };
         self.values_max_bytes = values_max.unwrap_or(max / 4 * VALUES_SHARE).min(max);
@@ -101,9 +100,19 @@ impl MemoryUsage {
     }
 }
 
+/// The number of members, and how many of them are on standby.
+struct ClusterSize {
+    members: usize,
+    standby: usize,
+}
+
 /// If some members fail together, the others take over their replicas, so memory is reserved for that: at most half.
 /// The replicas of members on standby use this reserve. Returns the rest of `bytes`.
-fn without_reserve(bytes: u64, (members, standby): (usize, usize), may_fail: usize) -> u64 {
+fn without_reserve(
+    bytes: u64,
+    ClusterSize { members, standby }: ClusterSize,
+    may_fail: usize,
+) -> u64 {
     let survivors = members.saturating_sub(may_fail).max(members.div_ceil(2));
     let active = members - standby;
     bytes / active as u64 * survivors.min(active) as u64
@@ -202,13 +211,13 @@ impl OwnerState {
 
 #[cfg(test)]
 mod tests {
-    use super::without_reserve;
+    use super::{ClusterSize, without_reserve};
 
     #[test]
     fn a_cluster_holds_as_much_data_while_a_member_is_on_standby() {
         for (members, may_fail, capacity) in [(4, 1, 1_800), (6, 2, 2_400), (6, 4, 1_800)] {
             for standby in [0, 1] {
-                let of_each = without_reserve(600, (members, standby), may_fail);
+                let of_each = without_reserve(600, ClusterSize { members, standby }, may_fail);
                 assert_eq!(of_each * (members - standby) as u64, capacity);
             }
         }

@@ -8,11 +8,11 @@ use orbweb_protocol::value::{ScriptJob, ValueKey};
 /// A frame to send. This node itself may be one of the receivers.
 #[derive(Debug)]
 pub struct OutgoingFrame {
-    /// The receivers.
+    /// Never empty.
     pub to: RequesterNodes,
-    /// The lane.
+    /// Frames keep their order only within a lane.
     pub lane: Lane,
-    /// The frame.
+    /// All receivers get the same frame, so it is encoded once.
     pub frame: PeerFrame,
 }
 
@@ -38,7 +38,7 @@ pub struct Output {
 pub struct ClaimEvent {
     /// The number of the claim on this node.
     pub claim: u64,
-    /// The step.
+    /// How far the claim has come.
     pub step: ClaimStep,
     /// How many slots the step concerns.
     pub slots: usize,

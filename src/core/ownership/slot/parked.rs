@@ -19,9 +19,9 @@ pub struct OwnerRequest {
     /// Its sequence number among all requests to this node. The requests of one sender are served in this order,
     /// wherever they have to wait.
     pub sequence: u64,
-    /// The sender.
+    /// The node that gets the response or the redirect.
     pub from: Incarnation,
-    /// The frame.
+    /// An operation, a query, an ephemeral publication, or a change of interest.
     pub frame: PeerFrame,
     /// When it was received.
     pub received_at: Millis,

@@ -90,7 +90,9 @@ impl ReplicaSetRegistry {
             set
         });
         // It may replace a set of the same batch, which no other node has seen.
-        self.sets.get_mut(slot.index()).into_iter().for_each(|known| *known = None);
+        if let Some(known) = self.sets.get_mut(slot.index()) {
+            *known = None;
+        }
         self.learn(slot, &set, true);
         self.enqueue(slot);
         set

@@ -15,6 +15,7 @@ use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::OwnedValues;
 
+pub(super) use operations::SequencedOperation;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::message::{Message, OperationId, Publication};
@@ -94,12 +95,16 @@ impl OwnedSlot<'_> {
             Some(log) => log.defer_until_committed(request, cx.out),
             None => Some(request),
         };
-        request.into_iter().for_each(|request| self.serve(request, cx));
+        if let Some(request) = request {
+            self.serve(request, cx);
+        }
     }
 
     /// Serves the parked requests, in order.
     pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
-        cx.node.unpark(self.id).into_iter().for_each(|request| self.handle_request(request, cx));
+        for request in cx.node.unpark(self.id) {
+            self.handle_request(request, cx);
+        }
     }
 
     pub(super) fn serve(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {

@@ -240,7 +240,9 @@ impl SlotState {
 
     /// Forgets which data is known to be replicated, because the owner may have changed.
     pub(crate) fn reset_replicated_digest(&mut self) {
-        self.handoff.iter_mut().for_each(|handoff| handoff.replicated_digest = None);
+        if let Some(handoff) = &mut self.handoff {
+            handoff.replicated_digest = None;
+        }
     }
 
     /// Forgets that the data was reported to the owner.

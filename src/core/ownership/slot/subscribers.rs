@@ -31,11 +31,11 @@ pub type RequesterNodes = SmallVec<[Incarnation; 4]>;
 /// A client that has joined or left a channel, and the requesters to notify.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PresenceChange {
-    /// The channel.
+    /// The channel whose presence has changed.
     pub channel: Channel,
     /// The requesters to notify.
     pub requesters: RequesterNodes,
-    /// The client.
+    /// The client that has joined or left.
     pub info: ClientInfo,
 }
 
@@ -281,7 +281,9 @@ pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInteres
                 // An earlier part already carries the channel's position.
                 part.push(empty_interest(None));
             }
-            part.last_mut().into_iter().for_each(|channel| channel.present.push(info.clone()));
+            if let Some(channel) = part.last_mut() {
+                channel.present.push(info.clone());
+            }
         }
     }
     parts.push((part, InterestSpan { after, up_to: None }));

@@ -30,7 +30,9 @@ impl OwnedSlot<'_> {
         for (requester, channels) in interest {
             self.catch_up(requester, &channels, cx);
             if !is_disabled(Rule::InterestInClaims) {
-                channels.into_iter().for_each(|it| add_interest(&mut subscribers, requester, it));
+                for it in channels {
+                    add_interest(&mut subscribers, requester, it);
+                }
             }
         }
         if subscribers != Subscribers::default() {
@@ -49,7 +51,9 @@ impl OwnedSlot<'_> {
         self.commit_delivered(&channels, cx.node);
         self.catch_up(requester, &channels, cx);
         let subscribers = self.state.subscribers_mut(self.id, cx.node);
-        channels.into_iter().for_each(|it| add_interest(subscribers, requester, it));
+        for it in channels {
+            add_interest(subscribers, requester, it);
+        }
         self.presence().sync_all(cx);
     }
 }

@@ -111,7 +111,8 @@ impl Transit {
     /// transit. If so, probes the lane.
     pub(crate) fn is_in_transit(
         &mut self,
-        (node, lane): (Incarnation, Lane),
+        node: Incarnation,
+        lane: Lane,
         sent_at: Millis,
         now: Millis,
     ) -> bool {
@@ -128,10 +129,11 @@ impl Transit {
     pub(crate) fn pause_timer(
         &mut self,
         timer: &mut ResponseTimer,
-        (node, lane): (Incarnation, Lane),
+        node: Incarnation,
+        lane: Lane,
         now: Millis,
     ) {
-        if !self.is_in_transit((node, lane), timer.started_at, now) {
+        if !self.is_in_transit(node, lane, timer.started_at, now) {
             return;
         }
         self.probe(node, Lane::Control, now);
@@ -155,7 +157,8 @@ impl Transit {
     /// Handles the reply to the probe that was sent at `sent_at`.
     pub(crate) fn handle_reply(
         &mut self,
-        (from, lane): (Incarnation, Lane),
+        from: Incarnation,
+        lane: Lane,
         sent_at: Millis,
         now: Millis,
     ) {
@@ -188,8 +191,6 @@ mod tests {
     use super::*;
 
     const PEER: Incarnation = Incarnation(2);
-    const DATA: (Incarnation, Lane) = (PEER, Lane::Data);
-    const CONTROL: (Incarnation, Lane) = (PEER, Lane::Control);
 
     fn transit() -> Transit {
         let cluster = ClusterState { live: [PEER].into(), ..ClusterState::default() };
@@ -201,11 +202,11 @@ mod tests {
     #[test]
     fn frames_are_in_transit_until_a_later_probe_on_their_lane_has_a_reply() {
         let mut transit = transit();
-        transit.handle_reply(DATA, Millis(10), Millis(20));
-        transit.handle_reply(CONTROL, Millis(11), Millis(20));
-        assert!(transit.is_in_transit(DATA, Millis(10), Millis(30)));
-        transit.handle_reply(DATA, Millis(30), Millis(40));
-        assert!(!transit.is_in_transit(DATA, Millis(10), Millis(40)));
+        transit.handle_reply(PEER, Lane::Data, Millis(10), Millis(20));
+        transit.handle_reply(PEER, Lane::Control, Millis(11), Millis(20));
+        assert!(transit.is_in_transit(PEER, Lane::Data, Millis(10), Millis(30)));
+        transit.handle_reply(PEER, Lane::Data, Millis(30), Millis(40));
+        assert!(!transit.is_in_transit(PEER, Lane::Data, Millis(10), Millis(40)));
     }
 
     #[test]
@@ -222,8 +223,8 @@ mod tests {
     #[test]
     fn a_timer_runs_only_once_the_peer_is_silent() {
         let (mut transit, mut timer) = (transit(), ResponseTimer::start(Millis(0)));
-        transit.handle_reply(CONTROL, Millis(700), Millis(700));
-        transit.pause_timer(&mut timer, DATA, Millis(1_000));
+        transit.handle_reply(PEER, Lane::Control, Millis(700), Millis(700));
+        transit.pause_timer(&mut timer, PEER, Lane::Data, Millis(1_000));
         assert_eq!(timer.elapsed_ms(Millis(1_000)), 300);
     }
 
@@ -231,9 +232,9 @@ mod tests {
     fn a_timer_allows_for_the_shortest_round_trip() {
         let mut transit = transit();
         let mut elapsed_after_reply = |sent_at, now| {
-            transit.handle_reply(CONTROL, Millis(sent_at), Millis(now));
+            transit.handle_reply(PEER, Lane::Control, Millis(sent_at), Millis(now));
             let mut timer = ResponseTimer::start(Millis(now));
-            transit.pause_timer(&mut timer, DATA, Millis(now + 700));
+            transit.pause_timer(&mut timer, PEER, Lane::Data, Millis(now + 700));
             timer.elapsed_ms(Millis(now + 700))
         };
         assert_eq!(elapsed_after_reply(0, 600), 100);

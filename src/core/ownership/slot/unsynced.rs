@@ -69,9 +69,9 @@ impl UnsyncedAcks {
     /// Records that an owned slot got data that isn't in its replication log. The batches in flight may not include
     /// this data. So when they are synced, this node doesn't yet count as a replica of the slot.
     pub(crate) fn invalidate_in_flight(&mut self, slot: Slot) {
-        self.in_flight
-            .iter_mut()
-            .for_each(|batch| batch.ranges.retain(|applied| applied.slot != slot));
+        for batch in &mut self.in_flight {
+            batch.ranges.retain(|applied| applied.slot != slot);
+        }
         self.add(slot);
     }
 

@@ -3,6 +3,7 @@ use super::log::Waiters;
 use super::node_state::SlotContext;
 use super::output::Output;
 use super::owned::OwnedSlot;
+use super::requests::SequencedOperation;
 use crate::data::slot_data::SlotData;
 use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
 use orbweb_protocol::channel::Channel;
@@ -13,12 +14,13 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{StampedChange, Status, UserChange, UserState};
 
 impl OwnedSlot<'_> {
-    /// Applies an operation to a record, once. `is_retry`: it was applied before. `ttl_ms` is the history TTL of the
+    /// Applies an operation to a record, once.  `ttl_ms` is the history TTL of the
     /// user's inbox. `None`: the sender gets the result once the change is committed.
     pub(super) fn change_user(
         &mut self,
-        (id, is_retry): (OperationId, bool),
-        (user, ttl_ms): (Channel, u64),
+        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        user: Channel,
+        ttl_ms: u64,
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
@@ -37,7 +39,7 @@ impl OwnedSlot<'_> {
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
         }
-        self.propose_user_change(Some(id), (user, ttl_ms), change, cx).operations.push(id);
+        self.propose_user_change(Some(id), user, ttl_ms, change, cx).operations.push(id);
         None
     }
 
@@ -50,7 +52,7 @@ impl OwnedSlot<'_> {
     ) -> bool {
         let can_append = self.state.can_append(cx.node);
         if can_append {
-            self.propose_user_change(None, (user.clone(), 0), change, cx);
+            self.propose_user_change(None, user.clone(), 0, change, cx);
         }
         can_append
     }
@@ -59,7 +61,8 @@ impl OwnedSlot<'_> {
     fn propose_user_change(
         &mut self,
         operation: Option<OperationId>,
-        (user, ttl_ms): (Channel, u64),
+        user: Channel,
+        ttl_ms: u64,
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> &mut Waiters {

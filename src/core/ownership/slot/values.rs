@@ -17,6 +17,7 @@ use smallvec::{SmallVec, smallvec};
 use super::log::Waiters;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
+use super::requests::SequencedOperation;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::values::{REPLY_TTL_MS, ValueTable};
 pub(crate) use execution::Growth;
@@ -30,16 +31,6 @@ pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
 pub(crate) use workers::IdleWorkers;
-
-/// An operation whose sequence number the owner has checked.
-#[derive(Clone, Copy)]
-pub(super) struct SequencedOperation {
-    pub(super) id: OperationId,
-    /// Its requester (the sending node) waits for no operation below this number.
-    pub(super) lowest: u64,
-    /// Whether this operation or a later one of its requester was already applied or refused.
-    pub(super) is_retry: bool,
-}
 
 /// The owner's handle to the values of a slot.
 pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);
@@ -149,7 +140,9 @@ impl OwnedValues<'_, '_> {
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
         self.propose(change, expired, lowest, cx).operations.push(id);
-        ready.iter().for_each(|awaited| self.wake_workers(awaited, cx));
+        for awaited in &ready {
+            self.wake_workers(awaited, cx);
+        }
         Ok(())
     }
 

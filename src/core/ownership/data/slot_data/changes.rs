@@ -76,7 +76,7 @@ pub enum Committed {
 pub struct CommittedPublication {
     /// The previous position, as requesters know it.
     pub previous: Position,
-    /// The publication.
+    /// The message with its position in the stream.
     pub publication: Publication,
     /// The operation that created it.
     pub operation: OperationId,
@@ -183,10 +183,14 @@ impl SlotData {
             Change::TakeOverValues { epoch, base } => self.values.take_over(*epoch, *base, now),
             Change::Values { change, lowest_pending, link } => {
                 self.values.apply(change, *lowest_pending, *link, now);
-                change.replies.iter().for_each(|reply| self.applied.record(reply.operation));
+                for reply in &change.replies {
+                    self.applied.record(reply.operation);
+                }
             }
             Change::PurgeValueTombstones { keys } => {
-                self.values.existing_mut().into_iter().for_each(|values| values.purge(keys));
+                if let Some(values) = self.values.existing_mut() {
+                    values.purge(keys);
+                }
             }
         }
     }

@@ -46,11 +46,11 @@ impl UndeliveredEvent {
         self.subject.as_str().len() + EVENT_OVERHEAD_BYTES + detail
     }
 
-    fn is_publication(&self, target: (&Channel, Position)) -> bool {
+    fn is_publication(&self, channel: &Channel, at: Position) -> bool {
         let Some(EventDetail::Publication { position, .. }) = self.detail.as_deref() else {
             return false;
         };
-        (&self.subject, *position) == target
+        self.subject == *channel && *position == at
     }
 }
 
@@ -143,9 +143,7 @@ impl EventQueue {
     pub(crate) fn publication_stamp(&self, channel: &Channel, position: Position) -> Option<Stamp> {
         // Only uncommitted publications are looked up, and their events are the newest.
         let mut latest = self.pending.iter().rev();
-        latest
-            .find(|(_, stored)| stored.is_publication((channel, position)))
-            .map(|(stamp, _)| *stamp)
+        latest.find(|(_, stored)| stored.is_publication(channel, position)).map(|(stamp, _)| *stamp)
     }
 
     /// The progress entries that change once the backend has acknowledged these events and the number of dropped ones.
@@ -247,7 +245,9 @@ impl SlotData {
 
     pub(super) fn merge_events(&mut self, snapshot: EventsSnapshot, now: Millis) {
         self.events.advance(&snapshot.watermarks);
-        snapshot.pending.into_iter().for_each(|event| self.events.add(event, now));
+        for event in snapshot.pending {
+            self.events.add(event, now);
+        }
     }
 
     /// Discards the events, because the slot's designated replicas have them.

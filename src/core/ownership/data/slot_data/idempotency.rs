@@ -45,13 +45,16 @@ pub(super) struct KeyUse {
     pub(super) expires_at: Millis,
 }
 
+/// An idempotency key, which is valid only in its channel.
+type ChannelKey = (Channel, Arc<str>);
+
 /// The operations that used one key, sorted.
 type KeyUses = SmallVec<[KeyUse; 1]>;
 
 /// Size of a key with one operation, excluding its strings: its entries in both maps (B-tree nodes are one third
 /// empty), and the allocations for the key and the channel name.
 const KEY_OVERHEAD_BYTES: usize =
-    (size_of::<((Channel, Arc<str>), KeyUses)>() + size_of::<(OperationId, Arc<str>)>()) / 2 * 3
+    (size_of::<(ChannelKey, KeyUses)>() + size_of::<(OperationId, Arc<str>)>()) / 2 * 3
         + 2 * ALLOC_OVERHEAD;
 
 /// The interval between expiry sweeps is one millisecond for every this many keys. So the share of time spent on sweeps
@@ -61,7 +64,7 @@ const SWEEP_KEYS_PER_MS: usize = 16;
 /// The idempotency keys of one slot. Two sets with the same keys are equal.
 #[derive(Clone, Debug, Default)]
 pub struct IdempotencyKeys {
-    uses: BTreeMap<(Channel, Arc<str>), KeyUses>,
+    uses: BTreeMap<ChannelKey, KeyUses>,
     /// The key that each operation used.
     by_operation: BTreeMap<OperationId, Arc<str>>,
     /// Total length of the keys and their channel names.
@@ -85,7 +88,7 @@ impl HasEmpty for IdempotencyKeys {
     };
 }
 
-fn string_bytes_of((channel, key): &(Channel, Arc<str>)) -> usize {
+fn string_bytes_of((channel, key): &ChannelKey) -> usize {
     channel.as_str().len() + key.len()
 }
 
@@ -162,7 +165,9 @@ impl IdempotencyKeys {
             let keep = count == 0 || expiry(operations) > last;
             if !keep {
                 (count, *string_bytes) = (count - 1, *string_bytes - string_bytes_of(map_key));
-                operations.iter().for_each(|key_use| drop(by_operation.remove(&key_use.operation)));
+                for key_use in operations {
+                    by_operation.remove(&key_use.operation);
+                }
             }
             keep
         });
@@ -213,7 +218,7 @@ impl IdempotencyKeys {
         superseded
     }
 
-    fn remove(&mut self, map_key: &(Channel, Arc<str>)) {
+    fn remove(&mut self, map_key: &ChannelKey) {
         for key_use in self.uses.remove(map_key).into_iter().flatten() {
             self.by_operation.remove(&key_use.operation);
         }
@@ -311,7 +316,9 @@ impl SlotData {
                 }
             }
         }
-        obsolete.iter().for_each(|map_key| self.keys.remove(map_key));
+        for map_key in &obsolete {
+            self.keys.remove(map_key);
+        }
     }
 
     /// The operation that an idempotency key maps to. If there are several, prefers one that the stream has.

@@ -74,7 +74,9 @@ impl SlotData {
             record.merge(snapshot, applied_locally, |last| ranges::cover(&theirs, last), now);
         }
         self.users.retain(|record| !record.is_empty());
-        theirs.into_iter().for_each(|range| self.ranges.add(range, now));
+        for range in theirs {
+            self.ranges.add(range, now);
+        }
     }
 
     /// Drops the fields that another replica is missing, or has an older change for, although its change ranges cover
@@ -118,8 +120,12 @@ impl SlotData {
 
     /// Resets the staleness timer of records and values, because this node is the slot's owner or a designated replica.
     pub fn touch(&mut self, now: Millis) {
-        self.values.existing_mut().into_iter().for_each(|values| values.touch(now));
-        self.ranges.existing_mut().into_iter().for_each(|ranges| ranges.touched_at = now);
+        if let Some(values) = self.values.existing_mut() {
+            values.touch(now);
+        }
+        if let Some(ranges) = self.ranges.existing_mut() {
+            ranges.touched_at = now;
+        }
         self.users.for_each_mut(|record| record.touch(now));
     }
 

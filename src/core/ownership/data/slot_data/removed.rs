@@ -145,7 +145,9 @@ impl SlotData {
     pub(super) fn drop_all_removed(&mut self, keep_uncommitted: bool) {
         if !self.removed.is_unallocated() {
             let channels: Vec<Channel> = self.removed.0.keys().cloned().collect();
-            channels.iter().for_each(|channel| self.drop_removed(channel, keep_uncommitted));
+            for channel in &channels {
+                self.drop_removed(channel, keep_uncommitted);
+            }
         }
     }
 

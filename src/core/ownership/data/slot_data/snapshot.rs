@@ -109,7 +109,9 @@ impl SlotData {
         let SnapshotExtensions { removed, events, values, table_part, records_part } =
             snapshot.extensions.map(|extensions| *extensions).unwrap_or_default();
         let events = events.filter(|events| *events != EventsSnapshot::default());
-        events.into_iter().for_each(|events| self.merge_events(events, now));
+        if let Some(events) = events {
+            self.merge_events(events, now);
+        }
         self.merge_records(snapshot.users, records_part, now);
         for KeySnapshot { channel, key, operation, ttl_ms, position } in snapshot.keys {
             self.keys.insert(
@@ -119,14 +121,18 @@ impl SlotData {
             );
         }
         if !is_disabled(Rule::RemovedStaysRemoved) {
-            removed.iter().for_each(|it| self.record_removal(&it.channel, &it.removal, now));
+            for it in &removed {
+                self.record_removal(&it.channel, &it.removal, now);
+            }
         }
         for stream in snapshot.streams {
             let operations: Vec<_> = stream.entries.iter().map(|entry| entry.operation).collect();
             let merged = self.merge_stream(stream, from_owner, now);
             is_complete &= merged;
             if merged {
-                operations.into_iter().for_each(|operation| self.applied.record(operation));
+                for operation in operations {
+                    self.applied.record(operation);
+                }
             }
         }
         let mut detached_channels = BTreeSet::new();
@@ -211,9 +217,9 @@ impl SnapshotBuilder {
     /// Marks the parts so far as containing all records and idempotency keys of a replica with these change ranges.
     fn finish_records(&mut self, ranges: &[ChangeRange]) {
         if let Some((last, earlier)) = self.parts.split_last_mut().filter(|_| !ranges.is_empty()) {
-            earlier
-                .iter_mut()
-                .for_each(|it| it.extensions_mut().records_part = Some(RecordsPart::More));
+            for it in earlier {
+                it.extensions_mut().records_part = Some(RecordsPart::More);
+            }
             last.extensions_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
         }
     }

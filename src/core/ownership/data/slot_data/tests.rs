@@ -280,7 +280,8 @@ fn publications_that_two_owners_accepted_with_one_key_are_deduplicated() {
 
 /// Slot data in which an owner of this term has published these versions, each with an operation of `requester`.
 fn with_versions(
-    (term, requester): (u64, u128),
+    term: u64,
+    requester: u128,
     history_size: u32,
     versions: impl Iterator<Item = u64>,
 ) -> SlotData {
@@ -309,9 +310,9 @@ fn state_channel() -> Channel {
 
 #[test]
 fn after_a_partition_no_version_is_appended_after_a_later_one() {
-    let ours = with_versions((1, 3), 10, 1..=5);
+    let ours = with_versions(1, 3, 10, 1..=5);
     for (last, reappended) in [(7, 0), (4, 1)] {
-        let mut theirs = with_versions((2, 7), 10, [2, last].into_iter());
+        let mut theirs = with_versions(2, 7, 10, [2, last].into_iter());
         for part in ours.snapshot_parts(Slot(1), &[], NOW) {
             theirs.merge(part, NOW);
         }
@@ -324,7 +325,7 @@ fn after_a_partition_no_version_is_appended_after_a_later_one() {
 #[test]
 fn versions_without_a_publication_are_pruned_except_the_last() {
     for (history_size, last, known) in [(3, 100, 3), (10_000, 6_000, 4_097)] {
-        let mut slot_data = with_versions((1, 3), history_size, 1..=last);
+        let mut slot_data = with_versions(1, 3, history_size, 1..=last);
         slot_data.expire(NOW, true);
         let parts = slot_data.snapshot_parts(Slot(1), &[], NOW);
         assert_eq!(parts.iter().map(|part| part.keys.len()).sum::<usize>(), known);
@@ -336,7 +337,7 @@ fn versions_without_a_publication_are_pruned_except_the_last() {
         assert_eq!(operation(last + 1), None);
         assert!(slot_data.is_size_consistent());
     }
-    let mut slot_data = with_versions((1, 3), 3, 1..=100);
+    let mut slot_data = with_versions(1, 3, 3, 1..=100);
     let expired_at = NOW + IDEMPOTENCY_TTL_MS;
     slot_data.expire(expired_at, true);
     assert_eq!(slot_data.operation_of_key(&state_channel(), &version_key("", 1), expired_at), None);

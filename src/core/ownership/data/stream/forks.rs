@@ -303,7 +303,8 @@ impl Stream {
         &mut self,
         epoch_history: &[EpochStart],
         entries: &VecDeque<Entry>,
-        (dropped, within_ttl): (u64, bool),
+        dropped: u64,
+        within_ttl: bool,
     ) {
         if is_disabled(Rule::RememberForks) {
             return;
@@ -347,11 +348,7 @@ impl Stream {
     /// the other. The winner's gaps remain. A gap that was reported only to the loser's clients is reported again
     /// here. That is unnecessary if the loser has since `dropped` everything up to the gap: a client that is past the
     /// dropped publications was notified of the gap, too.
-    pub(super) fn inherit_gaps(
-        &mut self,
-        winner: &BranchState,
-        (loser, dropped): (&BranchState, u64),
-    ) {
+    pub(super) fn inherit_gaps(&mut self, winner: &BranchState, loser: &BranchState, dropped: u64) {
         for (last, gap_end) in &loser.gaps {
             let known = winner.gaps.contains_key(last) || winner.has_merged(*last);
             let reported = (1..=dropped).contains(gap_end);
@@ -370,12 +367,17 @@ impl Stream {
         self.enforce_gap_limit();
     }
 
-    /// Updates the gaps after a snapshot of the same branch was merged. `ours` includes the last offset before the
+    /// Updates the gaps after a snapshot of the same branch was merged. `last_offset` is ours before the
     /// merge. A gap that both replicas knew remains. If only one knew it, clients of the other may have passed it
     /// without notice, so it is reported again. The exception is a snapshot from the slot's owner, whose clients were
     /// notified.
-    pub(super) fn merge_gaps(&mut self, ours: (&BranchState, u64), theirs: (&BranchState, bool)) {
-        let ((ours, last_offset), (theirs, from_owner)) = (ours, theirs);
+    pub(super) fn merge_gaps(
+        &mut self,
+        ours: &BranchState,
+        last_offset: u64,
+        theirs: &BranchState,
+        from_owner: bool,
+    ) {
         let mut unreported = Vec::new();
         for (last, gap_end) in &theirs.gaps {
             let known = from_owner || ours.gaps.contains_key(last) || ours.has_merged(*last);
@@ -397,7 +399,9 @@ impl Stream {
                 branch.gaps.iter().map(|(last, gap_end)| (*last, *gap_end)),
             );
         }
-        unreported.into_iter().for_each(|last| self.report_gap(last));
+        for last in unreported {
+            self.report_gap(last);
+        }
         self.enforce_gap_limit();
     }
 
@@ -436,7 +440,9 @@ impl Stream {
         let gaps = self.forks.gaps.iter();
         let unreported = gaps.filter(|(last, gap_end)| **gap_end > 0 && covers(&passed, **last));
         let unreported: Vec<Position> = unreported.map(|(last, _)| *last).collect();
-        unreported.into_iter().for_each(|last| self.report_gap(last));
+        for last in unreported {
+            self.report_gap(last);
+        }
     }
 
     /// Evicts the oldest gaps above the limit. No position before them can resume afterwards, whatever its client has

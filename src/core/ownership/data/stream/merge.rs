@@ -133,10 +133,10 @@ impl Stream {
         let (winner, loser) =
             if theirs_wins { (&their_state, &our_state) } else { (&our_state, &their_state) };
         if !theirs_wins || matches!(outcome, MergeOutcome::Diverged(_)) {
-            self.inherit_gaps(winner, (loser, dropped));
+            self.inherit_gaps(winner, loser, dropped);
         } else {
             self.min_resume_offset = self.min_resume_offset.max(min_resume_offset);
-            self.merge_gaps((&our_state, last_offset), (&their_state, from_owner));
+            self.merge_gaps(&our_state, last_offset, &their_state, from_owner);
         }
         self.forks.add_merged(&our_state);
         self.forks.add_merged(&their_state);
@@ -150,7 +150,7 @@ impl Stream {
         // An empty branch loses, and its epochs become a fork. In the epoch history, they would start at different
         // offsets on different nodes, depending on which snapshots arrived first.
         if common.is_none() && snapshot.last_offset == 0 && self.last_offset > 0 {
-            self.record_fork(&snapshot.epoch_history, &VecDeque::new(), (0, false));
+            self.record_fork(&snapshot.epoch_history, &VecDeque::new(), 0, false);
             return MergeOutcome::Unchanged;
         }
         if common.is_none() && self.last_offset == 0 && snapshot.last_offset > 0 {
@@ -158,7 +158,7 @@ impl Stream {
                 return MergeOutcome::Incomplete;
             };
             let Self { epoch_history, .. } = std::mem::replace(self, non_empty);
-            self.record_fork(&epoch_history, &VecDeque::new(), (0, false));
+            self.record_fork(&epoch_history, &VecDeque::new(), 0, false);
             return MergeOutcome::Extended;
         }
         let theirs = common.map(|index| {
@@ -257,7 +257,7 @@ impl Stream {
         };
         // After the TTL, the publications that the other branch dropped would have expired anyway, so they are no gap.
         let within_ttl = idle_ms < self.options.history_ttl_ms;
-        self.record_fork(&theirs, &entries, (dropped_up_to, within_ttl));
+        self.record_fork(&theirs, &entries, dropped_up_to, within_ttl);
         let positions = self.positions_by_operation();
         let missing = entries.into_iter().filter(|entry| {
             !positions.contains_key(&entry.operation) && !is_disabled(Rule::MergeBothBranches)

@@ -116,10 +116,9 @@ fn an_expired_tombstone_is_not_restored() {
     let orphan = record(&[delete("k")]);
     let late = NOW + 2 * TTL_MS;
     let mut owner = UserRecord::new(late);
-    orphan
-        .snapshot_chunks(&channel("#u"), late)
-        .into_iter()
-        .for_each(|snapshot| owner.merge(snapshot, |_| false, |_| false, late));
+    for snapshot in orphan.snapshot_chunks(&channel("#u"), late) {
+        owner.merge(snapshot, |_| false, |_| false, late);
+    }
     assert!(owner.is_empty());
 }
 

@@ -137,6 +137,8 @@ impl ValueTable {
             }
             None => self.live.values().chain(self.tombstones.values()).map(|last| last.stamp).max(),
         };
-        last.into_iter().for_each(|last| self.commit(last));
+        if let Some(last) = last {
+            self.commit(last);
+        }
     }
 }

@@ -51,8 +51,10 @@ impl ValueTable {
     /// Takes a key's entry out of the table, and returns the members that a delta's changes apply to.
     pub(super) fn take_base(
         &mut self,
-        (key, kind): (&ValueKey, CollectionKind),
-        (base, source): (&MemberBase, Option<Arc<Collection>>),
+        key: &ValueKey,
+        kind: CollectionKind,
+        base: &MemberBase,
+        source: Option<Arc<Collection>>,
         stamp: Stamp,
     ) -> Arc<Collection> {
         let deleted_at = self.tombstones.get(key).map(|tombstone| tombstone.stamp.into());
@@ -71,9 +73,11 @@ impl ValueTable {
     /// Applies changes to a collection that is out of the table, and stores it unless it is empty.
     pub(super) fn apply_members(
         &mut self,
-        (key, mut collection): (&ValueKey, Arc<Collection>),
+        key: &ValueKey,
+        mut collection: Arc<Collection>,
         changes: &[MemberChange],
-        (stamp, expires_at): (Stamp, Option<Millis>),
+        stamp: Stamp,
+        ttl_ms: Option<u64>,
         now: Millis,
     ) {
         for change in changes {
@@ -85,7 +89,7 @@ impl ValueTable {
         } else {
             self.insert(
                 key.clone(),
-                LastChange::of_collection(stamp, collection, expires_at, now),
+                LastChange::of_collection(stamp, collection, ttl_ms.map(|ms| now + ms), now),
                 true,
             );
         }
@@ -125,9 +129,9 @@ impl ValueTable {
                     };
                     let entries = [self.remove(key), other.remove(key)].into_iter().flatten();
                     let later = entries.max_by_key(|last| last.stamp);
-                    later
-                        .into_iter()
-                        .for_each(|last| self.replace_members(key, &last, union.clone(), now));
+                    if let Some(last) = later {
+                        self.replace_members(key, &last, union.clone(), now);
+                    }
                 }
                 _ => {
                     self.drop_known_members(key, &is_known_there, now);

@@ -36,13 +36,8 @@ impl ValueTable {
     ) {
         match delta {
             ValueDelta::Members { key, kind, base, changes, ttl_ms } => {
-                let members = self.take_base((key, *kind), (base, source), stamp);
-                self.apply_members(
-                    (key, members),
-                    changes,
-                    (stamp, ttl_ms.map(|ms| now + ms)),
-                    now,
-                );
+                let members = self.take_base(key, *kind, base, source, stamp);
+                self.apply_members(key, members, changes, stamp, *ttl_ms, now);
             }
             ValueDelta::Update { key, appended, ttl_ms, in_transaction } => {
                 let Some(mut bytes) = self.remove(key).map(LastChange::into_bytes) else { return };

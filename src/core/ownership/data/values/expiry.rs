@@ -51,7 +51,11 @@ impl ValueTable {
     /// Purges tombstones on this node alone. The fingerprint of a table with a history doesn't depend on them.
     pub fn purge_locally(&mut self, tombstones: &[PurgedKey]) {
         match self.has_history() {
-            true => tombstones.iter().for_each(|tombstone| self.forget(&tombstone.key)),
+            true => {
+                for tombstone in tombstones {
+                    self.forget(&tombstone.key);
+                }
+            }
             false => self.purge(tombstones),
         }
     }

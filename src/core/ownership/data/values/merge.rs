@@ -91,11 +91,19 @@ impl ValueTable {
         self.merge_collections(&mut other, now);
         if self.history.is_some() {
             let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
-            ours.iter().for_each(|key| self.forget(key));
-            theirs.iter().for_each(|key| other.forget(key));
+            for key in &ours {
+                self.forget(key);
+            }
+            for key in &theirs {
+                other.forget(key);
+            }
             let (ours, theirs) = (self.rolled_back_by(&other), other.rolled_back_by(self));
-            ours.iter().for_each(|key| self.forget(key));
-            theirs.iter().for_each(|key| other.forget(key));
+            for key in &ours {
+                self.forget(key);
+            }
+            for key in &theirs {
+                other.forget(key);
+            }
         }
         let mut history = other.history.take().unwrap_or_default();
         let has_same_keys = [0, other.keys_fingerprint].contains(&self.keys_fingerprint);

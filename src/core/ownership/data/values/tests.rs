@@ -50,7 +50,9 @@ fn replied(term: u64, number: u64) -> ValuesSnapshot {
 
 fn table_of<'a>(changes: impl IntoIterator<Item = &'a ValuesSnapshot>) -> ValueTable {
     let mut table = ValueTable::default();
-    changes.into_iter().for_each(|change| table.merge_part(change, Millis(0)));
+    for change in changes {
+        table.merge_part(change, Millis(0));
+    }
     table
 }
 

@@ -18,7 +18,7 @@ const SLOTS_PER_PART: usize = 2_048;
 
 /// A received [`PeerFrame::Prepare`].
 pub struct IncomingPrepare<'a> {
-    /// The claimant.
+    /// The claimant, which owns the epochs of the terms in `ranges`.
     pub from: Incarnation,
     /// The claimant's number for the claim.
     pub claim: u64,
@@ -80,7 +80,9 @@ impl Ownership {
                     // Requests may have been parked for this node's own claim. Their senders are redirected to the new
                     // claimant.
                     let parked = self.node.parked.take(slot);
-                    parked.into_iter().for_each(|it| it.redirect(Some(from), out));
+                    for it in parked {
+                        it.redirect(Some(from), out);
+                    }
                 }
             }
         }
@@ -96,7 +98,7 @@ impl Ownership {
             true => live.retain(|node| !cluster.is_live(*node)),
             false => live.extend(&cluster.live),
         }
-        let mut parts = split_response((claim, attempt), rejected, digests, interests);
+        let mut parts = split_response(claim, attempt, rejected, digests, interests);
         if let Some(last_part) = parts.last_mut() {
             (last_part.live, last_part.failed) =
                 (live.into_iter().collect(), self.node.departures.recent_failures(now));
@@ -112,7 +114,8 @@ impl Ownership {
 
 /// Splits the lists of a response into one or more parts.
 fn split_response(
-    (claim, attempt): (u64, u32),
+    claim: u64,
+    attempt: u32,
     rejected: Vec<SlotEpoch>,
     digests: Vec<SlotDigest>,
     interests: Vec<SlotInterest>,

@@ -21,7 +21,8 @@ impl Ownership {
     pub fn handle_owned(
         &mut self,
         from: Incarnation,
-        (ranges, is_preferred_owner): (&[RangeTerm], bool),
+        ranges: &[RangeTerm],
+        is_preferred_owner: bool,
         now: Millis,
         out: &mut Output,
     ) {
@@ -54,7 +55,7 @@ impl Ownership {
             // Both nodes own these slots, because they didn't see each other. The other node has the lower epoch: it
             // steps down when it gets this announcement, and this node pulls its data.
             let slots = conflicting.iter().copied();
-            self.slots.announce(Lane::Control, &[from], (slots, false), out);
+            self.slots.announce(Lane::Control, &[from], slots, false, out);
             let slots = conflicting
                 .into_iter()
                 .map(|slot| self.pulls.stream_positions(&self.slots, slot))
@@ -77,7 +78,7 @@ impl Ownership {
             }
         }
         for (preferred_owner, slots) in by_preferred_owner {
-            self.slots.announce(Lane::Data, &[preferred_owner], (slots.into_iter(), true), out);
+            self.slots.announce(Lane::Data, &[preferred_owner], slots.into_iter(), true, out);
         }
     }
 }

@@ -42,9 +42,9 @@ impl AcceptorProgress {
         if self.is_done() || now.since(self.timer.started_at()) < RETRY_MS {
             return None;
         }
-        let lane = (node, if self.promised { Lane::Bulk } else { Lane::Data });
+        let lane = if self.promised { Lane::Bulk } else { Lane::Data };
         if self.promised || !self.missing {
-            transit.pause_timer(&mut self.timer, lane, now);
+            transit.pause_timer(&mut self.timer, node, lane, now);
         }
         let timeout_ms = if self.missing { RETRY_MISSING_MS } else { ACCEPTOR_TIMEOUT_MS };
         if self.timer.elapsed_ms(now) >= timeout_ms {
@@ -56,7 +56,7 @@ impl AcceptorProgress {
         let is_lost = !self.promised
             && !self.missing
             && now.since(self.last_exchange_at) >= RETRY_MS
-            && !transit.is_in_transit(lane, self.last_exchange_at, now);
+            && !transit.is_in_transit(node, lane, self.last_exchange_at, now);
         is_lost.then(|| {
             self.last_exchange_at = now;
             self.next_attempt()

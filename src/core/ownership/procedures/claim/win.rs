@@ -65,7 +65,9 @@ impl Ownership {
         self.decide_values(number, false, now);
         if let Some(claim) = self.claims.open.get_mut(&number) {
             // Nodes that start in the meantime learn from this owner which replicas these slots wait for.
-            claim.values.undecided.iter().for_each(|slot| self.node.registry.enqueue(*slot));
+            for slot in &claim.values.undecided {
+                self.node.registry.enqueue(*slot);
+            }
             self.node.pending.to_reconcile.extend(&claim.values.undecided);
             if complete {
                 claim.slots.clone_from(&claim.values.undecided);
@@ -74,7 +76,7 @@ impl Ownership {
                 self.claims.open.remove(&number);
             }
         }
-        self.slots.announce(Lane::Data, &recipients, (slots.iter().copied(), false), out);
+        self.slots.announce(Lane::Data, &recipients, slots.iter().copied(), false, out);
         for slot in slots {
             let subscribers = self.slots.get(slot).and_then(SlotState::subscribers);
             self.node.parked.drop_if(slot, |request| stale.contains(request, subscribers));

@@ -1,8 +1,8 @@
-//! The sender's side of a pull. It sends snapshots of slots in parts, and sends more as the requester acknowledges
+//! The sender's side of a pull. It sends snapshots of slots in parts, and sends more as the receiver acknowledges
 //! them.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, has_expired};
+use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, PartId, PullId, has_expired};
 use crate::data::slot_data::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, snapshot_bytes};
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
@@ -23,7 +23,7 @@ const PULLS_MAX: usize = 1_024;
 /// One pull of another node.
 #[derive(Debug)]
 struct ServedPull {
-    claim: u64,
+    id: PullId,
     /// The lane of all its parts.
     lane: Lane,
     all_slots: Vec<Slot>,
@@ -61,6 +61,29 @@ impl ServedPull {
         false
     }
 
+    /// Sends up to `limit` more parts. Returns how many it sent.
+    fn send_parts(
+        &mut self,
+        to: Incarnation,
+        limit: u64,
+        slot_table: &Slots,
+        now: Millis,
+        out: &mut Output,
+    ) -> u64 {
+        let before = self.sent;
+        while self.sent < before + limit && !self.all_sent {
+            while self.parts.is_empty() && self.load_next_slot(slot_table, now).is_some() {}
+            // There is no snapshot if this node has no data left for the last requested slots.
+            let snapshots: Vec<SlotSnapshot> = self.parts.pop_front().into_iter().collect();
+            self.sent += 1;
+            self.all_sent = self.parts.is_empty() && self.remaining_slots.is_empty();
+            let (PullId { claim, pull }, number, last) = (self.id, self.sent, self.all_sent);
+            out.send(to, self.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
+            self.timer = ResponseTimer::start(now);
+        }
+        self.sent - before
+    }
+
     fn is_progressing(&self, now: Millis) -> bool {
         self.timer.elapsed_ms(now) < FIRST_PART_TIMEOUT_MS
     }
@@ -75,9 +98,10 @@ impl ServedPulls {
     pub(crate) fn start(
         &mut self,
         to: Incarnation,
-        (claim, pull): (u64, u64),
+        id: PullId,
         slots: Vec<SlotPositions>,
-        (slot_table, now): (&Slots, Millis),
+        slot_table: &Slots,
+        now: Millis,
         out: &mut Output,
     ) {
         if self.0.len() >= PULLS_MAX {
@@ -87,7 +111,7 @@ impl ServedPulls {
         let (slots, parts) = (slots.into(), VecDeque::new());
         let (sent, acknowledged, all_sent) = (0, 0, false);
         let mut new = ServedPull {
-            claim,
+            id,
             lane: Lane::Bulk,
             all_slots,
             remaining_slots: slots,
@@ -98,19 +122,20 @@ impl ServedPulls {
             timer: ResponseTimer::start(now),
         };
         // A claim often lacks only the last few changes. They must not wait behind the copies of other slots.
-        if claim != NO_CLAIM && new.fits_one_part(slot_table, now) {
+        if id.claim != NO_CLAIM && new.fits_one_part(slot_table, now) {
             new.lane = Lane::Data;
         }
-        self.0.insert((to, pull), new);
-        self.send_parts(to, (slot_table, now), out);
+        self.0.insert((to, id.pull), new);
+        self.send_parts(to, slot_table, now, out);
     }
 
     /// Records the acknowledgement of a part, and sends more.
     pub(crate) fn acknowledge(
         &mut self,
         to: Incarnation,
-        (pull, number): (u64, u64),
-        (slot_table, now): (&Slots, Millis),
+        PartId { pull, number }: PartId,
+        slot_table: &Slots,
+        now: Millis,
         out: &mut Output,
     ) {
         let Some(served) = self.0.get_mut(&(to, pull)) else { return };
@@ -125,60 +150,28 @@ impl ServedPulls {
             return;
         }
         // The node's other pulls were queued behind this one, so their timeouts restart.
-        let waiting = self.pulls_of(to).filter(|(_, served)| served.in_flight() == 0);
-        waiting.for_each(|(_, served)| served.timer = ResponseTimer::start(now));
-        self.send_parts(to, (slot_table, now), out);
+        for waiting in self.pulls_of(to).filter(|served| served.in_flight() == 0) {
+            waiting.timer = ResponseTimer::start(now);
+        }
+        self.send_parts(to, slot_table, now, out);
     }
 
-    fn pulls_of(&mut self, node: Incarnation) -> impl Iterator<Item = (u64, &mut ServedPull)> {
-        let pulls = self.0.range_mut((node, 0)..=(node, u64::MAX));
-        pulls.map(|((_, pull), served)| (*pull, served))
+    fn pulls_of(&mut self, node: Incarnation) -> impl Iterator<Item = &mut ServedPull> {
+        self.0.range_mut((node, 0)..=(node, u64::MAX)).map(|(_, served)| served)
     }
 
     /// Sends a node the next parts of its pulls, as far as the budget allows. Pulls for its claims go first,
     /// then the older ones.
-    fn send_parts(
-        &mut self,
-        to: Incarnation,
-        (slot_table, now): (&Slots, Millis),
-        out: &mut Output,
-    ) {
-        let mut in_flight: u64 = self.pulls_of(to).map(|(_, served)| served.in_flight()).sum();
-        let pulls = self.pulls_of(to).filter(|(_, served)| !served.all_sent);
-        let mut pulls: Vec<(bool, u64)> =
-            pulls.map(|(pull, served)| (served.claim == NO_CLAIM, pull)).collect();
-        pulls.sort_unstable();
-        for (is_background, pull) in pulls {
+    fn send_parts(&mut self, to: Incarnation, slot_table: &Slots, now: Millis, out: &mut Output) {
+        let mut in_flight: u64 = self.pulls_of(to).map(|served| served.in_flight()).sum();
+        let mut pulls: Vec<_> = self.pulls_of(to).filter(|served| !served.all_sent).collect();
+        pulls.sort_by_key(|served| served.id.claim == NO_CLAIM);
+        for served in pulls {
+            let is_background = served.id.claim == NO_CLAIM;
             let limit = if is_background { BACKGROUND_PARTS_IN_FLIGHT } else { PARTS_IN_FLIGHT };
-            let budget = limit.saturating_sub(in_flight);
-            in_flight += self.send_parts_of((to, pull), budget, (slot_table, now), out);
+            in_flight +=
+                served.send_parts(to, limit.saturating_sub(in_flight), slot_table, now, out);
         }
-    }
-
-    /// Sends up to `limit` more parts of one pull. Returns how many it sent.
-    fn send_parts_of(
-        &mut self,
-        (to, pull): (Incarnation, u64),
-        limit: u64,
-        (slot_table, now): (&Slots, Millis),
-        out: &mut Output,
-    ) -> u64 {
-        let Some(served) = self.0.get_mut(&(to, pull)) else { return 0 };
-        let before = served.sent;
-        let limit = before + limit;
-        while served.sent < limit && !served.all_sent {
-            while served.parts.is_empty() && served.load_next_slot(slot_table, now).is_some() {}
-            // There is no snapshot if this node has no data left for the last requested slots.
-            let snapshots: Vec<SlotSnapshot> = served.parts.pop_front().into_iter().collect();
-            served.sent += 1;
-            served.all_sent = served.parts.is_empty() && served.remaining_slots.is_empty();
-            let (claim, number, last) = (served.claim, served.sent, served.all_sent);
-            out.send(to, served.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
-        }
-        if served.sent > before {
-            served.timer = ResponseTimer::start(now);
-        }
-        served.sent - before
     }
 
     /// The slots that are being sent, with their receivers.
@@ -196,10 +189,8 @@ impl ServedPulls {
 
     /// Aborts a node's pulls, because parts on the old link are lost, and notifies the node.
     pub(super) fn abort_pulls(&mut self, node: Incarnation, out: &mut Output) {
-        for pull in self.pulls_of(node).map(|(pull, _)| pull).collect::<Vec<_>>() {
-            let Some(ServedPull { claim, sent, .. }) = self.0.remove(&(node, pull)) else {
-                continue;
-            };
+        for (_, served) in self.0.extract_if((node, 0)..=(node, u64::MAX), |_, _| true) {
+            let ServedPull { id: PullId { claim, pull }, sent, .. } = served;
             // This skips a number, so that the node detects a missing part.
             let (number, snapshots, last) = (sent + 2, vec![], true);
             out.send(node, Lane::Bulk, PeerFrame::Pulled { claim, pull, number, snapshots, last });
@@ -221,7 +212,7 @@ impl ServedPulls {
             !timed_out
         });
         for node in unblocked {
-            self.send_parts(node, (slot_table, now), out);
+            self.send_parts(node, slot_table, now, out);
         }
     }
 }

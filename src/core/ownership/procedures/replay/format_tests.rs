@@ -69,7 +69,9 @@ fn some_records() -> Vec<Record> {
 fn a_snapshot_is_used_once_all_parts_are_read() {
     let last = |records: &[Record]| {
         let mut on_disk = RecoveredState::default();
-        records.iter().for_each(|record| on_disk.add(record.clone()));
+        for record in records {
+            on_disk.add(record.clone());
+        }
         let (_, slot_data) = on_disk.slot_data().next().expect("a slot");
         slot_data.applied().last(Incarnation(1))
     };
@@ -88,8 +90,12 @@ fn changes_after_corruption_are_ignored_until_a_full_snapshot() {
     };
     let mut on_disk = RecoveredState::default();
     let mut last = |records: &[Record], corrupt_file: Option<u64>| {
-        records.iter().for_each(|record| on_disk.add(record.clone()));
-        corrupt_file.into_iter().for_each(|file| on_disk.mark_corrupt(file));
+        for record in records {
+            on_disk.add(record.clone());
+        }
+        if let Some(file) = corrupt_file {
+            on_disk.mark_corrupt(file);
+        }
         on_disk.slot_data().next().map(|(_, slot_data)| slot_data.applied().last(Incarnation(1)))
     };
     assert_eq!(last(&[header(), committed(5)], Some(1)), Some(5));
@@ -103,7 +109,9 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
     let members = Members { last_known: names(&["n1"]), stable: names(&["n1", "n2"]) };
     let read = |records: &[Record]| {
         let mut on_disk = RecoveredState::default();
-        records.iter().for_each(|record| on_disk.add(record.clone()));
+        for record in records {
+            on_disk.add(record.clone());
+        }
         on_disk.members
     };
     let [_, last] = members.records();

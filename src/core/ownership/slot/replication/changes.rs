@@ -103,7 +103,9 @@ impl OwnedSlot<'_> {
 
     /// Handles data that was added outside the log. The followers then need new snapshots.
     pub(crate) fn handle_merged_data(&mut self, cx: &mut SlotContext<'_>) {
-        self.state.script.iter_mut().for_each(|script| script.invalidate());
+        if let Some(script) = &mut self.state.script {
+            script.invalidate();
+        }
         if let Some(log) = self.state.log.as_deref_mut() {
             log.invalidate_snapshots();
             cx.node.journal.unsynced.invalidate_in_flight(self.id);

@@ -37,14 +37,14 @@ impl FollowerProgress {
         if self.acked >= self.sent {
             return false;
         }
-        let (lane, started_at) = ((node, Lane::Data), self.ack_timer.started_at());
+        let started_at = self.ack_timer.started_at();
         if (PROBE_AFTER_MS..TRANSIT_MS_MAX).contains(&now.since(started_at)) {
-            transit.pause_timer(&mut self.ack_timer, lane, now);
+            transit.pause_timer(&mut self.ack_timer, node, Lane::Data, now);
         }
         let sent_at = self.retried_at.unwrap_or(started_at);
         let is_lost = self.unresponsive_ms(now) >= FOLLOWER_TIMEOUT_MS
             && now.since(sent_at) >= self.retry_ms
-            && !transit.is_in_transit(lane, sent_at, now);
+            && !transit.is_in_transit(node, Lane::Data, sent_at, now);
         if is_lost {
             (self.sent, self.retried_at) = (self.acked, Some(now));
             self.retry_ms = (2 * self.retry_ms).clamp(FOLLOWER_TIMEOUT_MS, RETRY_MS_MAX);
@@ -57,7 +57,9 @@ impl OwnedSlot<'_> {
     /// Assigns the followers. Also call this when the cluster state has changed.
     pub(crate) fn assign_followers(&mut self, now: Millis, node: &mut NodeState) {
         let slot = self.id;
-        self.log_mut().into_iter().for_each(|log| log.assign_followers(slot, now, node));
+        if let Some(log) = self.log_mut() {
+            log.assign_followers(slot, now, node);
+        }
     }
 
     /// Handles a follower's acknowledgement of changes.
@@ -78,7 +80,7 @@ impl OwnedSlot<'_> {
             cx.node.pending.unsent.insert(self.id);
         }
         // Changes were lost. All frames that precede their retransmission report the same gap.
-        let mut is_in_transit = |at| cx.node.transit.is_in_transit((from, Lane::Data), at, cx.now);
+        let mut is_in_transit = |at| cx.node.transit.is_in_transit(from, Lane::Data, at, cx.now);
         if ack.has_gap
             && cx.now.since(follower.ack_timer.started_at()) >= RETRANSMIT_INTERVAL_MS
             && !follower.retried_at.is_some_and(&mut is_in_transit)

@@ -1,7 +1,7 @@
 //! The owner's part of backups: it exports pages of its slot, and logs restored entries like any other change. A restore
 //! only fills empty places. So it can be repeated after any failure, and never replaces newer data.
 
-use super::operations::DedupResult;
+use super::operations::{DedupResult, SequencedOperation};
 use crate::data::slot_data::NewPublication;
 use crate::data::stream::Stream;
 use crate::slot::node_state::SlotContext;
@@ -39,8 +39,9 @@ impl OwnedSlot<'_> {
     /// Adds an entry of a backup. `None`: the sender gets the result once the change is committed.
     pub(super) fn restore(
         &mut self,
-        (id, is_retry): (OperationId, bool),
-        (channel, options): (Channel, ChannelOptions),
+        sequenced @ SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        channel: Channel,
+        options: ChannelOptions,
         restore: Restore,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
@@ -49,9 +50,7 @@ impl OwnedSlot<'_> {
             _ if self.state.may_miss_data(cx.now) => Some(Outcome::Failed(ErrorCode::NoReplica)),
             Restore::User(change) => match self.check_field(&channel, &change) {
                 Some(code) => Some(Outcome::Failed(code)),
-                None => {
-                    self.change_user((id, false), (channel, options.history_ttl_ms), change, cx)
-                }
+                None => self.change_user(sequenced, channel, options.history_ttl_ms, change, cx),
             },
             Restore::Publication { message, ttl_ms, offset, previous } => {
                 let stream = self.data().and_then(|data| data.stream(&channel));

@@ -6,13 +6,23 @@ use crate::data::slot_data::NewPublication;
 use crate::data::stream::Stream;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
-use crate::slot::values::{OwnedValues, SequencedOperation};
+use crate::slot::values::OwnedValues;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
+
+/// An operation whose sequence number the owner has checked.
+#[derive(Clone, Copy)]
+pub(crate) struct SequencedOperation {
+    pub(crate) id: OperationId,
+    /// Its requester waits for no operation below this number.
+    pub(crate) lowest: u64,
+    /// Whether this operation or a later one of its requester was already applied or refused.
+    pub(crate) is_retry: bool,
+}
 
 /// The result of checking whether an operation is a duplicate.
 pub(super) enum DedupResult {
@@ -78,9 +88,10 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(code));
         }
         let (is_retry, ttl_ms) = (number < expected, options.history_ttl_ms);
+        let sequenced = SequencedOperation { id, lowest, is_retry };
         let outcome = match body {
             OperationBody::Publish { message, key } => {
-                return self.publish((id, is_retry), (channel, options), key, message, cx);
+                return self.publish(sequenced, channel, options, key, message, cx);
             }
             OperationBody::User(change)
                 if is_retry
@@ -91,27 +102,22 @@ impl OwnedSlot<'_> {
             {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
-            OperationBody::User(change) => {
-                self.change_user((id, is_retry), (channel, ttl_ms), change, cx)
-            }
+            OperationBody::User(change) => self.change_user(sequenced, channel, ttl_ms, change, cx),
             OperationBody::Values(operation) => {
-                let (mut values, decided) =
-                    (OwnedValues(self), SequencedOperation { id, lowest, is_retry });
-                if values.is_in_doubt(decided) {
+                let mut values = OwnedValues(self);
+                if values.is_in_doubt(sequenced) {
                     return Some(Outcome::Failed(ErrorCode::Internal));
                 }
-                values.apply(decided, &operation.request, cx)
+                values.apply(sequenced, &operation.request, cx)
             }
             OperationBody::Restore(restore) => {
-                return self.restore((id, is_retry), (channel, options), *restore, cx);
+                return self.restore(sequenced, channel, options, *restore, cx);
             }
-            OperationBody::RemoveHistory => {
-                self.remove_history((id, is_retry), (channel, ttl_ms), cx)
-            }
+            OperationBody::RemoveHistory => self.remove_history(sequenced, channel, ttl_ms, cx),
             OperationBody::PublishTransient { message, key } => {
                 let data = self.open_data(cx.node);
                 let is_duplicate = data.operation_of_key(&channel, &key, cx.now).is_some();
-                let outcome = self.publish_transient((id, is_retry), (channel, key), message, cx);
+                let outcome = self.publish_transient(sequenced, channel, key, message, cx);
                 let is_decided = match outcome {
                     Some(Outcome::Failed(_)) => true,
                     Some(Outcome::NotOwner(None)) => is_duplicate,
@@ -120,7 +126,9 @@ impl OwnedSlot<'_> {
                 self.record_outcome(id, outcome.as_ref(), cx);
                 if is_decided {
                     // As with a stored publication, the operations after it needn't be resent.
-                    self.log_mut().into_iter().for_each(|log| log.mark_decided(id));
+                    if let Some(log) = self.log_mut() {
+                        log.mark_decided(id);
+                    }
                 }
                 return outcome;
             }
@@ -129,12 +137,12 @@ impl OwnedSlot<'_> {
         outcome
     }
 
-    /// Publishes to a channel that stores publications, or at least their idempotency keys. `is_retry`: this operation
-    /// or a later one of its requester was already applied or refused.
+    /// Publishes to a channel that stores publications, or at least their idempotency keys.
     fn publish(
         &mut self,
-        (id, is_retry): (OperationId, bool),
-        (channel, options): (Channel, ChannelOptions),
+        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        channel: Channel,
+        options: ChannelOptions,
         key: Option<Arc<str>>,
         message: Arc<Message>,
         cx: &mut SlotContext<'_>,
@@ -225,7 +233,7 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) -> DedupResult {
         if self.data().is_some_and(|data| data.idempotency_keys().is_key_only(channel, first)) {
-            return self.state.previous_outcome((first, true), retry, cx.node).into_published();
+            return self.state.previous_outcome(first, true, retry, cx.node).into_published();
         }
         let replicas = self.state.committed_replicas();
         let has_enough_replicas = self.state.has_required_replicas(cx.node);

@@ -62,12 +62,16 @@ impl OwnedSlot<'_> {
             }
             Query::Subscribe { info, recover } => {
                 client_info = info.clone();
-                self.subscribe(from, channel, options, (*recover, READ_LEN_MAX), cx)
+                self.subscribe(from, channel, options, *recover, READ_LEN_MAX, cx)
             }
-            Query::Resume(position) => {
-                let recover = (Recover::From(*position), CATCH_UP_LEN_MAX);
-                self.subscribe(from, channel, options, recover, cx)
-            }
+            Query::Resume(position) => self.subscribe(
+                from,
+                channel,
+                options,
+                Recover::From(*position),
+                CATCH_UP_LEN_MAX,
+                cx,
+            ),
             Query::History(history) => self.history(channel, options, *history, cx),
             Query::Presence => {
                 let subscribers = self.state.subscribers.as_deref();
@@ -135,7 +139,8 @@ impl OwnedSlot<'_> {
         requester: Incarnation,
         channel: &Channel,
         options: ChannelOptions,
-        (recover, limit): (Recover, usize),
+        recover: Recover,
+        limit: usize,
         cx: &mut SlotContext<'_>,
     ) -> QueryResult {
         let user = match self.user_state(channel, cx.now) {

@@ -1,18 +1,19 @@
 //! Removes the publications from a channel's history, for the server API. The stream keeps its last position.
+use super::SequencedOperation;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome};
 
 impl OwnedSlot<'_> {
-    /// Removes the publications that are currently in a channel's history. `is_retry`: the removal was already done, so
-    /// only respond. `ttl_ms` is the history's TTL. `None`: the sender gets the result once the change is committed.
+    /// Removes the publications that are currently in a channel's history. A retry only gets the result.
+    /// `ttl_ms` is the history's TTL. `None`: the sender gets the result once the change is committed.
     pub(super) fn remove_history(
         &mut self,
-        (id, is_retry): (OperationId, bool),
-        (channel, ttl_ms): (Channel, u64),
+        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        channel: Channel,
+        ttl_ms: u64,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
         if is_retry {
@@ -20,7 +21,7 @@ impl OwnedSlot<'_> {
             // This is also correct after a change of owner: a snapshot carries an operation's number after all of its
             // effects.
             let is_applied = self.open_data(cx.node).applied().contains(id);
-            return self.state.previous_outcome((id, is_applied), id, cx.node).outcome();
+            return self.state.previous_outcome(id, is_applied, id, cx.node).outcome();
         }
         // The publications to remove may exist only on missing nodes, and no live node knows their positions.
         if self.state.may_miss_data(cx.now) {

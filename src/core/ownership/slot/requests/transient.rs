@@ -5,7 +5,7 @@
 //! ephemeral publication.
 use std::sync::Arc;
 
-use super::operations::DedupResult;
+use super::operations::{DedupResult, SequencedOperation};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use orbweb_protocol::channel::Channel;
@@ -19,7 +19,8 @@ impl OwnerState {
     /// `first` is known to be applied. Otherwise an earlier owner may have refused it, so the outcome is an error.
     pub(super) fn previous_outcome(
         &mut self,
-        (first, is_applied): (OperationId, bool),
+        first: OperationId,
+        is_applied: bool,
         retry: OperationId,
         node: &NodeState,
     ) -> DedupResult {
@@ -43,12 +44,12 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Delivers a publication, unless its key was used before. `is_retry`: this operation or a later one of its requester
-    /// was already applied or refused. `None`: the sender gets the result once the key is committed.
+    /// Delivers a publication, unless its key was used before. `None`: the sender gets the result once the key is committed.
     pub(super) fn publish_transient(
         &mut self,
-        (id, is_retry): (OperationId, bool),
-        (channel, key): (Channel, Arc<str>),
+        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        channel: Channel,
+        key: Arc<str>,
         message: Arc<Message>,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
@@ -57,7 +58,7 @@ impl OwnedSlot<'_> {
             Some(first) => self.deduplicate(&channel, first, id, cx),
             None if is_retry => {
                 let is_applied = data.applied().contains(id);
-                self.state.previous_outcome((id, is_applied), id, cx.node).into_published()
+                self.state.previous_outcome(id, is_applied, id, cx.node).into_published()
             }
             None => DedupResult::New,
         };

@@ -106,7 +106,9 @@ impl<'a> Execution<'a> {
         if guards.iter().any(has_changed) && !is_disabled(Rule::CheckGuards) {
             return Some(ValueReply::Conflict);
         }
-        guards.iter().for_each(|guard| self.remove_if_expired(&guard.key));
+        for guard in guards {
+            self.remove_if_expired(&guard.key);
+        }
         self.may_grow = steps.iter().any(|step| step.edit.may_grow());
         self.execute_steps(steps).map(ValueReply::Executed)
     }

@@ -37,7 +37,9 @@ impl OwnedValues<'_, '_> {
             return 0;
         }
         let mut execution = self.start_execution(cx);
-        keys.into_iter().for_each(|key| execution.remove(key));
+        for key in keys {
+            execution.remove(key);
+        }
         let (change, expired) = execution.into_change();
         self.propose(change, expired, 0, cx);
         count

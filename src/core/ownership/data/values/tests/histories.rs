@@ -88,7 +88,9 @@ fn keys_deleted_on_either_side_stay_deleted_without_their_tombstones() {
     let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
     write(&mut one, &[(1, false), (3, true)], true);
     write(&mut other, &[(2, false), (4, true)], true);
-    [&mut one, &mut other].into_iter().for_each(purge_tombstones);
+    for table in [&mut one, &mut other] {
+        purge_tombstones(table);
+    }
     assert_eq!(keys_after_merging(&one, &other), [3, 4]);
 }
 
@@ -119,7 +121,9 @@ fn changes_are_buffered_until_their_base_table_arrives() {
     let (snapshot, mut owner, mut follower) =
         (initial_table(), initial_table(), ValueTable::default());
     let (update, link) = (change(key(3), 1, 7, value(None)).into(), owner.next_link(7));
-    [&mut owner, &mut follower].into_iter().for_each(|table| table.apply(&update, 0, link, NOW));
+    for table in [&mut owner, &mut follower] {
+        table.apply(&update, 0, link, NOW);
+    }
     assert!(follower.is_empty() && follower.has_buffered_changes());
     merge(&mut follower, &snapshot);
     assert!(follower == owner && follower.state(&key(3), NOW).value.is_some());
@@ -157,7 +161,9 @@ fn transact_on(table: &mut ValueTable, followers: &mut [&mut ValueTable], names:
     let update = ValuesSnapshot { values: written.collect(), ..ValuesSnapshot::new(epoch) };
     let (update, link) = (update.into(), table.next_link(index));
     table.apply(&update, 0, link, NOW);
-    followers.iter_mut().for_each(|follower| follower.apply(&update, 0, link, NOW));
+    for follower in followers {
+        follower.apply(&update, 0, link, NOW);
+    }
 }
 
 /// The term of the transaction that has written each key last.
@@ -185,7 +191,9 @@ fn a_conflicting_transaction_is_rolled_back_atomically() {
     ];
     for [table, others @ ..] in orders {
         let mut table = table.clone();
-        others.into_iter().for_each(|other| merge(&mut table, other));
+        for other in others {
+            merge(&mut table, other);
+        }
         let terms = terms(&table, ["{x}a", "{x}b", "{x}c", "{y}a", "{y}b"]);
         assert_eq!(terms, ["1", "3", "3", "2", "2"]);
     }
@@ -265,7 +273,9 @@ fn a_follower_accepts_a_merged_table_that_has_no_room_for_its_origin() {
     };
     let followers: Vec<_> = (1..2 * HISTORY_ORIGINS_MAX as u64).map(started_empty).collect();
     let mut owner = started_empty(99);
-    followers.iter().for_each(|follower| merge(&mut owner, follower));
+    for follower in &followers {
+        merge(&mut owner, follower);
+    }
     assert!(followers.into_iter().all(|mut it| install(&mut it, &owner) && it == owner));
 }
 
