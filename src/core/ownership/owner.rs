@@ -273,13 +273,18 @@ impl Ownership {
         out: &mut Output,
     ) {
         self.detect_stall(now);
+        debug_assert_ne!(owner, self.node.me, "an owner doesn't follow itself");
         self.node.replies.reserve_acks(owner, tails.len());
         for tail in tails {
             let (slot, epoch) = (tail.slot, Epoch { term: tail.term, owner });
             if let Some(higher) = self.promise_to(slot, epoch, now) {
                 self.node.replies.fence(owner, slot, higher);
-            } else if let Some(state) = self.slots.get_mut(slot) {
-                state.apply_tail(tail, &awaits_position, &mut self.node.context(now, out));
+            } else {
+                self.slots[slot].apply_tail(
+                    tail,
+                    &awaits_position,
+                    &mut self.node.context(now, out),
+                );
             }
         }
     }

@@ -218,7 +218,7 @@ impl Claims {
     /// Finishes a claim that was won, except for the slots that wait for their values. `missing`: until when
     /// unreachable nodes may have data that this node lacks, if all acceptors have responded.
     fn finish(&mut self, number: u64, missing: Option<MissingDataWindow>, slots: &mut Slots) {
-        let Some(claim) = self.open.get_mut(&number) else { return };
+        let claim = self.open.get_mut(&number).expect("only an open claim is finished");
         for slot in claim.slots.extract_if(.., |slot| !claim.values.undecided.contains(slot)) {
             let Some(owned) = slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;

@@ -28,7 +28,7 @@ impl Ownership {
         let (mut with_keys, mut budget) = (Vec::new(), EXPIRED_KEYS_MAX);
         let mut counts = BTreeMap::<KeySpace, KeyCount>::new();
         for slot in &self.node.slots_with_data {
-            let Some(table) = self.slots.data(*slot).map(|data| &data.values) else { continue };
+            let table = &self.slots.data(*slot).expect("the slot has data").values;
             with_keys.extend(table.counts().get(&space).filter(|it| it.keys > 0).map(|_| *slot));
             if !summary.served.contains(*slot) {
                 continue;

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::slots::Slots;
+use crate::data::slot_data::SlotData;
 use crate::owner::Ownership;
 use crate::procedures::pull::NO_CLAIM;
 use crate::slot::node_state::NodeState;
@@ -119,10 +120,10 @@ impl Ownership {
         let (mut needs_handoff, served) = (false, self.pulls.served.slots_in_flight(now));
         let NodeState { me, cluster, slots_with_data, .. } = &self.node;
         for slot in slots_with_data.iter().copied() {
-            let state = self.slots.get_mut(slot).filter(|it| it.owner().is_none() && it.has_data());
-            let Some(state) = state else { continue };
+            let state = &mut self.slots[slot];
             let Some(preferred_owner) = state.remote_preferred_owner(&self.node) else { continue };
-            let Some(mut digest) = state.digest() else { continue };
+            let data = state.data().filter(|data| state.owner().is_none() && !data.is_empty());
+            let Some(mut digest) = data.map(SlotData::digest) else { continue };
             if state.needs_handoff(&self.node) {
                 needs_handoff = true;
                 digest = state.handoff_mut().report(digest);

@@ -32,7 +32,7 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
-        let Some((slot, epoch)) = slot_and_epoch(&frame) else { return };
+        let (slot, epoch) = slot_and_epoch(&frame);
         if epoch > self.slots.promised(slot) {
             self.promise_to(slot, epoch, now);
         }
@@ -102,9 +102,8 @@ impl Ownership {
     ) {
         match self.route(slot, now) {
             Route::Serve => {
-                if let Some(mut owned) = self.slots.owned(slot) {
-                    owned.handle_request(request, &mut self.node.context(now, out));
-                }
+                let mut owned = self.slots.owned(slot).expect("only an owner serves");
+                owned.handle_request(request, &mut self.node.context(now, out));
             }
             Route::Park => self.node.parked.park(slot, request, out),
             Route::Redirect(owner) => match request.frame {
@@ -143,14 +142,14 @@ impl Ownership {
 }
 
 /// The slot of a request, and the highest epoch that its sender has promised for it.
-fn slot_and_epoch(request: &PeerFrame) -> Option<(Slot, Epoch)> {
+fn slot_and_epoch(request: &PeerFrame) -> (Slot, Epoch) {
     match request {
-        PeerFrame::Operation(operation) => Some((operation.slot, operation.epoch)),
-        PeerFrame::Query { slot, epoch, .. } => Some((*slot, *epoch)),
+        PeerFrame::Operation(operation) => (operation.slot, operation.epoch),
+        PeerFrame::Query { slot, epoch, .. } => (*slot, *epoch),
         PeerFrame::Fanout { slot, .. } | PeerFrame::Unsubscribe { slot, .. } => {
-            Some((*slot, Epoch::NONE))
+            (*slot, Epoch::NONE)
         }
-        PeerFrame::Interest { interest, .. } => Some((interest.slot, Epoch::NONE)),
-        _ => None,
+        PeerFrame::Interest { interest, .. } => (interest.slot, Epoch::NONE),
+        other => unreachable!("not a request: {other:?}"),
     }
 }

@@ -1,4 +1,5 @@
 //! All slots of a node, and the work that is due for many of them at once.
+use std::ops::{Index, IndexMut};
 use std::sync::{Arc, OnceLock};
 
 use crate::cluster::departures::MissingDataWindow;
@@ -120,6 +121,20 @@ impl Slots {
     }
 }
 
+/// For slots that this node has listed itself, or that `validate.rs` has checked.
+impl Index<Slot> for Slots {
+    type Output = SlotState;
+    fn index(&self, slot: Slot) -> &SlotState {
+        &self.states[slot.index()]
+    }
+}
+
+impl IndexMut<Slot> for Slots {
+    fn index_mut(&mut self, slot: Slot) -> &mut SlotState {
+        &mut self.states[slot.index()]
+    }
+}
+
 // Each role change goes through these methods, because they invalidate the cached roles.
 impl Slots {
     /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
@@ -138,8 +153,7 @@ impl Slots {
     /// one.
     pub(crate) fn start_claim(&mut self, slot: Slot, claim: u64, me: Incarnation) -> [Epoch; 2] {
         self.invalidate_roles();
-        let Some(state) = self.get_mut(slot) else { return [Epoch::NONE; 2] };
-        [state.promised(), state.start_claim(claim, me)]
+        [self[slot].promised(), self[slot].start_claim(claim, me)]
     }
 
     /// Makes this node the owner of a slot that it has claimed. Returns the interest that requesters have reported.
@@ -150,15 +164,13 @@ impl Slots {
         missing: MissingDataWindow,
     ) -> Vec<RequesterInterest> {
         self.invalidate_roles();
-        self.get_mut(slot).map(|state| state.win(now, missing)).unwrap_or_default()
+        self[slot].win(now, missing)
     }
 
     /// Ends this node's claim of a slot, without a promise to another node.
     pub(crate) fn abandon_claim(&mut self, slot: Slot) {
         self.invalidate_roles();
-        if let Some(state) = self.get_mut(slot) {
-            state.abandon_claim();
-        }
+        self[slot].abandon_claim();
     }
 
     /// Counts this node's roles. `is_preferred_owner` returns whether this node is the preferred owner of a slot.
@@ -231,9 +243,7 @@ impl Slots {
         let slots: Vec<Slot> = rest.by_ref().take(limit).collect();
         self.expire_from = rest.next().unwrap_or(Slot(0));
         for slot in slots {
-            if let Some(slot) = self.get_mut(slot) {
-                slot.expire(cx);
-            }
+            self[slot].expire(cx);
         }
         self.remove_due_values(cx);
     }
@@ -244,7 +254,7 @@ impl Slots {
         // Each round visits every slot once, so that one slot with many keys delays no other.
         while !cx.node.pending.due_values.is_empty() {
             for slot in cx.node.pending.due_values.clone() {
-                let count = self.get_mut(slot).map_or(0, |slot| slot.remove_due_values(cx));
+                let count = self[slot].remove_due_values(cx);
                 if count < KEYS_PER_CHANGE {
                     cx.node.pending.due_values.remove(&slot);
                 }
@@ -283,8 +293,7 @@ impl Slots {
                 presence += subscribers.map_or(0, Subscribers::bytes) as u64;
                 subscribers.is_some()
             });
-            usage.stored_bytes =
-                usage.stored_bytes.saturating_sub(usage.breakdown.presence) + presence;
+            usage.stored_bytes = usage.stored_bytes - usage.breakdown.presence + presence;
             usage.breakdown.presence = presence;
             let logs = node.pending.unacked.iter().filter_map(|slot| self.get(slot)?.log());
             usage.queued_bytes = (logs.map(Log::bytes).sum::<usize>() + node.parked.bytes()) as u64;
@@ -317,7 +326,8 @@ impl Slots {
                 data.bytes() as u64
             });
         let data_bytes: u64 = data_bytes.sum();
-        usage.stored_bytes = data_bytes + breakdown.presence;
+        debug_assert_eq!(usage.stored_bytes, data_bytes + breakdown.presence, "stored bytes");
+        debug_assert_eq!(usage.breakdown.values, breakdown.values, "bytes of values");
         usage.breakdown = breakdown;
     }
 }

@@ -117,14 +117,12 @@ impl Ownership {
         {
             let epoch = Epoch { term, owner };
             // From here on, the owner may rely on this replica.
-            if let Some(state) = self.slots.get_mut(slot) {
-                state.handoff_mut().is_redundant = false;
-            }
+            self.slots[slot].handoff_mut().is_redundant = false;
             if let Some(higher) = self.promise_to(slot, epoch, now) {
                 self.node.replies.fence(owner, slot, higher);
                 continue;
             }
-            let Some(state) = self.slots.get_mut(slot) else { continue };
+            let state = &mut self.slots[slot];
             if committed && state.digest() == Some(digest) {
                 state.commit_all(epoch, &mut self.node);
                 self.pending_snapshots.cancel(slot);

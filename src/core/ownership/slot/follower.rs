@@ -171,7 +171,7 @@ impl SlotState {
         if !changes.is_empty() {
             self.record_source(owner, self.has_data(), cx.now, cx.node);
         }
-        let Some(follower) = self.follow(from) else { return };
+        let (follower, _) = self.follow(from);
         if from < follower.from {
             // This tail is from before the owner restarted replication to this node: `from` never decreases.
             return;
@@ -183,17 +183,18 @@ impl SlotState {
         let behind = after > follower.index;
         if !behind {
             let duplicates = (follower.index - after) as usize;
-            self.apply_replicated(changes.get(duplicates..).unwrap_or_default(), cx);
+            self.apply_replicated(from, changes.get(duplicates..).unwrap_or_default(), cx);
         }
         let waits_for_disk = cx.node.journal.unsynced.is_enabled();
         let commit_on_receipt =
             commit_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
-        let Some((follower, replica)) = self.follower_mut() else { return };
+        let (follower, replica) = self.follow(from);
         follower.commit(committed, |index, change| replica.commit(index, change, cx.node));
         if replica.data().is_some() {
             follower.deliver_early(slot, replica, commit_on_receipt, awaits_position, cx);
         }
         let FollowerState { mut index, delivered_after, .. } = *follower;
+        debug_assert!(from <= index && delivered_after <= index, "{slot:?}: {follower:?}");
         if waits_for_disk && !changes.is_empty() {
             cx.node.journal.unsynced.add(slot);
         }

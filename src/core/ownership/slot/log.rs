@@ -149,6 +149,51 @@ impl Log {
         self.uncommitted_len() < UNCOMMITTED_MAX && self.uncommitted_bytes < UNCOMMITTED_BYTES_MAX
     }
 
+    /// Asserts how the indexes of the log and of its followers relate.
+    pub(crate) fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let (first, committed, last) = (self.first, self.committed, self.last());
+        assert!(
+            first <= committed + 1 && committed <= last,
+            "{first}..={last}, committed {committed}"
+        );
+        assert_eq!(self.uncommitted.len() as u64, last - committed, "uncommitted changes");
+        for (node, it) in &self.followers {
+            assert!(
+                it.from <= it.acked && it.acked <= it.sent && it.sent <= last,
+                "{node:?} of {last}: {it:?}"
+            );
+            assert!(
+                it.from <= committed && first <= it.sent + 1,
+                "{node:?} of {first}..={committed}: {it:?}"
+            );
+        }
+    }
+
+    /// Asserts what takes a scan of the log: the sizes, and that each index above the commit index has its waiters.
+    pub(crate) fn assert_accounting(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        self.assert_invariants();
+        let bytes = |from| self.changes.range(from..).map(|it| change_bytes(it)).sum::<usize>();
+        assert_eq!(self.bytes, bytes(0), "retained bytes");
+        assert_eq!(
+            self.uncommitted_bytes,
+            bytes(self.changes.len() - self.uncommitted.len()),
+            "uncommitted bytes"
+        );
+        assert!(self.uncommitted.iter().map(|it| it.index).eq(self.committed + 1..=self.last()));
+        let indexes = [self.last_inherited, self.maybe_delivered, self.owner_delivers_up_to];
+        assert!(
+            indexes.iter().all(|index| *index <= self.last()),
+            "{indexes:?} of {}",
+            self.last()
+        );
+    }
+
     /// Appends the next change.
     pub(crate) fn push(&mut self, change: Change) -> &mut UncommittedChange {
         let bytes = change_bytes(&change);
@@ -161,13 +206,15 @@ impl Log {
 
     /// Commits the changes up to `index`, and returns them with their waiters.
     pub(crate) fn commit(&mut self, index: u64) -> VecDeque<UncommittedChange> {
-        // All uncommitted changes are retained.
-        let start = (self.committed + 1 - self.first) as usize;
-        let end = (index.min(self.last()).max(self.committed) + 1 - self.first) as usize;
-        let newly_committed = self.changes.range(start..end);
-        self.uncommitted_bytes -= newly_committed.map(|change| change_bytes(change)).sum::<usize>();
-        self.committed = self.committed.max(index);
-        let ready = self.uncommitted.iter().take_while(|waiting| waiting.index <= index).count();
+        debug_assert!(
+            self.committed <= index && index <= self.last(),
+            "commits {index} of {}",
+            self.last()
+        );
+        let ready = (index - self.committed) as usize;
+        self.uncommitted_bytes -=
+            self.uncommitted.range(..ready).map(|it| change_bytes(&it.change)).sum::<usize>();
+        self.committed = index;
         // Usually all are ready. Their allocation goes with them, and returns to its pool.
         let ready = match ready == self.uncommitted.len() {
             true => std::mem::take(&mut self.uncommitted),
@@ -188,7 +235,7 @@ impl Log {
                 || self.changes.len() > RETAINED_MAX
                 || self.bytes > RETAINED_BYTES_MAX)
         {
-            let Some(change) = self.changes.pop_front() else { break };
+            let change = self.changes.pop_front().expect("the log has each index from `first` on");
             (self.first, self.bytes) = (self.first + 1, self.bytes - change_bytes(&change));
         }
         for follower in self.followers.values_mut().filter(|f| f.sent.max(f.acked) + 1 < self.first)

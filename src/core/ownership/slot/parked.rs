@@ -152,6 +152,9 @@ impl Parked {
             }
             !queue.is_empty()
         });
+        let all = || self.slots.values().flatten();
+        debug_assert_eq!(self.len, all().count(), "parked requests");
+        debug_assert_eq!(self.bytes, all().map(|it| payload_bytes(&it.frame)).sum::<usize>());
         slots
     }
 

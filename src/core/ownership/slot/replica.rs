@@ -110,10 +110,15 @@ impl OwnedSlot<'_> {
 }
 
 impl SlotState {
-    /// Applies and journals the next changes of the owner that this node follows.
-    pub(super) fn apply_replicated(&mut self, changes: &[Arc<Change>], cx: &mut SlotContext<'_>) {
+    /// Applies and journals the next changes of the owner that this node follows since the index `from`.
+    pub(super) fn apply_replicated(
+        &mut self,
+        from: u64,
+        changes: &[Arc<Change>],
+        cx: &mut SlotContext<'_>,
+    ) {
         let (slot, epoch) = (self.id, self.promised());
-        let Some((follower, replica)) = self.follower_mut() else { return };
+        let (follower, replica) = self.follow(from);
         for change in changes {
             replica.open(slot, cx.node).apply(change, false, cx.now, cx.node);
             let stamp = Stamp { epoch, index: follower.append(change) };

@@ -20,6 +20,7 @@ impl OwnedSlot<'_> {
         let required =
             if is_disabled(Rule::AckAfterReplication) { required.min(1) } else { required };
         let Some(log) = self.state.log.as_deref().filter(|_| required > 0) else { return };
+        log.assert_invariants();
         let mut committable = log.committable(required).min(log.committable_in_zones(cx.node));
         if committable > log.committed()
             && self.state.values.takeover_index > 0
@@ -34,7 +35,7 @@ impl OwnedSlot<'_> {
                 cx.node.pending.blocking_requests.insert(self.id);
             }
         }
-        let Some(log) = self.state.log.as_deref_mut() else { return };
+        let log = self.log_or_open(cx);
         if committable > log.committed() {
             cx.node.counters.changes_committed += committable - log.committed();
             let replicas = log.replica_count(committable);
@@ -64,14 +65,14 @@ impl OwnedSlot<'_> {
                 self.serve_parked(cx);
             }
         }
-        let Some(log) = self.state.log.as_deref_mut() else { return };
+        let (slot, log) = (self.id, self.log_or_open(cx));
         log.remove_substitutes();
         if log.take_lagging() {
-            cx.node.pending.needs_snapshot.insert(self.id);
+            cx.node.pending.needs_snapshot.insert(slot);
         }
         if log.uncommitted_len() == 0 && log.is_fully_acked() {
             log.compact();
-            cx.node.pending.unacked.remove(self.id);
+            cx.node.pending.unacked.remove(slot);
         }
     }
 

@@ -124,7 +124,7 @@ impl OwnedSlot<'_> {
             PeerFrame::Interest { interest, span } => {
                 self.replace_interest(from, interest.channels, &span, cx);
             }
-            _ => {}
+            other => unreachable!("not a request: {other:?}"),
         }
     }
 }

@@ -90,6 +90,32 @@ impl SlotState {
         &self.role
     }
 
+    /// Asserts that the role matches the promise, and that the accounting is correct.
+    pub(crate) fn assert_invariants(&self, node: &NodeState) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let Self { id, promised, role, replica, .. } = self;
+        if let Role::Owner(_) | Role::Claimant(_) = role {
+            assert_eq!(promised.owner, node.me, "{id:?} is promised to another node");
+        }
+        assert_eq!(replica.data().is_some(), node.slots_with_data.contains(id), "{id:?} has data");
+        if let Some(log) = self.log() {
+            log.assert_accounting();
+            assert!(!log.followers.contains_key(&node.me), "{id:?} follows itself");
+            assert!(
+                log.uncommitted_len() == 0 || node.pending.unacked.iter().any(|it| it == *id),
+                "{id:?} is never retried"
+            );
+
+            assert_eq!(
+                replica.data().map(SlotData::detached_count),
+                Some(0),
+                "detached on the owner of {id:?}"
+            );
+        }
+    }
+
     /// Sets the promise, and returns the previous one. This node's data has not been reported to the new owner yet.
     fn set_promised(&mut self, epoch: Epoch) -> Epoch {
         let before = std::mem::replace(&mut self.promised, epoch);
@@ -116,11 +142,17 @@ impl SlotState {
 
     /// Restores the promise of an earlier incarnation. No role ends, because there is none yet.
     pub(crate) fn restore(&mut self, promised: Epoch) {
+        debug_assert!(matches!(self.role, Role::Idle), "{:?} is restored too late", self.id);
         self.set_promised(promised.max(self.promised));
     }
 
     /// Picks the next epoch for a claim and promises it to this node, `me`.
     pub(crate) fn start_claim(&mut self, claim: u64, me: Incarnation) -> Epoch {
+        debug_assert!(
+            matches!(self.role, Role::Idle | Role::Follower(_)),
+            "claimed twice: {:?}",
+            self.id
+        );
         let epoch = Epoch { term: self.promised.term + 1, owner: me };
         self.set_promised(epoch);
         self.role = Role::Claimant(Box::new(ClaimantState { claim, interest: vec![] }));
@@ -136,12 +168,13 @@ impl SlotState {
         let owner = Role::Owner(Box::new(OwnerState::new(now, missing)));
         match std::mem::replace(&mut self.role, owner) {
             Role::Claimant(claimant) => claimant.interest,
-            _ => vec![],
+            other => unreachable!("{:?} is won in the role {other:?}", self.id),
         }
     }
 
     /// Ends this node's claim without a promise to another node.
     pub(crate) fn abandon_claim(&mut self) {
+        debug_assert!(matches!(self.role, Role::Claimant(_)), "{:?} isn't claimed", self.id);
         self.role = Role::Idle;
     }
 
@@ -191,12 +224,18 @@ impl SlotState {
         (self.promised.term, self.log().map_or(0, Log::last))
     }
 
-    /// Makes an idle node a follower of the promised owner, starting after index `from`. Returns the follower state.
-    pub(crate) fn follow(&mut self, from: u64) -> Option<&mut FollowerState> {
+    /// Makes an idle node a follower of the promised owner, starting after index `from`. Returns the follower state and
+    /// the replica.
+    pub(super) fn follow(&mut self, from: u64) -> (&mut FollowerState, &mut Replica) {
         if matches!(self.role, Role::Idle) {
             self.role = Role::Follower(Box::new(FollowerState::new(from)));
         }
-        self.follower_mut().map(|(follower, _)| follower)
+        match &mut self.role {
+            Role::Follower(follower) => (follower, &mut self.replica),
+            other => {
+                unreachable!("{:?} is promised to another node in the role {other:?}", self.id)
+            }
+        }
     }
 
     pub(crate) fn follower(&self) -> Option<&FollowerState> {
@@ -310,7 +349,7 @@ mod tests {
     fn the_state_of_a_role_is_dropped_with_the_role() {
         let mut slot = SlotState::new(Slot(2));
         slot.promise(epoch(1, OTHER), ME);
-        assert!(slot.follow(5).is_some());
+        assert_eq!(slot.follow(5).0.range(), (5, 5));
         let mut report = |digest| slot.handoff_mut().report(digest);
         assert_eq!([report(7), report(8)], [7, 7]);
         assert!(matches!(slot.promise(epoch(1, OTHER), ME), PromiseResult::RoleUnchanged));

@@ -1,9 +1,7 @@
 //! Regression tests for bugs that the simulations found, each reduced to the frames that reproduce it.
 use super::*;
-use orbweb_ownership::slot_data::SlotData;
-use orbweb_ownership::slot_data::{ChangeSource, NewPublication};
+use orbweb_ownership::slot_data::{ChangeSource, NewPublication, SlotData};
 use orbweb_protocol::backend::EventFilter;
-use orbweb_protocol::ids::StreamEpoch;
 use orbweb_protocol::ids::{Epoch, StreamEpoch};
 use orbweb_protocol::message::{OperationId, Publication};
 use orbweb_protocol::peer::{

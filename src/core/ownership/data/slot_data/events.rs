@@ -78,7 +78,8 @@ impl EventQueue {
         self.bytes += stored.bytes();
         self.pending.insert(stamp, stored);
         while self.pending.len() > EVENTS_MAX || self.bytes > EVENTS_BYTES_MAX {
-            let Some((Stamp { epoch, index }, stored)) = self.pending.pop_first() else { break };
+            let (Stamp { epoch, index }, stored) =
+                self.pending.pop_first().expect("only pending events count");
             self.bytes -= stored.bytes();
             let watermark = self.progress_of(epoch);
             (watermark.up_to, watermark.dropped) =

@@ -90,7 +90,7 @@ impl SlotData {
         });
         let fields: BTreeMap<_, _> = fields.collect();
         for user in self.users.iter().map(|(user, _)| user.clone()).collect::<Vec<_>>() {
-            let Some(mut record) = self.users.get_mut(&user) else { continue };
+            let mut record = self.users.get_mut(&user).expect("no record is removed here");
             record.retain(|last| {
                 !ranges::cover(theirs, last)
                     || fields.get(&(&user, last.change.field())) >= Some(&last.stamp)

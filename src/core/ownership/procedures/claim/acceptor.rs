@@ -59,16 +59,20 @@ impl Ownership {
         let mut live = BTreeSet::new();
         for RangeTerm { slots, term } in ranges.iter().copied() {
             for slot in slots.iter() {
-                let Some(state) = self.slots.get(slot) else { continue };
                 let epoch = Epoch { term, owner: from };
-                live.extend(state.subscribers().into_iter().flat_map(Subscribers::all_requesters));
+                live.extend(
+                    self.slots[slot]
+                        .subscribers()
+                        .into_iter()
+                        .flat_map(Subscribers::all_requesters),
+                );
                 if let Some(higher) = self.promise_to_claimant(slot, epoch, same_live_nodes, now) {
                     rejected.push(SlotEpoch { slot, epoch: higher });
                     continue;
                 }
-                let state = self.slots.get_mut(slot).filter(|state| state.has_data());
-                if let Some((state, digest)) =
-                    state.and_then(|it| it.digest().map(|fingerprint| (it, fingerprint)))
+                let state = &mut self.slots[slot];
+                if state.has_data()
+                    && let Some(digest) = state.digest()
                 {
                     digests.push(SlotDigest { slot, digest });
                     state.handoff_mut().report(digest);

@@ -15,7 +15,7 @@ const SPLIT_INTERVAL_MS: u64 = 250;
 impl Ownership {
     /// If all acceptors have promised, wins the slots that no pull has yet to transfer, as a claim of their own.
     pub(super) fn win_pulled_slots(&mut self, number: u64, now: Millis, out: &mut Output) {
-        let Some(claim) = self.claims.open.get_mut(&number) else { return };
+        let claim = self.claims.open.get_mut(&number).expect("only an open claim is split");
         let is_due = claim.won_at.is_none()
             && now.since(claim.split_at) >= SPLIT_INTERVAL_MS
             && claim.acceptors.values().all(|acceptor| acceptor.promised)

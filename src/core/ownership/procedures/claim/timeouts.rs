@@ -84,7 +84,7 @@ impl Ownership {
     pub(crate) fn check_claim_timeouts(&mut self, now: Millis, out: &mut Output) {
         let numbers: Vec<u64> = self.claims.open.keys().copied().collect();
         for number in numbers {
-            let Some(claim) = self.claims.open.get_mut(&number) else { continue };
+            let claim = self.claims.open.get_mut(&number).expect("a claim closes no other claim");
             let mut retries = Vec::new();
             for (node, acceptor) in &mut claim.acceptors {
                 let attempt =
@@ -108,7 +108,7 @@ impl Ownership {
         let numbers: Vec<u64> = self.claims.open.keys().copied().collect();
         for number in numbers {
             let NodeState { me, cluster, departures, .. } = &self.node;
-            let Some(claim) = self.claims.open.get_mut(&number) else { continue };
+            let claim = self.claims.open.get_mut(&number).expect("a claim closes no other claim");
             claim.acceptors.retain(|node, _| !departures.has(*node));
             if claim.won_at.is_none() && claim.promise_count() < required {
                 let has_moved = |slot: &Slot| cluster.placement.preferred_owner(*slot) != Some(*me);

@@ -12,7 +12,8 @@ use orbweb_protocol::time::Millis;
 impl Ownership {
     /// Makes this node the owner of the slots of a claim. `complete`: all acceptors have responded.
     pub(super) fn win(&mut self, number: u64, complete: bool, now: Millis, out: &mut Output) {
-        let Some(claim) = self.claims.open.get_mut(&number) else { return };
+        let claim = self.claims.open.get_mut(&number).expect("only an open claim is won");
+        debug_assert!(claim.won_at.is_none(), "claim {number} is won twice");
         let slots = claim.slots.clone();
         claim.won_at = Some(now);
         let elapsed_ms = now.since(claim.started_at);
@@ -57,10 +58,9 @@ impl Ownership {
             // A requester's interest counts even if this node doesn't know the requester yet, but not if this node saw it
             // become unreachable.
             interest.retain(|(requester, _)| !self.node.departures.has(*requester));
-            if let Some(mut owned) = self.slots.owned(*slot) {
-                owned.state.unreported_requesters.clone_from(&unreported);
-                owned.start_ownership(interest, &mut self.node.context(now, out));
-            }
+            let mut owned = self.slots.owned(*slot).expect("the slot was just won");
+            owned.state.unreported_requesters.clone_from(&unreported);
+            owned.start_ownership(interest, &mut self.node.context(now, out));
         }
         self.decide_values(number, false, now);
         if let Some(claim) = self.claims.open.get_mut(&number) {

@@ -1,10 +1,12 @@
 //! The followers of an owned slot, and the replication progress of each.
+use std::ops::Range;
+
 use smallvec::SmallVec;
 
 use super::Log;
 use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::Changes;
+use orbweb_protocol::peer::{SlotTail, SlotTerm};
 use orbweb_protocol::time::Millis;
 
 /// If a follower acknowledges nothing for this long while a commit waits, another node substitutes for it.
@@ -64,6 +66,18 @@ impl SyncState {
 impl FollowerProgress {
     pub(crate) fn is_substitute(&self) -> bool {
         self.sync == SyncState::Substitute
+    }
+
+    /// Records that the next changes are sent, up to the index `last`. Returns their indexes. An unresponsive follower
+    /// gets only a few.
+    fn send_next(&mut self, last: u64, now: Millis) -> Range<u64> {
+        let is_responsive = self.retry_ms == 0;
+        let up_to =
+            last.min(self.acked + if is_responsive { WINDOW } else { RETRY_WINDOW }).max(self.sent);
+        if up_to > self.sent && self.sent == self.acked && is_responsive {
+            self.ack_timer = ResponseTimer::start(now);
+        }
+        std::mem::replace(&mut self.sent, up_to) + 1..up_to + 1
     }
 
     /// Makes the follower pull a new snapshot, unless it is a substitute. Either way, this uses up an ID.
@@ -153,23 +167,35 @@ impl Log {
         must_request
     }
 
-    /// Returns the index of the last change that was sent to a follower, and the changes to send next. An unresponsive
-    /// follower gets only a few.
-    pub(crate) fn next_changes(&mut self, node: Incarnation, now: Millis) -> (u64, Changes) {
+    /// Passes the changes for each follower to `send`. `commits_alone` returns whether a change is committed as
+    /// soon as this follower stores it.
+    pub(crate) fn collect_tails(
+        &mut self,
+        SlotTerm { slot, term }: SlotTerm,
+        commits_alone: impl Fn(Incarnation) -> bool,
+        now: Millis,
+        mut send: impl FnMut(Incarnation, SlotTail),
+    ) {
+        let (committed, allows_early_delivery) = (self.committed(), self.allows_early_delivery());
         let (first, last) = (self.first, self.last());
-        let Some(follower) = self.followers.get_mut(&node) else { return (0, Changes::new()) };
-        let after = follower.sent;
-        let up_to =
-            last.min(follower.acked + if follower.retry_ms > 0 { RETRY_WINDOW } else { WINDOW });
-        if up_to <= after {
-            return (after, Changes::new());
+        for (&node, follower) in &mut self.followers {
+            let Range { start, end } = follower.send_next(last, now);
+            if start == end {
+                continue;
+            }
+            let changes = self
+                .changes
+                .range((start - first) as usize..(end - first) as usize)
+                .cloned()
+                .collect();
+            let commit_on_receipt =
+                commits_alone(node) && allows_early_delivery && follower.is_full_replica();
+            if commit_on_receipt {
+                self.maybe_delivered = self.maybe_delivered.max(follower.sent);
+            }
+            let (from, after) = (follower.from, start - 1);
+            send(node, SlotTail { slot, term, from, after, changes, committed, commit_on_receipt });
         }
-        if follower.sent == follower.acked && follower.retry_ms == 0 {
-            follower.ack_timer = ResponseTimer::start(now);
-        }
-        follower.sent = up_to;
-        let range = (after + 1 - first) as usize..(up_to + 1 - first) as usize;
-        (after, self.changes.range(range).cloned().collect())
     }
 
     /// The index up to which `required` nodes have all changes, including this node.

@@ -21,7 +21,8 @@ fn log(changes: u64, acked: u64) -> Log {
         log.push(Change::DeleteStream { channel, position });
     }
     log.commit(changes);
-    log.followers.get_mut(&SLOW).expect("a follower").acked = acked;
+    let slow = log.followers.get_mut(&SLOW).expect("a follower");
+    (slow.acked, slow.sent) = (acked, acked);
     log
 }
 
@@ -99,6 +100,14 @@ fn the_number_of_uncommitted_changes_is_limited() {
         log.push(publish(1));
     }
     assert!(!log.has_capacity());
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "acked: 11")]
+fn an_acknowledgement_beyond_the_log_fails_an_assertion() {
+    log(10, 10).assert_accounting();
+    log(10, 11).assert_invariants();
 }
 
 #[test]

@@ -15,6 +15,8 @@ const REQUESTER_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
 impl SlotState {
     /// Drops what has expired.
     pub(crate) fn expire(&mut self, cx: &mut SlotContext<'_>) {
+        self.assert_invariants(cx.node);
+
         // A follower keeps streams and tombstones until the owner deletes them. A claimant decides nothing before it
         // owns the slot.
         let (is_owner, is_claimant) = match self.role() {

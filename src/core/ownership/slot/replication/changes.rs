@@ -28,6 +28,7 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) -> &mut Waiters {
         let (slot, epoch) = (self.id, self.epoch);
+        debug_assert_eq!(epoch.owner, cx.node.me, "the owner of {slot:?}");
         let log = self.log_or_open(cx);
         cx.node.uncommitted_queues.provide(&mut log.uncommitted);
         let (committed, logged) = (log.committed(), log.push(change));
@@ -54,6 +55,7 @@ impl OwnedSlot<'_> {
         node: &mut NodeState,
     ) -> &mut Log {
         debug_assert!(self.data().is_some(), "logs are only looked up in slots with data");
+        debug_assert!(self.state.log.is_none(), "{:?} has a log", self.id);
         let unsynced = &mut node.journal.unsynced;
         let log = self.state.log.insert(Box::new(Log::new(started_empty, unsynced.is_enabled())));
         unsynced.add(self.id);
@@ -90,9 +92,10 @@ impl OwnedSlot<'_> {
         if self.state.find_uncommitted(position).is_some() {
             return;
         }
-        let Some(data) = self.data() else { return };
-        let Some(stream) = data.stream(channel) else { return };
-        let Some((previous, entry)) = stream.entry(position.offset) else { return };
+        let data = self.open_data(cx.node);
+        let stream = data.stream(channel).expect("only a stored publication is logged again");
+        let (previous, entry) = stream.entry(position.offset).expect("the stream has the position");
+        debug_assert_eq!(entry.publication.position(), position, "in {channel}");
         let key = data.idempotency_keys().find(entry.operation).cloned();
         let event = data.events().publication_stamp(channel, position).map(Box::new);
         let (options, previous, entry) =

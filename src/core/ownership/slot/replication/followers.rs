@@ -2,8 +2,6 @@
 //! unresponsive follower.
 use std::collections::BTreeMap;
 
-use smallvec::SmallVec;
-
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log, SyncState};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
@@ -244,33 +242,6 @@ impl Log {
                 pending.needs_snapshot.insert(slot);
             }
             Some(_) => {}
-        }
-    }
-
-    /// Passes the changes for each follower to `send`. `commits_alone` returns whether a change is committed as
-    /// soon as this follower stores it.
-    pub(crate) fn collect_tails(
-        &mut self,
-        SlotTerm { slot, term }: SlotTerm,
-        commits_alone: impl Fn(Incarnation) -> bool,
-        now: Millis,
-        mut send: impl FnMut(Incarnation, SlotTail),
-    ) {
-        let (committed, allows_early_delivery) = (self.committed(), self.allows_early_delivery());
-        for node in self.followers.keys().copied().collect::<SmallVec<[_; 4]>>() {
-            let (after, changes) = self.next_changes(node, now);
-            let Some(follower) = self.followers.get_mut(&node) else { continue };
-            if changes.is_empty() {
-                continue;
-            }
-            let commit_on_receipt =
-                commits_alone(node) && allows_early_delivery && follower.is_full_replica();
-            if commit_on_receipt {
-                self.maybe_delivered = self.maybe_delivered.max(follower.sent);
-            }
-            let from = follower.from;
-            let tail = SlotTail { slot, term, from, after, changes, committed, commit_on_receipt };
-            send(node, tail);
         }
     }
 

@@ -52,7 +52,7 @@ impl OwnedSlot<'_> {
     pub(super) fn handle_query(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         let from = request.from;
         let PeerFrame::Query { number, channel, options, query, .. } = &request.frame else {
-            return;
+            unreachable!("not a query: {:?}", request.frame);
         };
         let (number, options) = (*number, *options);
         let mut client_info = None;
