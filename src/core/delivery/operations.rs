@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use super::event::RequestId;
+use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -59,9 +60,8 @@ struct Queue {
     last_number: u64,
     pending: VecDeque<PendingOperation>,
     owner: Option<Incarnation>,
-    /// When the first pending operation was last sent, or became the first.
-    sent_at: Millis,
-    backoff_ms: u64,
+    /// The wait since the first pending operation was last sent, or became the first.
+    retry: Backoff,
     /// Whether the last retry was a probe: only the first and the last operation were resent.
     probed: bool,
     /// Whether the owner has responded to an operation since the last retry.
@@ -157,7 +157,7 @@ impl Operations {
         }
         (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
         if queue.pending.is_empty() {
-            (queue.sent_at, queue.backoff_ms, queue.owner) = (now, INITIAL_BACKOFF_MS, None);
+            (queue.retry, queue.owner) = (Backoff::start(now, INITIAL_BACKOFF_MS), None);
             self.pool.provide(&mut queue.pending);
         }
         self.pending_slots.insert(slot);
@@ -183,7 +183,7 @@ impl Operations {
         let pending = queue.pending.remove(index)?;
         queue.got_response = true;
         if index == 0 {
-            (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
+            queue.retry = Backoff::start(now, INITIAL_BACKOFF_MS);
         }
         if queue.pending.is_empty() {
             self.pool.reclaim(&mut queue.pending);
@@ -218,7 +218,7 @@ impl Operations {
         let lowest = queue.pending.front().map_or(queue.last_number + 1, |first| first.number);
         let highest = queue.pending.back().map_or(0, |last| last.number);
         if !matches!(range, OperationsToSend::From(number) if number > lowest) {
-            queue.sent_at = now;
+            queue.retry.restart(now);
         }
         let skipped = match range {
             OperationsToSend::From(first) => queue.pending.partition_point(|it| it.number < first),
@@ -292,12 +292,11 @@ impl Operations {
         let mut retries = Vec::new();
         for slot in self.pending_slots.iter() {
             let queue = self.queues.of_pending_slot(slot);
-            if now.since(queue.sent_at) >= queue.backoff_ms {
-                let all =
-                    queue.backoff_ms < INITIAL_BACKOFF_MS || (queue.probed && queue.got_response);
+            if queue.retry.is_due(now) {
+                let all = queue.retry.delay_ms() < INITIAL_BACKOFF_MS
+                    || (queue.probed && queue.got_response);
                 (queue.probed, queue.got_response) = (!all, false);
-                queue.backoff_ms = (queue.backoff_ms * 2).min(OPERATION_TIMEOUT_MS);
-                queue.sent_at = now;
+                queue.retry.double(now, 0..=OPERATION_TIMEOUT_MS);
                 retries.push((
                     slot,
                     if all { OperationsToSend::From(0) } else { OperationsToSend::FirstAndLast },
@@ -310,7 +309,7 @@ impl Operations {
     /// Schedules a retry of a slot's operations in `ms` milliseconds.
     pub fn retry_in(&mut self, slot: Slot, ms: u64, now: Millis) {
         if let Some(queue) = self.queues.get_mut(slot) {
-            (queue.sent_at, queue.backoff_ms) = (now, ms);
+            queue.retry = Backoff::start(now, ms);
         }
     }
 
@@ -329,7 +328,7 @@ impl Operations {
             }
             if expired.len() > before {
                 // The owner may have been waiting for one of them, and so have accepted none of the later ones.
-                (queue.sent_at, queue.backoff_ms) = (now, INITIAL_BACKOFF_MS);
+                queue.retry = Backoff::start(now, INITIAL_BACKOFF_MS);
             }
             match queue.pending.is_empty() {
                 true => self.pool.reclaim(&mut queue.pending),

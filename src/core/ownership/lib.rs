@@ -128,7 +128,7 @@ pub use data::{slot_data, stream, user, values};
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, pull, replay, replication_report, restore, webhooks};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
-pub use slot::{counters, headroom, journal, output, parked, presence, subscribers};
+pub use slot::{backoff, counters, headroom, journal, output, parked, presence, subscribers};
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,8 @@
 //! `slot/node_state.rs` has the state that all slots share.
 //!
 //! Most files here are one type, so they import each other: they have the methods of `SlotState` and of `OwnedSlot`,
-//! its view for the owner, by topic. `counters`, `log`, `output`, `parked`, `subscribers` and `transit` use neither type.
+//! its view for the owner, by topic. `backoff`, `counters`, `log`, `output`, `parked`, `subscribers` and `transit` use neither type.
+pub mod backoff;
 mod channel_members;
 mod connections;
 pub mod counters;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{Context, NOT_OWNER_BACKOFF_MS};
 use crate::event::{RemoteRequestId, RequestId};
 use crate::operations::Destination;
+use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
@@ -75,9 +76,7 @@ pub(super) struct PendingQuery {
     started_at: Millis,
     /// When it was last sent, unless a response to that has arrived.
     unanswered_since: Option<Millis>,
-    /// When the retry timer started, and its duration.
-    sent_at: Millis,
-    retry_ms: u64,
+    retry: Backoff,
 }
 
 impl PendingQuery {
@@ -85,7 +84,7 @@ impl PendingQuery {
         if self.sent_to.is_some() && self.query.is_at_most_once() {
             return;
         }
-        (self.sent_to, self.sent_at, self.retry_ms) = (Some(owner), context.now, RETRY_INTERVAL_MS);
+        (self.sent_to, self.retry) = (Some(owner), Backoff::start(context.now, RETRY_INTERVAL_MS));
         self.unanswered_since = Some(context.now);
         self.epoch = context.ownership.promised(self.to.slot);
         let Destination { slot, channel, options } = self.to.clone();
@@ -111,7 +110,7 @@ impl PendingQuery {
 
     /// Schedules a retry after a short delay, because a response was inconclusive.
     pub(super) fn retry_soon(&mut self, now: Millis) {
-        (self.unanswered_since, self.sent_at, self.retry_ms) = (None, now, NOT_OWNER_BACKOFF_MS);
+        (self.unanswered_since, self.retry) = (None, Backoff::start(now, NOT_OWNER_BACKOFF_MS));
     }
 
     /// Starts a subscription that recovers nothing at the position of the first response, so that the next response
@@ -128,9 +127,8 @@ impl PendingQuery {
     /// Whether a retry is due. `links_down` lists the nodes to which this node has no link.
     fn is_due(&self, links_down: &BTreeSet<Incarnation>, now: Millis) -> bool {
         let is_link_down = self.sent_to.is_some_and(|node| links_down.contains(&node));
-        let max_interval_ms =
-            if is_link_down { LINK_DOWN_RETRY_INTERVAL_MS } else { RETRY_INTERVAL_MS };
-        now.since(self.sent_at) >= self.retry_ms.min(max_interval_ms)
+        let has_waited = |at| now.since(at) >= LINK_DOWN_RETRY_INTERVAL_MS;
+        self.retry.is_due(now) || is_link_down && self.retry.started_at().is_some_and(has_waited)
     }
 
     /// Whether a response is inconclusive, so that the query must be retried.
@@ -230,8 +228,7 @@ impl Queries {
             epoch: Epoch::NONE,
             started_at: now,
             unanswered_since: None,
-            sent_at: now,
-            retry_ms: RETRY_INTERVAL_MS,
+            retry: Backoff::start(now, RETRY_INTERVAL_MS),
         };
         self.pending.insert(self.last_number, pending);
         Some(self.last_number)
@@ -244,7 +241,8 @@ impl Queries {
             "query {number} isn't deferred"
         );
         let Some(pending) = self.pending.get_mut(&number) else { return };
-        (pending.deferred, pending.sent_at) = (false, context.now);
+        pending.deferred = false;
+        pending.retry.restart(context.now);
         if let Some(owner) = context.preferred_owner(pending.to.slot) {
             pending.send(number, owner, context);
         }
@@ -350,7 +348,7 @@ impl Queries {
         for (number, pending) in self.pending.iter_mut().filter(|(_, pending)| !pending.deferred) {
             let Some(owner) = target(pending, context) else { continue };
             if pending.is_unanswered_by(owner) && context.supports_inquiries(owner) {
-                pending.sent_at = context.now;
+                pending.retry.restart(context.now);
                 let key = (owner, pending.to.slot, pending.response_lane());
                 inquiries.entry(key).or_default().push(*number);
             } else {

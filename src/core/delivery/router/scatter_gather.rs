@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
 use crate::event::{Reply, RequestId};
+use orbweb_ownership::backoff::Backoff;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -29,7 +30,7 @@ pub(super) struct Call<S> {
     pub(super) pending_nodes: BTreeSet<Incarnation>,
     pub(super) state: S,
     pub(super) started_at: Millis,
-    sent_at: Millis,
+    retry: Backoff,
 }
 
 impl<S> Default for ScatterGather<S> {
@@ -49,8 +50,9 @@ impl<S> ScatterGather<S> {
         context: &mut Context<'_>,
     ) {
         self.last_number += 1;
-        let (frame, started_at, sent_at) = (frame(self.last_number), context.now, context.now);
-        let call = Call { request, frame, pending_nodes: nodes, state, started_at, sent_at };
+        let (frame, started_at) = (frame(self.last_number), context.now);
+        let retry = Backoff::start(started_at, RETRY_INTERVAL_MS);
+        let call = Call { request, frame, pending_nodes: nodes, state, started_at, retry };
         call.send(context);
         self.calls.insert(self.last_number, call);
     }
@@ -77,8 +79,8 @@ impl<S> ScatterGather<S> {
     /// Sends the frames again whose retry is due.
     pub(super) fn retry(&mut self, context: &mut Context<'_>) {
         for call in self.calls.values_mut() {
-            if context.now.since(call.sent_at) >= RETRY_INTERVAL_MS {
-                call.sent_at = context.now;
+            if call.retry.is_due(context.now) {
+                call.retry.restart(context.now);
                 call.send(context);
             }
         }

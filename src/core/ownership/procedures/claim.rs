@@ -29,7 +29,7 @@ use crate::slot::node_state::NodeState;
 use crate::slot::output::{ClaimStep, Output};
 use crate::slot::state::{Role, SlotState};
 pub use acceptor::{IncomingPrepare, LocalInterest};
-use backoff::Backoff;
+use backoff::ClaimBackoff;
 use debounce::Debounce;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -119,7 +119,7 @@ pub(crate) struct Claims {
     last_number: u64,
     /// When to scan for slots to claim; `None` = after the next change.
     due: Option<Millis>,
-    backoffs: BTreeMap<Slot, Backoff>,
+    backoffs: BTreeMap<Slot, ClaimBackoff>,
     view_debounce: Debounce,
     pub(crate) preemptors: Preemptors,
     /// When this node last announced its slots to their preferred owners.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::cluster::ranges::{ranges, ranges_by_term};
 use crate::cluster::state::ClusterState;
 use crate::owner::Ownership;
+use crate::slot::backoff::Backoff;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::values::OwnedValues;
@@ -29,8 +30,8 @@ const RECONCILES_PER_TICK: usize = 512;
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     registered: u64,
-    /// When the unacknowledged frame was sent. Only one is in flight to each node.
-    sent_at: Option<Millis>,
+    /// The wait for the unacknowledged frame. Only one is in flight to each node.
+    retry: Backoff,
 }
 
 /// The progress of each live node.
@@ -138,12 +139,10 @@ impl Ownership {
         let mut behind: BTreeMap<u64, Vec<Incarnation>> = BTreeMap::new();
         for node in cluster.live.iter().filter(|node| *node != me) {
             let progress = self.registrations.nodes.entry(*node).or_default();
-            let is_lost = |at| {
-                now.since(at) >= REGISTER_RETRY_MS
-                    && !transit.is_in_transit(*node, Lane::Data, at, now)
-            };
-            if progress.registered < registry.last_closed && progress.sent_at.is_none_or(is_lost) {
-                progress.sent_at = Some(now);
+            if progress.registered < registry.last_closed
+                && transit.must_send(*node, Lane::Data, progress.retry, now)
+            {
+                progress.retry = Backoff::start(now, REGISTER_RETRY_MS);
                 behind.entry(progress.registered).or_default().push(*node);
             }
         }
@@ -185,7 +184,7 @@ impl Ownership {
         let is_new =
             |it: &&mut Progress| it.registered < number && number <= self.node.registry.last_closed;
         if let Some(progress) = progress.filter(is_new) {
-            *progress = Progress { registered: number, sent_at: None };
+            *progress = Progress { registered: number, retry: Backoff::default() };
             self.count_registrations();
             self.send_batches(now, out);
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::owner::Ownership;
+use crate::slot::backoff::Backoff;
 use crate::slot::events::NextBatch;
 use crate::slot::output::Output;
 use orbweb_protocol::backend::{EventBatch, REDELIVERY_MS};
@@ -21,7 +22,7 @@ pub const BATCHES_MAX: usize = 64;
 struct InFlightBatch {
     /// The number with which the batch is acknowledged.
     number: u64,
-    sent_at: Millis,
+    redelivery: Backoff,
     /// The events that all replicas delete once the backend acknowledges the batch.
     watermarks: Vec<EventWatermark>,
     /// The user or channel of the last event.
@@ -46,7 +47,7 @@ impl Ownership {
         }
         let (before, after): (Vec<Slot>, Vec<Slot>) =
             due.iter().partition(|slot| **slot < self.webhooks.next_slot);
-        self.webhooks.in_flight.retain(|_, batch| now.since(batch.sent_at) < REDELIVERY_MS);
+        self.webhooks.in_flight.retain(|_, batch| !batch.redelivery.is_due(now));
         for slot in after.into_iter().chain(before) {
             if self.webhooks.in_flight.len() >= BATCHES_MAX {
                 self.webhooks.next_slot = slot;
@@ -63,9 +64,15 @@ impl Ownership {
             let Some(NextBatch { events, watermarks, subject }) = next else { continue };
             self.webhooks.last_batch += 1;
             let number = self.webhooks.last_batch;
-            self.webhooks
-                .in_flight
-                .insert(slot, InFlightBatch { number, sent_at: now, watermarks, subject });
+            self.webhooks.in_flight.insert(
+                slot,
+                InFlightBatch {
+                    number,
+                    redelivery: Backoff::start(now, REDELIVERY_MS),
+                    watermarks,
+                    subject,
+                },
+            );
             out.webhook_batches.push(EventBatch { slot, number, events });
             if is_disabled(Rule::RetainEventsUntilAcked) {
                 self.handle_webhook_ack(slot, number, now, out);

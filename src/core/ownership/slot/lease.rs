@@ -4,6 +4,7 @@
 //! served however long the round trip took: no other node had taken over when the read began.
 //! Operations need no lease, because they are replicated before they are acknowledged. The exception is a stall: after
 //! it, the owner also needs a lease for operations, because the next owner may have applied them already.
+use super::backoff::Backoff;
 use super::log::Log;
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnerState;
@@ -21,8 +22,8 @@ const RETRY_MS: u64 = 100;
 pub(crate) struct Lease {
     /// When the last confirmed request was sent.
     confirmed_at: Option<Millis>,
-    /// When the pending request was sent, if there is one.
-    requested_at: Option<Millis>,
+    /// The wait for the responses to the pending request.
+    request: Backoff,
     /// When a stall of this process was detected, if no node has confirmed the ownership since. One confirmation is
     /// enough, even if the process stalls again in the meantime.
     suspect_since: Option<Millis>,
@@ -42,12 +43,12 @@ impl Lease {
 
     /// Whether a request was sent so recently that its response may still arrive.
     pub(crate) fn is_request_pending(&self, now: Millis) -> bool {
-        self.requested_at.is_some_and(|at| now.since(at) < RETRY_MS)
+        !self.request.is_due(now)
     }
 
     /// Stops waiting for responses, so that the next request is sent at once. Returns whether a request was pending.
     pub(crate) fn cancel_request(&mut self) -> bool {
-        self.requested_at.take().is_some()
+        std::mem::take(&mut self.request).started_at().is_some()
     }
 }
 
@@ -82,7 +83,7 @@ impl OwnerState {
     /// Requests a confirmation from other nodes, unless a request is pending.
     pub(crate) fn request_lease(&mut self, slot: Slot, cx: &mut SlotContext<'_>) {
         if self.has_committed_inherited() && !self.lease.is_request_pending(cx.now) {
-            self.lease.requested_at = Some(cx.now);
+            self.lease.request = Backoff::start(cx.now, RETRY_MS);
             cx.node.pending.lease_requested.insert(slot);
             cx.node.pending.needs_lease.insert(slot);
         }

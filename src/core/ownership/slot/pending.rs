@@ -1,6 +1,7 @@
 //! Work that slots defer, so that it is done for all of them together: after the current event, or at a later tick.
 use std::collections::BTreeSet;
 
+use super::backoff::Backoff;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::slot_set::SlotSet;
@@ -51,28 +52,22 @@ pub(crate) struct PendingWork {
 }
 
 /// When to report orphaned replicas.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OrphanReportTimer {
     pub(crate) due: Millis,
-    delay_ms: u64,
-}
-
-impl Default for OrphanReportTimer {
-    fn default() -> Self {
-        Self { due: Millis(0), delay_ms: REPORT_DELAY_MS }
-    }
+    backoff: Backoff,
 }
 
 impl OrphanReportTimer {
     /// Schedules a report after a short delay, because slots may have new owners. The delay gives these nodes time to
     /// claim them.
     pub(crate) fn schedule_soon(&mut self, now: Millis) {
-        *self = Self { due: self.due.min(now + REPORT_DELAY_MS), delay_ms: REPORT_DELAY_MS };
+        *self = Self { due: self.due.min(now + REPORT_DELAY_MS), backoff: Backoff::default() };
     }
 
     /// Schedules the next report after `fixed_delay_ms`, or else with exponential backoff.
     pub(crate) fn schedule_next(&mut self, now: Millis, fixed_delay_ms: Option<u64>) {
-        let due = now + fixed_delay_ms.unwrap_or(self.delay_ms);
-        *self = Self { due, delay_ms: (2 * self.delay_ms).min(REPORT_BACKOFF_MS_MAX) };
+        self.backoff.double(now, REPORT_DELAY_MS..=REPORT_BACKOFF_MS_MAX);
+        self.due = fixed_delay_ms.map_or(self.backoff.due_at(), |ms| now + ms);
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::state::ClusterState;
+use crate::slot::backoff::Backoff;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -52,8 +53,7 @@ impl ResponseTimer {
 /// The probes on one lane to one peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct LaneProbes {
-    /// When the last probe was sent.
-    sent_at: Option<Millis>,
+    retry: Backoff,
     /// When the first probe since the last reply was sent.
     unanswered_since: Option<Millis>,
     /// When the last probe that has a reply was sent.
@@ -63,13 +63,11 @@ struct LaneProbes {
 impl LaneProbes {
     /// Records that a probe is sent, if one is due. Returns whether it is.
     fn try_send(&mut self, now: Millis) -> bool {
-        let backoff_ms =
-            self.unanswered_since.zip(self.sent_at).map_or(0, |(first, last)| last.since(first));
-        let interval_ms = backoff_ms.clamp(PROBE_INTERVAL_MS, PROBE_INTERVAL_MS_MAX);
-        let is_due = self.sent_at.is_none_or(|at| now.since(at) >= interval_ms);
+        let is_due = self.retry.is_due(now);
         if is_due {
-            self.sent_at = Some(now);
-            self.unanswered_since.get_or_insert(now);
+            let unanswered_ms = now.since(*self.unanswered_since.get_or_insert(now));
+            self.retry =
+                Backoff::start(now, unanswered_ms.clamp(PROBE_INTERVAL_MS, PROBE_INTERVAL_MS_MAX));
         }
         is_due
     }
@@ -124,6 +122,19 @@ impl Transit {
         is_in_transit
     }
 
+    /// Whether a request must be sent: for the first time, or again because its wait is over and neither it nor its
+    /// response is in transit.
+    pub(crate) fn must_send(
+        &mut self,
+        node: Incarnation,
+        lane: Lane,
+        retry: Backoff,
+        now: Millis,
+    ) -> bool {
+        retry.is_due(now)
+            && !retry.started_at().is_some_and(|at| self.is_in_transit(node, lane, at, now))
+    }
+
     /// Pauses a timer for as long as its frames are in transit to a responsive node. Call this at each tick, from some
     /// time before the timeout on.
     pub(crate) fn pause_timer(
@@ -165,6 +176,9 @@ impl Transit {
         let Some(peer) = self.peers.get_mut(&from).filter(|_| sent_at <= now) else { return };
         let probes = &mut peer.lanes[lane as usize];
         (probes.confirmed_at, probes.unanswered_since) = (sent_at.max(probes.confirmed_at), None);
+        if let Some(at) = probes.retry.started_at() {
+            probes.retry = Backoff::start(at, PROBE_INTERVAL_MS);
+        }
         if lane != Lane::Control {
             return;
         }
@@ -174,7 +188,7 @@ impl Transit {
         if known.is_none_or(|(known_ms, _)| sample_ms < known_ms) {
             peer.round_trip = Some((sample_ms, now));
             if sample_ms > SHORT_ROUND_TRIP_MS && known.is_none() {
-                probes.sent_at = None;
+                probes.retry = Backoff::default();
                 self.probe(from, lane, now);
             }
         }

@@ -3,6 +3,7 @@
 use rand::Rng;
 
 use super::Claims;
+use crate::slot::backoff::Backoff;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
@@ -12,10 +13,11 @@ const STEP_MS: u64 = 200;
 const STEP_MS_MAX: u64 = 10_000;
 
 /// A period in which this node doesn't claim a slot.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Backoff {
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClaimBackoff {
+    /// The end of the period, with jitter.
     pub(super) until: Millis,
-    step_ms: u64,
+    step: Backoff,
 }
 
 impl Claims {
@@ -31,12 +33,13 @@ impl Claims {
 
     /// Starts a backoff with jitter that lasts at least `min_ms`.
     pub(crate) fn back_off_at_least(&mut self, min_ms: u64, slot: Slot, now: Millis) {
-        let last = self.backoffs.get(&slot);
-        let step = last.map_or(STEP_MS, |last| (last.step_ms * 2).min(STEP_MS_MAX));
+        let backoff = self.backoffs.entry(slot).or_default();
+        backoff.step.double(now, STEP_MS..=STEP_MS_MAX);
+        let step = backoff.step.delay_ms();
         let jitter = self.rng.random_range(0..=step / 2);
         let delay = if is_disabled(Rule::ClaimAgain) { u64::MAX } else { step / 2 + jitter };
         let until = now + delay.max(min_ms);
-        self.backoffs.insert(slot, Backoff { until, step_ms: step });
+        backoff.until = until;
         self.schedule(until);
     }
 }

@@ -2,9 +2,12 @@
 //! pulls that are still open. This is only bookkeeping, and sends nothing.
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::slot::backoff::Backoff;
 use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::time::Millis;
 
+/// The delay before a retry to an unresponsive node.
+pub(super) const RETRY_MS: u64 = 250;
 /// The maximum number of incomplete responses per node. Above it, the oldest is dropped.
 const PARTIAL_RESPONSES_MAX: usize = 8;
 
@@ -21,8 +24,8 @@ pub(super) struct AcceptorProgress {
     pub(super) first_asked_at: Millis,
     /// The timer for its next frame.
     pub(super) timer: ResponseTimer,
-    /// When it was last asked, or last sent a frame.
-    pub(super) last_exchange_at: Millis,
+    /// The wait since it was last asked, or last sent a frame.
+    pub(super) retry: Backoff,
     /// The number of the last attempt.
     pub(super) attempt: u32,
     /// Incomplete responses, by attempt. Over a slow link, a response may arrive after the next attempt was sent.
@@ -42,7 +45,7 @@ impl AcceptorProgress {
         Self {
             first_asked_at: now,
             timer: ResponseTimer::start(now),
-            last_exchange_at: now,
+            retry: Backoff::start(now, RETRY_MS),
             attempt: 0,
             responses: BTreeMap::new(),
             promised: false,
@@ -54,7 +57,8 @@ impl AcceptorProgress {
 
     /// Restarts its timers.
     pub(super) fn reset_timers(&mut self, now: Millis) {
-        (self.timer, self.last_exchange_at) = (ResponseTimer::start(now), now);
+        self.timer = ResponseTimer::start(now);
+        self.retry.restart(now);
     }
 
     /// Whether it has promised, and its data has been pulled.

@@ -2,7 +2,7 @@
 //! doesn't wait for a node that has left or failed. A node counts as responsive while its response or its
 //! snapshots are in transit.
 use super::Claims;
-use super::progress::AcceptorProgress;
+use super::progress::{AcceptorProgress, RETRY_MS};
 use crate::owner::Ownership;
 use crate::procedures::pull::Pulls;
 use crate::slot::node_state::NodeState;
@@ -16,8 +16,6 @@ use orbweb_protocol::time::Millis;
 /// A node counts as missing if neither its response nor a part of its snapshots has arrived for this long. The claim
 /// then continues without it.
 pub(crate) const ACCEPTOR_TIMEOUT_MS: u64 = 1_000;
-/// The delay before a retry to an unresponsive node.
-const RETRY_MS: u64 = 250;
 /// The delay before a retry to a missing node. If all nodes are slow because they are overloaded, retries add to the
 /// load.
 const RETRY_MISSING_MS: u64 = 2 * ACCEPTOR_TIMEOUT_MS;
@@ -53,12 +51,10 @@ impl AcceptorProgress {
             return Some(self.restart());
         }
         // Snapshots may take long, so only a missing response is retried.
-        let is_lost = !self.promised
-            && !self.missing
-            && now.since(self.last_exchange_at) >= RETRY_MS
-            && !transit.is_in_transit(node, lane, self.last_exchange_at, now);
+        let is_lost =
+            !self.promised && !self.missing && transit.must_send(node, lane, self.retry, now);
         is_lost.then(|| {
-            self.last_exchange_at = now;
+            self.retry.restart(now);
             self.next_attempt()
         })
     }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::Log;
+use crate::slot::backoff::Backoff;
 use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{SlotTail, SlotTerm};
@@ -28,10 +29,8 @@ pub(crate) struct FollowerProgress {
     pub(crate) sync: SyncState,
     /// The timer for the next acknowledgement.
     pub(crate) ack_timer: ResponseTimer,
-    /// When the unacknowledged changes were last retransmitted, if they were.
-    pub(crate) retried_at: Option<Millis>,
-    /// The backoff until the next retransmission; 0 = the follower is responsive.
-    pub(crate) retry_ms: u64,
+    /// The wait since the unacknowledged changes were last retransmitted. Its delay is 0 while the follower is responsive.
+    pub(crate) retry: Backoff,
 
     /// The follower has delivered the publications after this index, up to `acked`, to its clients.
     pub(crate) delivered_after: u64,
@@ -46,8 +45,8 @@ pub(crate) enum SyncState {
     /// It must pull a snapshot.
     NeedsSnapshot {
         id: u64,
-        /// When it was asked to.
-        requested_at: Option<Millis>,
+        /// The wait since it was asked to.
+        request: Backoff,
         /// Whether requests wait for the snapshot.
         is_urgent: bool,
     },
@@ -59,7 +58,7 @@ impl SyncState {
     /// Needs the snapshot with the next ID.
     pub(super) fn next_snapshot(last_id: &mut u64) -> Self {
         *last_id += 1;
-        Self::NeedsSnapshot { id: *last_id, requested_at: None, is_urgent: false }
+        Self::NeedsSnapshot { id: *last_id, request: Backoff::default(), is_urgent: false }
     }
 }
 
@@ -71,7 +70,7 @@ impl FollowerProgress {
     /// Records that the next changes are sent, up to the index `last`. Returns their indexes. An unresponsive follower
     /// gets only a few.
     fn send_next(&mut self, last: u64, now: Millis) -> Range<u64> {
-        let is_responsive = self.retry_ms == 0;
+        let is_responsive = self.retry.delay_ms() == 0;
         let up_to =
             last.min(self.acked + if is_responsive { WINDOW } else { RETRY_WINDOW }).max(self.sent);
         if up_to > self.sent && self.sent == self.acked && is_responsive {
@@ -117,8 +116,7 @@ impl Log {
             sent: from,
             sync,
             ack_timer: ResponseTimer::start(now),
-            retried_at: None,
-            retry_ms: 0,
+            retry: Backoff::default(),
             delivered_after: from,
         };
         if !self.started_empty || from > 0 {
@@ -157,11 +155,11 @@ impl Log {
         }
         let mut must_request = false;
         for follower in self.followers.values_mut() {
-            if let SyncState::NeedsSnapshot { requested_at, is_urgent, .. } = &mut follower.sync {
+            if let SyncState::NeedsSnapshot { request, is_urgent, .. } = &mut follower.sync {
                 if !std::mem::replace(is_urgent, true) {
-                    *requested_at = None;
+                    *request = Backoff::default();
                 }
-                must_request |= requested_at.is_none();
+                must_request |= request.started_at().is_none();
             }
         }
         must_request
@@ -269,8 +267,8 @@ impl Log {
     pub(crate) fn has_requested_snapshots(&self) -> bool {
         self.followers.values().any(|it| match it.sync {
             SyncState::Substitute => false,
-            SyncState::NeedsSnapshot { requested_at, is_urgent, .. } => {
-                requested_at.is_some() || is_urgent
+            SyncState::NeedsSnapshot { request, is_urgent, .. } => {
+                request.started_at().is_some() || is_urgent
             }
             SyncState::Full { .. } => true,
         })

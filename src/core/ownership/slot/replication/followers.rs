@@ -2,6 +2,7 @@
 //! unresponsive follower.
 use std::collections::BTreeMap;
 
+use crate::slot::backoff::Backoff;
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress, Log, SyncState};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
@@ -39,13 +40,13 @@ impl FollowerProgress {
         if (PROBE_AFTER_MS..TRANSIT_MS_MAX).contains(&now.since(started_at)) {
             transit.pause_timer(&mut self.ack_timer, node, Lane::Data, now);
         }
-        let sent_at = self.retried_at.unwrap_or(started_at);
+        let sent_at = self.retry.started_at().unwrap_or(started_at);
         let is_lost = self.unresponsive_ms(now) >= FOLLOWER_TIMEOUT_MS
-            && now.since(sent_at) >= self.retry_ms
+            && self.retry.is_due(now)
             && !transit.is_in_transit(node, Lane::Data, sent_at, now);
         if is_lost {
-            (self.sent, self.retried_at) = (self.acked, Some(now));
-            self.retry_ms = (2 * self.retry_ms).clamp(FOLLOWER_TIMEOUT_MS, RETRY_MS_MAX);
+            self.sent = self.acked;
+            self.retry.double(now, FOLLOWER_TIMEOUT_MS..=RETRY_MS_MAX);
         }
         is_lost
     }
@@ -73,7 +74,7 @@ impl OwnedSlot<'_> {
             // The follower may have more than what was retransmitted.
             follower.sent = follower.sent.max(ack.index);
             (follower.acked, follower.ack_timer) = (ack.index, ResponseTimer::start(cx.now));
-            (follower.retried_at, follower.retry_ms) = (None, 0);
+            follower.retry = Backoff::default();
             follower.delivered_after = ack.delivered_after;
             cx.node.pending.unsent.insert(self.id);
         }
@@ -81,9 +82,10 @@ impl OwnedSlot<'_> {
         let mut is_in_transit = |at| cx.node.transit.is_in_transit(from, Lane::Data, at, cx.now);
         if ack.has_gap
             && cx.now.since(follower.ack_timer.started_at()) >= RETRANSMIT_INTERVAL_MS
-            && !follower.retried_at.is_some_and(&mut is_in_transit)
+            && !follower.retry.started_at().is_some_and(&mut is_in_transit)
         {
-            (follower.sent, follower.retried_at) = (follower.acked, Some(cx.now));
+            follower.sent = follower.acked;
+            follower.retry.restart(cx.now);
             follower.ack_timer = ResponseTimer::start(cx.now);
             cx.node.pending.unsent.insert(self.id);
         }
@@ -117,19 +119,18 @@ impl OwnedSlot<'_> {
         let mut all_complete = true;
         for (node, follower) in &mut log.followers {
             let is_responsive = follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
-            let SyncState::NeedsSnapshot { id: number, ref mut requested_at, is_urgent: urgent } =
+            let SyncState::NeedsSnapshot { id: number, request: ref mut retry, is_urgent: urgent } =
                 follower.sync
             else {
                 continue;
             };
             all_complete = false;
             let backlog_ms = if urgent { 0 } else { backlog as u64 * SNAPSHOT_RETRY_MS_PER_SLOT };
-            let recent =
-                requested_at.is_some_and(|at| now.since(at) < SNAPSHOT_RETRY_MS + backlog_ms);
+            let is_due = retry.is_due(now - backlog_ms);
             // A follower that has not received `Change::TakeOverValues` yet might pull a snapshot that it doesn't need.
             let is_early = follower.acked < takeover_index && is_responsive;
-            if !recent && !is_early && !is_sending(*node) {
-                *requested_at = Some(now);
+            if is_due && !is_early && !is_sending(*node) {
+                *retry = Backoff::start(now, SNAPSHOT_RETRY_MS);
                 let request =
                     FollowRequest { slot, term, number, digest: data.digest(), committed, urgent };
                 requests.entry(*node).or_default().push(request);
@@ -251,7 +252,7 @@ impl Log {
         SlotTerm { slot, term }: SlotTerm,
         tails: &mut BTreeMap<Incarnation, Vec<SlotTail>>,
     ) {
-        for (node, follower) in self.followers.iter().filter(|(_, f)| f.retry_ms == 0) {
+        for (node, follower) in self.followers.iter().filter(|(_, f)| f.retry.delay_ms() == 0) {
             let (from, after) = (follower.from, follower.sent);
             let (changes, committed, commit_on_receipt) = (Changes::new(), self.committed(), false);
             let tail = SlotTail { slot, term, from, after, changes, committed, commit_on_receipt };
