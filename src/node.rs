@@ -45,6 +45,7 @@ use tokio::time::{Instant, timeout};
 use orbweb_api::{Api, DrainOutcome, DrainStage, NodeContext};
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::EngineSender;
+use orbweb_client::store::Store;
 use orbweb_config::Config;
 use orbweb_delivery::event::{Event, StateMachineStatus};
 use orbweb_engine::Progress;
@@ -55,6 +56,7 @@ use orbweb_gatewayworker::GatewayWorker;
 use orbweb_hooks::HookStats;
 use orbweb_hooks::webhooks::{LocalEvents, WebhookEndpoint};
 use orbweb_membership::{MemberState, Membership};
+use orbweb_ownership::state::ClusterState;
 use orbweb_ports::Ports;
 use orbweb_protocol::peer::SlotRange;
 use orbweb_runtime::log;
@@ -163,6 +165,8 @@ pub struct Node<L: Listener = TcpListener> {
     /// The ports for application processes, with their connections.
     ports: Ports,
     bus: Bus,
+    store: Store,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
     /// The certificate of the client listener, if it uses TLS.
     certificate: Option<Arc<Certificate>>,
     backends: Backends,
@@ -206,6 +210,16 @@ impl<L: Listener> Node<L> {
     /// Returns the context from which the API gets information about this node.
     pub fn context(&self) -> Arc<dyn NodeContext> {
         self.context.clone()
+    }
+
+    /// Returns the store through which the frontends read and write values.
+    pub fn store(&self) -> Store {
+        self.store.clone()
+    }
+
+    /// Returns the cluster state that the state machines got last.
+    pub fn cluster_state(&self) -> Arc<ClusterState> {
+        self.cluster_state.load_full()
     }
 
     /// Returns the slots that this node owns, in order. The list may be up to 0.2 s old.

@@ -325,8 +325,16 @@ impl Cluster {
     }
 
     pub(crate) fn node_context(&self, node: usize) -> anyhow::Result<Arc<dyn NodeContext>> {
-        let nodes = self.nodes.borrow();
-        Ok(nodes.get(&node).context("queried a node that is not running")?.context())
+        self.with_node(node, Node::context)
+    }
+
+    /// Applies a function to a running node.
+    pub(crate) fn with_node<T>(
+        &self,
+        node: usize,
+        read: impl FnOnce(&Node<MemoryListener>) -> T,
+    ) -> anyhow::Result<T> {
+        Ok(read(self.nodes.borrow().get(&node).context("queried a node that is not running")?))
     }
 
     /// The slots that a node owns.

@@ -29,6 +29,7 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::NodeId;
+use orbweb_protocol::link::PROTOCOL_MAX;
 use orbweb_transport::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
 
 /// The idle timeout of a link in gossip rounds: about when gossip declares a silent node dead. So with a long gossip
@@ -93,6 +94,7 @@ pub(super) fn join(
     membership.own_addresses = vec![bound];
     membership.seeds = config.join.iter().map(ToString::to_string).collect();
     membership.protocol = u32::from(*mesh.versions.end());
+    membership.protocol_min = *mesh.versions.start();
     membership.copies = config.copies;
     membership.slots = config.slots;
     membership.weight = config.weight;
@@ -216,6 +218,7 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         dead: vec![],
         zones: Zones::default(),
         memberships: None,
+        protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
     }
 }

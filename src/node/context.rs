@@ -289,6 +289,7 @@ impl NodeContext for LocalNodeContext {
         reasons.extend(readiness::reasons(self.id.incarnation, &cluster_state, linked));
         if !cluster_state.serving.is_allowed() {
             reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.restore_blocker()));
+            reasons.extend(self.snapshot().and_then(|it| it.lowest_version.problem()));
             reasons.extend(self.unreachable_nodes_reason());
         }
         if !self.was_ready.load(Ordering::Relaxed) {

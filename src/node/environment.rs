@@ -272,9 +272,16 @@ impl MeshSockets {
             runtime,
             liveness_listener,
             advertise,
-            versions: PROTOCOL_MIN..=PROTOCOL_MAX,
+            versions: PROTOCOL_MIN..=newest_protocol_version(),
         })
     }
+}
+
+/// In a build with debug assertions, the upgrade tests set `ORBWEB_NEXT_PROTOCOL`. The node then offers the next version,
+/// which has the same frames.
+fn newest_protocol_version() -> u16 {
+    let is_raised = cfg!(debug_assertions) && std::env::var_os("ORBWEB_NEXT_PROTOCOL").is_some();
+    PROTOCOL_MAX + u16::from(is_raised)
 }
 
 /// Listens for liveness connections (TCP) on the address of the mesh's UDP socket. If that fails, the node still works,

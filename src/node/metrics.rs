@@ -32,6 +32,9 @@ impl Metrics for NodeMetrics {
             /// The program version and the peer protocol version. Several values in a cluster: an upgrade isn't
             /// finished
             "orbweb_build" => Info::new([("version", env!("CARGO_PKG_VERSION")), ("protocol", &protocol)]),
+            /// The lowest peer protocol version of any member. Persistently below that in orbweb_build_info: finish the
+            /// upgrade
+            "orbweb_protocol_version" => gauge(u32::from(self.cluster_state.load().protocol_version)),
             /// 1 while the node acknowledges with the full replication factor. Persistently 0: nodes are missing
             "orbweb_serving_full" => gauge(serving == Serving::Full),
             /// 1 while the node serves alone, without replication. If it should have peers: its failure loses data

@@ -120,7 +120,7 @@ pub(super) async fn start<L: Listener>(
     let listeners = Listeners { clients: listener, admin };
     let gateway = start_gateway(&shared, listeners, &backends, &jwks, &forwarder, clients)?;
     let redis = redis_addresses(sockets.redis, membership.as_ref());
-    let ports = serve_ports(&shared, sockets.ports, redis, &context, store, &mut tasks)?;
+    let ports = serve_ports(&shared, sockets.ports, redis, &context, store.clone(), &mut tasks)?;
 
     let (fatal_errors, fatal_errors_rx) = mpsc::channel(4);
     let mut node = Node {
@@ -129,6 +129,8 @@ pub(super) async fn start<L: Listener>(
         gatewayworker: None,
         ports,
         bus: shared.bus.clone(),
+        store,
+        cluster_state: shared.cluster_state.clone(),
         certificate,
         backends,
         membership,

@@ -10,6 +10,7 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::link::PROTOCOL_MAX;
 use orbweb_protocol::time::Millis;
 
 /// The lifecycle state of a node.
@@ -115,6 +116,7 @@ pub(crate) fn cluster_state(
         names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
         dead: in_state(State::Dead).map(|members| members.id.incarnation).collect(),
         memberships: None,
+        protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
         placement: placement(&view, &zones, slots),
         planned: placement(&planned, &zones, slots),

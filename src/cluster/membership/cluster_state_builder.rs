@@ -7,7 +7,7 @@ use super::metadata::MemberState;
 use super::snapshot::Snapshot;
 use super::standby::Impairment;
 use orbweb_ownership::placement::{Placement, Ring};
-use orbweb_ownership::serving::{Observation, ServingGate};
+use orbweb_ownership::serving::{Observation, Serving, ServingGate};
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
@@ -85,6 +85,7 @@ fn build_cluster_state(
             leaving: &snapshot.leaving_names(),
         },
     );
+    let serving = if snapshot.lowest_version.is_supported { serving } else { Serving::No };
     // A member on probation gets replicas of its slots in advance, as a joining one does.
     let on_standby =
         snapshot.members.iter().filter(|member| view.is_standby(member.id.incarnation));
@@ -94,6 +95,7 @@ fn build_cluster_state(
     let planned = planned.with_standby(impaired.into_iter().map(|member| member.id.incarnation));
     let zones = snapshot.zones();
     ClusterState {
+        protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         memberships: snapshot.stable_memberships.clone(),
@@ -174,11 +176,11 @@ impl ClusterStateBuilder {
 }
 
 impl ClusterStateBuilder {
-    /// Whether this node is joining and must wait, because a member is still recovering or hasn't been discovered.
+    /// Whether this node is joining and must wait, because a member is recovering, too old or undiscovered.
     /// Otherwise the node would catch up with only the known members, turn `up`, and take the slots of the rest.
     fn must_wait_for_members(&mut self, snapshot: &Snapshot, now: Millis) -> bool {
         let is_joining = snapshot.me().is_some_and(|me| me.metadata.state <= MemberState::Joining);
-        if is_joining && snapshot.has_recovering() {
+        if is_joining && (snapshot.has_recovering() || !snapshot.lowest_version.is_supported) {
             return true;
         }
         if !snapshot.is_incomplete() {
@@ -198,6 +200,7 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.live == right.live
         && left.copies == right.copies
         && left.serving == right.serving
+        && left.protocol_version == right.protocol_version
         && left.dead == right.dead
         && left.memberships == right.memberships
         && left.absent == right.absent

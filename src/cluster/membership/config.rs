@@ -39,6 +39,8 @@ pub struct MembershipConfig {
     pub seeds: Vec<String>,
     /// The newest peer protocol version that this node supports. It is gossiped to the peers.
     pub protocol: u32,
+    /// The oldest one. The node neither joins nor serves while a member supports only older ones.
+    pub protocol_min: u16,
     /// The replication factor, 1 or more. The smallest value among all nodes applies.
     pub copies: u8,
     /// Number of slots in the cluster; the same on all nodes.
@@ -105,6 +107,7 @@ impl MembershipConfig {
             client_url: String::new(),
             seeds: Vec::new(),
             protocol: 1,
+            protocol_min: 1,
             copies: 2,
             slots: orbweb_protocol::ids::SLOTS_DEFAULT,
             weight: 1,

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use orbweb_ownership::view::View;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::time::Millis;
 
 use crate::snapshot::LiveMember;
+use crate::versions::VersionTracker;
 use crate::{MemberState, Snapshot, metadata};
 
 /// A live `up` member without links.
@@ -46,6 +48,7 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
     Snapshot {
         me: members[0].id.clone(),
         view: View::new(up.map(|member| member.to_view_member())),
+        lowest_version: VersionTracker::new(1).observe(&members, Millis(0)),
         dial_targets: Vec::new(),
         relays: BTreeMap::new(),
         seeds: Vec::new(),

@@ -15,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::config::MembershipConfig;
 use super::discovery::Discovery;
-use super::live_nodes::LiveNodes;
+use super::live_nodes::{LiveNodes, parse_observation};
+use super::liveness::MemberObservation;
 use super::member_tracker::{Inputs, MemberTracker};
 use super::metadata::{self, MemberMetadata, MemberState};
 use super::seeds::Seeds;
@@ -23,6 +24,7 @@ use super::snapshot::{LiveMember, Snapshot};
 use super::stall::TICK_MS;
 use super::standby::LocalHealth;
 use super::transport::ChannelTransport;
+use super::versions::LowestVersion;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::reachability::ProbeResult;
 use orbweb_protocol::time::Millis;
@@ -172,7 +174,7 @@ impl GossipTask {
         let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
         live.mark_changed();
         // The watcher above reports changes only at this node's next gossip round. This subscription reports
-        // immediately that a node is leaving.
+        // immediately that a node is leaving, and that gossip has learned of a node, live or dead.
         let state_changed = Arc::new(Notify::new());
         let notify = |chitchat: &mut Chitchat| {
             let changed = Arc::clone(&state_changed);
@@ -197,7 +199,8 @@ impl GossipTask {
                 }
                 Ok(()) = live.changed() => self.live_nodes.update(&live.borrow_and_update(), &self.member_tracker),
                 () = state_changed.notified() => {
-                    let live = handle.with_chitchat(|chitchat| live_node_states(chitchat)).await;
+                    let (live, known) = handle.with_chitchat(|it| (live_node_states(it), known_nodes(it))).await;
+                    self.member_tracker.record_gossiped(known, self.now());
                     self.live_nodes.update(&live, &self.member_tracker);
                 }
                 Some(result) = self.context.probe_results.recv() => self.probe_results.push(result),
@@ -340,6 +343,11 @@ fn live_node_states(chitchat: &Chitchat) -> BTreeMap<ChitchatId, NodeState> {
     live.filter_map(|id| Some((id.clone(), chitchat.node_state(id)?.clone()))).collect()
 }
 
+/// All nodes that chitchat knows, live or dead.
+fn known_nodes(chitchat: &Chitchat) -> Vec<MemberObservation> {
+    chitchat.node_states().iter().filter_map(|(id, state)| parse_observation(id, state)).collect()
+}
+
 fn log_changes(before: &Snapshot, after: &Snapshot) {
     let contains =
         |snapshot: &Snapshot, member: &LiveMember| snapshot.member(member.id.incarnation).is_some();
@@ -367,6 +375,13 @@ fn log_changes(before: &Snapshot, after: &Snapshot) {
                 tracing::info!(peer = %member.id, "member.active");
             }
             _ => {}
+        }
+    }
+    let LowestVersion { version, member, .. } = &after.lowest_version;
+    if *version != before.lowest_version.version {
+        match after.lowest_version.problem() {
+            Some(problem) => tracing::error!(peer = %member, problem, "protocol.unsupported"),
+            None => tracing::info!(version, "protocol.changed"),
         }
     }
     if let (None, Some(replacement)) = (&before.replaced_by, &after.replaced_by) {

@@ -10,7 +10,8 @@
 //! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`stall`] (detects stalls of
 //!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
-//!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others). It asks [`orbweb_ownership::quorum`] whether this
+//!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others),
+//!   [`versions`] (the lowest protocol version). It asks [`orbweb_ownership::quorum`] whether this
 //!   side of a partition may serve.
 //! - [`seeds`]: resolves the seed addresses; [`discovery`]: which addresses to try next; [`transport`]: chitchat's socket;
 //!   `live_nodes`: the nodes that chitchat reports as live; `gossip`: the task.
@@ -50,6 +51,7 @@ pub mod snapshot;
 pub mod stall;
 pub mod standby;
 pub mod transport;
+pub mod versions;
 pub mod view_tracker;
 
 pub use cluster_state_builder::ClusterStateBuilder;

@@ -51,7 +51,8 @@ impl LiveNodes {
     }
 }
 
-fn parse_observation(id: &ChitchatId, state: &NodeState) -> Option<MemberObservation> {
+/// Returns `None` if the metadata is invalid or incomplete.
+pub(super) fn parse_observation(id: &ChitchatId, state: &NodeState) -> Option<MemberObservation> {
     let metadata = match MemberMetadata::parse(|key| state.get(key)) {
         Ok(metadata) => metadata,
         Err(error) => {

@@ -14,6 +14,7 @@ use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest};
 use super::stall::StallDetector;
 use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
+use super::versions::VersionTracker;
 use super::view_tracker::ViewTracker;
 use orbweb_config::Partition;
 use orbweb_ownership::quorum::{Quorum, QuorumObservation};
@@ -83,6 +84,7 @@ pub struct MemberTracker {
     rejoin_barrier: RejoinBarrier,
     links: LinkReport,
     view_tracker: ViewTracker,
+    versions: VersionTracker,
     /// `Some` only if `partition` is `majority`.
     quorum: Option<Quorum>,
     address_lookup: AddressLookup,
@@ -115,6 +117,7 @@ impl MemberTracker {
             rejoin_barrier: RejoinBarrier::new(gossip_interval_ms),
             links: LinkReport::default(),
             view_tracker: ViewTracker::new(config.id.incarnation),
+            versions: VersionTracker::new(config.protocol_min),
             quorum: (config.partition == Partition::Majority).then(Quorum::default),
             address_lookup: config.address_lookup.clone(),
             lost: BTreeMap::new(),
@@ -131,6 +134,12 @@ impl MemberTracker {
     /// Records the state of this node's disk and replicas.
     pub fn set_local_health(&mut self, health: LocalHealth) {
         self.local_health = health;
+    }
+
+    /// Records all nodes that gossip knows, live or dead.
+    pub fn record_gossiped(&mut self, mut nodes: Vec<MemberObservation>, now: Millis) {
+        nodes.retain(|node| self.is_same_cluster(&node.member));
+        self.versions.record_gossiped(&nodes, now);
     }
 
     /// Stops dialing a lost member.
@@ -183,14 +192,20 @@ impl MemberTracker {
         }
         let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
         let majority = self.has_majority(now, stalled, &view, &members, missing_seeds.len());
+        // A relay would bypass the handshake, which refuses a member that is too old.
+        let mut relays = relays(&self.me.id, &members, inputs.linked);
+        for member in members.iter().filter(|member| !self.versions.supports(member)) {
+            relays.remove(&member.id.incarnation);
+        }
         Snapshot {
             me: self.me.id.clone(),
             view,
+            lowest_version: self.versions.observe(&members, now),
             has_majority: majority,
             stable_memberships: self.quorum.as_ref().map(|quorum| quorum.stable().clone()),
             missing_seeds,
             dial_targets: self.dial_targets(&members, inputs.seeds),
-            relays: relays(&self.me.id, &members, inputs.linked),
+            relays,
             seeds: inputs.seeds.addresses.clone(),
             unresolved_seeds: inputs.seeds.unresolved.clone(),
             has_seeds: inputs.seeds.has_remote,

@@ -218,6 +218,11 @@ impl MemberMetadata {
         pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
+    /// `protocol` as a version of links.
+    pub fn protocol_version(&self) -> u16 {
+        u16::try_from(self.protocol).unwrap_or(u16::MAX)
+    }
+
     /// Encodes the value of [`STATE`].
     pub(super) fn encode_state(&self) -> &'static str {
         self.state.as_str()

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::metadata::{MemberDigest, MemberMetadata, MemberState};
+use super::versions::LowestVersion;
 use orbweb_ownership::quorum::Names;
 use orbweb_ownership::view::{Member, NameHash, View};
 use orbweb_ownership::zones::Zones;
@@ -72,6 +73,8 @@ pub struct Snapshot {
     pub members: Vec<Arc<LiveMember>>,
     /// The members to which the ring assigns slots.
     pub view: View,
+    /// The lowest protocol version of any live or recently seen member.
+    pub lowest_version: LowestVersion,
     /// Whether the setting `partition` lets this node serve. It is false on the minority side of a network partition.
     pub has_majority: bool,
     /// With `partition = "majority"`, the stable memberships on which this node bases its quorum.
@@ -119,6 +122,14 @@ impl Snapshot {
     /// Whether any member, including this node, is still looking for data newer than its own.
     pub fn has_recovering(&self) -> bool {
         self.in_state(MemberState::Recovering).next().is_some()
+    }
+
+    /// Returns why this node can't join, if it hasn't joined yet and a live member is too old for it.
+    pub fn join_refusal(&self) -> Option<String> {
+        let is_live = self.members.iter().any(|it| it.id.name == self.lowest_version.member);
+        self.lowest_version
+            .problem()
+            .filter(|_| is_live && self.me().is_some_and(|me| !me.has_joined()))
     }
 
     /// The members that are joining, which may include this node.

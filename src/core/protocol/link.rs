@@ -13,22 +13,33 @@ use super::msgpack;
 
 /// The ALPN protocol id. A change that version negotiation can't handle needs a new id.
 pub const ALPN: &[u8] = b"orbweb/1";
-/// The oldest version of peer frames that this build supports.
+/// The oldest version of peer frames that this build supports: that of the previous release. When you raise it, delete
+/// the comparisons with versions up to it, and extend [`upgrade_advice`].
 pub const PROTOCOL_MIN: u16 = 5;
-/// The newest version of peer frames that this build supports. Release 0.3 uses version 4, which has the frames in
-/// `tests/fixtures/golden/frames-1.txt` to `frames-4.txt`. Version 5 adds those in `frames-5.txt`.
+/// The newest version of peer frames that this build supports. Release 0.4 uses version 5, which has the frames in
+/// `tests/fixtures/golden/frames-1.txt` to `frames-5.txt`.
 ///
-/// To add a frame, or a field to one:
+/// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
 /// 1. If the latest release uses the current version, increment this constant.
-/// 2. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
+/// 2. Give the feature a constant with that number, such as `const PROTOCOL_OF_X: u16 = 6`. Never compare with
+///    `PROTOCOL_MAX`: it will change again.
+/// 3. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
 ///    frame under the heading of the new version in `src/core/protocol/peer.rs`, and handle it in `Ownership::handle`
 ///    or `Router::handle`.
-/// 3. Send it only to nodes that support the new version: others close the link when they read an unknown variant or
-///    field.
-/// 4. Validate its content in `src/core/ownership/validate.rs`.
-/// 5. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
-///    where N is the constant. If that file is new, add it to `FRAMES` in `golden.rs`.
+/// 4. Send it only while `ClusterState::protocol_version >= PROTOCOL_OF_X`. That is the lowest version of any member.
+///    Check it when the frame is sent, and also for each retry and each logged change: the number falls when a node is
+///    rolled back, or returns after a long absence.
+/// 5. Accept frames with and without it, whatever the number is, because nodes learn of a change at different times.
+///    For the same reason, an older node that isn't a member yet may get it in a response. That node then closes the
+///    link, and retries.
+/// 6. If the feature stores data that an older node would lose, a node that has such data must refuse links below
+///    `PROTOCOL_OF_X` (`validate_hello` in `src/cluster/transport/handshake.rs`). Say in the changelog that using the
+///    feature rules out a rollback.
+/// 7. Validate its content in `src/core/ownership/validate.rs`.
+/// 8. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
+///    where N is the version. If that file is new, add it to `FRAMES` in `golden.rs`.
+/// 9. Use the feature in the upgrade tests (`tests/e2e/test_rolling.py`).
 pub const PROTOCOL_MAX: u16 = 5;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
@@ -38,6 +49,15 @@ pub const LINK_FRAME_BYTES_MAX: usize = GOSSIP_BYTES_MAX + (4 << 10);
 /// Maximum number of proofs in a hello. There is one for each secret, so two during a secret rotation; a few more are
 /// tolerated.
 pub const PROOFS_MAX: usize = 4;
+
+/// What the operator must do if a node's newest version is too old for another node.
+pub fn upgrade_advice(version: u16) -> &'static str {
+    match version {
+        ..=3 => "upgrade all nodes to release 0.3, and then to 0.4",
+        4 => "upgrade all nodes to release 0.4 first",
+        _ => "upgrade all nodes one release at a time",
+    }
+}
 
 /// A control frame of a link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -129,7 +149,7 @@ pub enum CloseCode {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, Error)]
 pub enum Refusal {
     /// No common version.
-    #[error("no protocol version in common: you support {} to {}, we support {} to {}", .yours.0, .yours.1, .ours.0, .ours.1)]
+    #[error("no protocol version in common: you support {} to {}, we support {} to {}{}", .yours.0, .yours.1, .ours.0, .ours.1, advice_suffix(.yours.1, .ours.1))]
     Version {
         /// Oldest and newest version of the refused node.
         yours: (u16, u16),
@@ -207,6 +227,14 @@ pub enum Refusal {
     /// A reason that this build doesn't know.
     #[error("{0}")]
     Other(String),
+}
+
+/// The advice for two nodes with these newest versions. Refusals between versions below 5 keep their released text.
+fn advice_suffix(one: u16, other: u16) -> String {
+    match one.max(other) {
+        ..5 => String::new(),
+        _ => format!("; {}", upgrade_advice(one.min(other))),
+    }
 }
 
 /// A refusal on the wire. A node that doesn't know the reason displays the text.

@@ -156,6 +156,9 @@ impl ClusterStateTask {
             let reason = format!("{} at {} took over this node's name", newer.id, newer.address);
             let _closed = self.notifications.send(LinkNotification::Refused(reason)).await;
         }
+        if let Some(problem) = snapshot.join_refusal() {
+            let _closed = self.notifications.send(LinkNotification::Refused(problem)).await;
+        }
         // Close the links of a dead node only once: if it opens a link afterwards, it is alive.
         let newly_dead = snapshot.dead.iter().filter(|node| !self.dead.contains(node));
         for node in newly_dead {

@@ -303,3 +303,58 @@ fn in_a_large_cluster_a_change_is_delayed_by_half_a_round() {
             && !fixture.member_tracker.is_throttled(changed_at + 50)
     );
 }
+
+/// Like [`fixture`], for a node that supports versions 5 and 6. `b` has version 5, and `c` has version 4 and no link.
+fn fixture_with_a_member_that_is_too_old(state: MemberState) -> Fixture {
+    let me = live_member("a", 1);
+    let config = MembershipConfig {
+        protocol: 6,
+        protocol_min: 5,
+        ..MembershipConfig::new(me.id, 1, me.address)
+    };
+    let mut fixture = Fixture { member_tracker: MemberTracker::new(&config), state, ..fixture() };
+    for (observation, version) in fixture.observations.iter_mut().zip([5, 4]) {
+        Arc::make_mut(&mut observation.member).metadata.protocol = version;
+    }
+    fixture.linked.pop();
+    fixture
+}
+
+#[test]
+fn a_node_does_not_serve_until_a_member_that_is_too_old_has_been_gone_for_a_while() {
+    let mut fixture = fixture_with_a_member_that_is_too_old(MemberState::Up);
+    let mut builder = ClusterStateBuilder::new(16, ServingGate::new(DegradedPolicy::Accept));
+    let mut state = Arc::default();
+    let mut run = |fixture: &mut Fixture, ms: u64| {
+        for _ in 0..ms / TICK_MS {
+            let snapshot = fixture.observe_after(TICK_MS);
+            assert!(snapshot.relays.is_empty() && snapshot.join_refusal().is_none());
+            state = builder.observe(&snapshot, true, fixture.now).unwrap_or(Arc::clone(&state));
+        }
+        (state.protocol_version, state.serving)
+    };
+    assert_eq!(run(&mut fixture, 5_000), (4, Serving::No));
+    fixture.observations.pop();
+    assert_eq!(run(&mut fixture, 30_000), (4, Serving::No));
+    assert_eq!(run(&mut fixture, 10_000), (5, Serving::Full));
+}
+
+#[test]
+fn a_joining_node_is_refused_if_a_member_is_too_old_and_waits_if_that_has_just_stopped() {
+    let mut live = fixture_with_a_member_that_is_too_old(MemberState::Joining);
+    let refusal = live.observe_after(TICK_MS).join_refusal().expect("c is live");
+    assert!(refusal.starts_with("c supports only protocol version 4"), "{refusal}");
+
+    let mut stopped = fixture_with_a_member_that_is_too_old(MemberState::Joining);
+    stopped.member_tracker.record_gossiped(stopped.observations.clone(), stopped.now);
+    stopped.observations.pop();
+    let mut builder = ClusterStateBuilder::new(16, ServingGate::new(DegradedPolicy::Half));
+    let state = loop {
+        let snapshot = stopped.observe_after(TICK_MS);
+        assert_eq!(snapshot.join_refusal(), None);
+        if let Some(state) = builder.observe(&snapshot, true, stopped.now) {
+            break state;
+        }
+    };
+    assert!(stopped.now.0 >= crate::versions::RETENTION_MS && state.protocol_version == 5);
+}

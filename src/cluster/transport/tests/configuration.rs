@@ -1,5 +1,6 @@
 //! Nodes with different cluster settings don't link, and the joining node learns what differs.
 use super::*;
+use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 /// Dials from a node with a changed configuration. Returns the refusal's text, and whether it is fatal.
 async fn refusal_of(change: impl FnOnce(&mut PeersConfig)) -> (String, bool) {
@@ -45,6 +46,20 @@ async fn disjoint_version_ranges_are_refused_with_both_ranges() {
     assert_eq!(new.wait_for_refusal().await, (refusal, true));
     old.assert_no_events().await;
     assert!(old.linked().is_empty() && new.linked().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_of_release_0_3_is_refused_with_the_advice_to_upgrade_through_0_4() {
+    let (released, current) = (3..=4, PROTOCOL_MIN..=PROTOCOL_MAX);
+    for (running, joining) in [(released.clone(), current.clone()), (current, released)] {
+        let secret = Secret::generate();
+        let a = NodeBuilder::new("a", &secret).with(|config| config.versions = running).start();
+        let mut b = NodeBuilder::new("b", &secret).with(|config| config.versions = joining).start();
+        b.dial(&a);
+        let (refusal, is_fatal) = b.wait_for_refusal().await;
+        let text = refusal.to_string();
+        assert!(is_fatal && text.ends_with("; upgrade all nodes to release 0.4 first"), "{text}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,6 +35,10 @@ pub struct ClusterState {
     pub copies: u8,
     /// Whether this node may claim slots and acknowledge writes, and with how many replicas.
     pub serving: Serving,
+    /// The lowest protocol version of any member that is live or was seen recently. A feature compares it with the
+    /// version that introduced the feature ([`PROTOCOL_MAX`](orbweb_protocol::link::PROTOCOL_MAX) has the steps). It can
+    /// fall at any time, and is 0 until the node has first observed the cluster.
+    pub protocol_version: u16,
     /// The names of the live nodes.
     pub names: BTreeMap<Incarnation, NodeName>,
     /// The zones of the live nodes.
