@@ -136,14 +136,13 @@ async def test_a_cluster_that_is_too_small_is_refused_or_stops_the_restore(tmp_p
 
 
 @pytest.mark.upgrade
-async def test_a_cluster_with_a_node_of_the_previous_release_is_refused(
+async def test_a_cluster_with_a_node_of_the_previous_release_is_restored_and_backed_up(
     tmp_path: pathlib.Path, released: str
 ) -> None:
     async with cluster(2, start=False) as c:
         c[1].binary = pathlib.Path(released)
         await asyncio.gather(*(node.start() for node in c))
         await c.settled()
+        assert FIXTURE_COUNTS in await run("restore", FIXTURE, c[1], "--pause-ttl")
         for node in c:
-            for command, file in (("backup", tmp_path / "backup"), ("restore", FIXTURE)):
-                output = await run(command, file, node, code=1)
-                assert "0.3 node" in output, output
+            assert FIXTURE_COUNTS in await run("backup", tmp_path / node.name, node)

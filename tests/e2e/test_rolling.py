@@ -3,17 +3,21 @@
 import contextlib
 import itertools
 import math
+import re
 
 import pytest
-from harness import assert_timing, cluster
+from harness import assert_timing, cluster, eventually
 from harness.node import BINARY
 from harness.recorder import REFUSED, UNANSWERED, Recorder
-from harness.redis import RedisClient, redis_cluster, wait_until_serving
+from harness.redis import RedisClient, open_redis, start_all, wait_until_serving
 from harness.traffic import Traffic
 
 CHANNELS = [f"long:{number}" for number in range(8)]
 SDKS = ("js", "python", "js", "python")
 BETWEEN = 300
+# A node with this prefix also offers the next protocol version, if its build has debug assertions.
+NEXT_PROTOCOL = ["env", "ORBWEB_NEXT_PROTOCOL=1"]
+INCREMENT_BOTH = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 
 
 @pytest.mark.has_timing
@@ -31,48 +35,95 @@ async def test_a_rolling_upgrade_from_a_release_and_a_rolling_downgrade_to_it(mo
 
 
 @pytest.mark.upgrade
-async def test_values_survive_an_upgrade_and_a_downgrade(released):
-    async with redis_cluster(2, peers=True, binary=released) as c:
-        assert await count(c[0]) == 1
-        total = 1
-        for binary, node in itertools.product((BINARY, released), c):
-            node.binary = binary
+@pytest.mark.parametrize("raised", [False, True], ids=["this_protocol", "next_protocol"])
+async def test_values_of_all_types_survive_an_upgrade_and_a_rollback(released, raised):
+    async with cluster(0) as c:
+        for zone in "aab":
+            node = open_redis(c.node(binary=released))
+            node.args += ["--set", f"zone={zone}", "--set", f"data_dir={c.directory}/{node.name}"]
+        c.seed_with_all_peers()
+        await start_all(c)
+        values = Values()
+        await values.write_and_check(c)
+        old = await protocol_of(c[0])
+        for upgrades, node in itertools.product((True, False), c):
+            node.binary = BINARY if upgrades else released
+            node.prefix = NEXT_PROTOCOL if upgrades and raised else []
             await restart(c, node)
+            await values.write_and_check(c)
+            upgraded = [each for each in c if each.binary == BINARY]
+            is_complete = len(upgraded) == len(c.nodes)
+            expected = await protocol_of(node) + raised if is_complete else old
+            for each in upgraded:
+                assert await each.counter("orbweb_protocol_version") == expected, each
+            assert [member["zone"] for _, member in sorted((await node.members()).items())] == list("aab")
             for each in c:
-                total += 1
-                assert await count(each) == total
+                assert "link.refused" not in each.log and "link.invalid" not in each.log, each.log
 
 
 @pytest.mark.upgrade
-async def test_keys_that_a_release_has_stored_move_into_their_group(released):
-    async def send(node, *command):
-        await wait_until_serving(node.redis_port)
-        with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
-            return await client(*command)
-
-    keys = [f"app_queues:{number}" for number in range(20)]
-    async with redis_cluster(2, peers=True, binary=released) as c:
-        for key in keys:
-            assert await send(c[0], "SET", key, key, "EX", 600) == "OK"
-        for node in c:
-            node.binary = BINARY
-            await restart(c, node)
-            assert await send(node, "MGET", *keys) == [key.encode() for key in keys]
-            if node is c[0]:
-                assert "once all nodes are upgraded" in (await send(node, "HSET", "h", "f", 1)).text
-        assert await send(c[0], "DBSIZE") == len(keys) and await send(c[0], "TTL", keys[0]) > 500
-        assert await send(c[0], "HSET", "h", "f", 1) == 1
+@pytest.mark.parametrize("survivor", ["released", "current"])
+async def test_a_mixed_cluster_survives_the_loss_of_a_zone(released, survivor):
+    last, others = (released, BINARY) if survivor == "released" else (BINARY, released)
+    async with cluster(0) as c:
+        for zone, binary in (("a", others), ("a", others), ("b", last), ("b", last)):
+            node = open_redis(c.node(binary=binary))
+            node.args += ["--set", f"zone={zone}"]
+            node.prefix = NEXT_PROTOCOL if binary == BINARY else []
+        c.seed_with_all_peers()
+        await start_all(c)
+        values = Values()
+        await values.write_and_check(c)
+        c[0].kill()
         c[1].kill()
-        c[1].binary = released
-        c[1].launch()
-        await c[0].wait_for_log("no protocol version in common")
+        await c.settled()
+        await eventually(lambda: values.check(c[2]), what="zone b has all values")
+        await values.write_and_check(c)
 
 
-async def count(node):
-    """Increments a value through a node."""
-    await wait_until_serving(node.redis_port)
-    with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
-        return await client("INCR", "n")
+class Values:
+    """Values of each type in several slots, and in a key group. Each write adds one to all of them."""
+
+    PREFIXES = (*(f"key{number}" for number in range(8)), "app_queues")
+
+    def __init__(self):
+        self.writes = 0
+
+    async def write_and_check(self, c):
+        for node in c.running:
+            await self.write(node)
+        for node in c.running:
+            await self.check(node)
+
+    async def write(self, node):
+        await wait_until_serving(node.redis_port)
+        number = self.writes = self.writes + 1
+        with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+            for key in self.PREFIXES:
+                assert await client("INCR", f"{key}:string") == number
+                assert await client("HSET", f"{key}:hash", number, number) == 1
+                assert await client("SADD", f"{key}:set", number) == 1
+                assert await client("RPUSH", f"{key}:list", number) == number
+                assert await client("ZADD", f"{key}:zset", number, number) == 1
+            # The script runs on the node that owns the group.
+            assert await client("EVAL", INCREMENT_BOTH, 2, "app_queues:a", "app_queues:b") == 2 * number
+
+    async def check(self, node):
+        members = [b"%d" % number for number in range(1, self.writes + 1)]
+        with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+            for key in self.PREFIXES:
+                assert await client("GET", f"{key}:string") == members[-1]
+                assert await client("HMGET", f"{key}:hash", *members) == members
+                assert await client("SMISMEMBER", f"{key}:set", *members) == [1] * len(members)
+                assert await client("LRANGE", f"{key}:list", 0, -1) == members
+                assert await client("ZRANGE", f"{key}:zset", 0, -1) == members
+            assert await client("DBSIZE") == 5 * len(self.PREFIXES) + 2
+        return True
+
+
+async def protocol_of(node):
+    """The newest protocol version of a node's binary, without `NEXT_PROTOCOL`."""
+    return int(re.search(r'^orbweb_build_info{.*protocol="(\d+)"', await node.metrics(), re.MULTILINE)[1])
 
 
 async def roll(nodes, before, after):
