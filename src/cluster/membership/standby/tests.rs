@@ -2,15 +2,14 @@
 use super::Impairment::{Disk, Probation, Stalls};
 use super::*;
 use crate::fixtures::{live_member, snapshot_of};
-use orbweb_protocol::link::PROTOCOL_MAX;
 
 const WELL: LocalHealth = LocalHealth { is_disk_blocked: false, is_catching_up: false };
 
 /// The indexes of the members on standby.
-fn standby(impairments: &[Option<Impairment>], protocol: u16) -> Vec<u128> {
+fn standby(impairments: &[Option<Impairment>]) -> Vec<u128> {
     let member = |(index, impairment): (u128, &Option<Impairment>)| {
         let mut member = live_member(&format!("n{index}"), index);
-        (member.metadata.impairment, member.metadata.protocol) = (*impairment, protocol.into());
+        member.metadata.impairment = *impairment;
         Arc::new(member)
     };
     let snapshot = snapshot_of((0..).zip(impairments).map(member).collect());
@@ -19,14 +18,9 @@ fn standby(impairments: &[Option<Impairment>], protocol: u16) -> Vec<u128> {
 
 #[test]
 fn no_more_members_go_on_standby_than_are_healthy() {
-    assert_eq!(standby(&[None, Some(Stalls), None], PROTOCOL_MAX), [1]);
-    assert_eq!(standby(&[Some(Probation), Some(Stalls), Some(Disk), None], PROTOCOL_MAX), [2]);
-    assert!(standby(&[Some(Stalls); 3], PROTOCOL_MAX).is_empty());
-}
-
-#[test]
-fn no_member_goes_on_standby_beside_an_older_version() {
-    assert!(standby(&[None, Some(Stalls), None], 4).is_empty());
+    assert_eq!(standby(&[None, Some(Stalls), None]), [1]);
+    assert_eq!(standby(&[Some(Probation), Some(Stalls), Some(Disk), None]), [2]);
+    assert!(standby(&[Some(Stalls); 3]).is_empty());
 }
 
 #[test]
