@@ -3,6 +3,7 @@ use super::removal::remove;
 use super::*;
 use orbweb_ownership::journal::BUFFER_BYTES_MAX;
 use orbweb_ownership::replay::RecoveredState;
+use orbweb_ownership::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::disk::{FORMAT, Record, SegmentHeader, SegmentReader, append};
 use orbweb_protocol::ids::{Epoch, Slot};
@@ -275,7 +276,7 @@ fn disk_without_ranges(revoked: &TokenRevocation) -> RecoveredState {
     let theme = UserChange::Set { key: "theme".into(), value: "dark".into() };
     let change = |(index, change)| {
         let stamped = StampedChange { stamp: Stamp { epoch, index }, change };
-        let (user, ttl_ms) = (alice(), 3_600_000);
+        let (user, ttl_ms) = (alice(), RECORD_TTL_MIN_MS);
         Arc::new(Change::User { user, ttl_ms, operation: None, stamped, range: None })
     };
     let changes = [(1, theme), (2, revoked.clone().into_change(3_600_000))].map(change).into();
