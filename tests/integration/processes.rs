@@ -11,3 +11,4 @@ mod check;
 mod demo;
 mod failover;
 mod listeners;
+mod releases;

@@ -1,0 +1,152 @@
+//! A node opens the data directories and the backup that released binaries wrote. The fixtures never change.
+//!
+//! Each release ran as one node with [`SETTINGS`], stored what the checks below expect, and got SIGTERM. All TTLs were
+//! 7 days. They don't run while a cluster is down, and `--pause-ttl` stops them in the backup.
+use std::fs;
+use std::net::TcpStream;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::processes::clients::http;
+use crate::processes::clients::redis::Redis;
+use crate::processes::clients::workerman::{Workerman, string};
+use crate::processes::harness::{API_KEY, Node, Process};
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+const SETTINGS: &str = r#"
+slots = 16
+redis.listen = 0
+workerman.channel_listen = 0
+session.ttl = "7days"
+inbox.history_size = 10
+inbox.history_ttl = "7days"
+namespaces.news.history_size = 10
+namespaces.news.history_ttl = "7days"
+"#;
+const DAY_S: u64 = 86_400;
+
+#[test]
+fn a_data_dir_of_release_0_3_opens() -> Result<()> {
+    with_data_dir("data-0.3", |node| {
+        check_streams_and_users(node)?;
+        check_strings(node)?;
+        check_jobs(node)?;
+        check_replies(node, &[("DBSIZE", "4")])
+    })
+}
+
+#[test]
+fn a_data_dir_of_release_0_4_opens() -> Result<()> {
+    with_data_dir("data-0.4", check_release_0_4)
+}
+
+#[test]
+fn a_backup_of_release_0_4_is_restored() -> Result<()> {
+    let node = Node::start("", SETTINGS)?;
+    // The command line is split at spaces, which the checkout's path may have.
+    let directory = TempDir::new()?;
+    let file = directory.path().join("backup");
+    fs::copy(format!("{FIXTURES}/backup-0.4.orbweb"), &file)?;
+    let target = format!("--node http://{} --api-key {API_KEY}", node.admin);
+    let restore = Process::spawn(&format!("restore {} --pause-ttl {target}", file.display()), "")?;
+    ensure!(restore.wait()?.success(), "the restore failed: {}", restore.output()?);
+    check_release_0_4(&node)?;
+    node.stop()
+}
+
+/// Starts a node on a copy of a golden directory.
+fn with_data_dir(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
+    let directory = TempDir::new()?;
+    for file in fs::read_dir(format!("{FIXTURES}/golden/{name}"))? {
+        let file = file?;
+        fs::copy(file.path(), directory.path().join(file.file_name()))?;
+    }
+    let node = Node::start("", &format!("{SETTINGS}data_dir = {:?}", directory.path()))?;
+    check(&node)?;
+    node.stop()
+}
+
+fn check_release_0_4(node: &Node) -> Result<()> {
+    check_streams_and_users(node)?;
+    check_strings(node)?;
+    check_jobs(node)?;
+    check_ttl(node, "hash")?;
+    check_replies(
+        node,
+        &[
+            ("HLEN hash", "2"),
+            ("HMGET hash a b removed", "1 2"),
+            ("SCARD set", "2"),
+            ("SMISMEMBER set a b removed", "1 1 0"),
+            ("LRANGE list 0 -1", "a b c"),
+            ("ZRANGE zset 0 -1 WITHSCORES", "b -1 a 2.5"),
+            ("LRANGE app_queues:list 0 -1", "first second"),
+            ("DBSIZE", "9"),
+        ],
+    )
+}
+
+fn check_streams_and_users(node: &Node) -> Result<()> {
+    for (channel, expected) in
+        [("news:1", json!(["first", "second"])), ("#alice", json!(["hello"]))]
+    {
+        let history = http::api(node.admin, "history", &json!({"channel": channel, "limit": 10}))?;
+        let publications = history["publications"].as_array().into_iter().flatten();
+        let data: Value = publications.map(|publication| publication["data"].clone()).collect();
+        ensure!(data == expected, "{channel} has {history}");
+    }
+    let session = http::api(node.admin, "session_get", &json!({"user": "alice"}))?;
+    ensure!(session["attributes"] == json!({"theme": "dark"}), "alice has {session}");
+    Ok(())
+}
+
+/// `app_queues:string` belongs to a key group. Release 0.3 stored it outside of it.
+fn check_strings(node: &Node) -> Result<()> {
+    check_ttl(node, "expiring")?;
+    check_replies(
+        node,
+        &[
+            ("MGET string counter expiring app_queues:string", "text-appended 42 soon grouped"),
+            ("TTL string", "-1"),
+            ("EXISTS deleted", "0"),
+        ],
+    )?;
+    let mut redis = redis(node)?;
+    redis.call(&["SELECT", "1"])?;
+    ensure!(redis.call(&["GET", "string"])? == ["other"], "database 1 has lost its key");
+    Ok(())
+}
+
+fn check_jobs(node: &Node) -> Result<()> {
+    let mut worker = Workerman::connect(node.port("channel")?)?;
+    let queues = format!("a:1:{{i:0;{}}}", string("mail"));
+    worker.send(&[("type", &string("watch")), ("channels", &queues)])?;
+    for expected in ["first", "second"] {
+        worker.send(&[("type", &string("reserve"))])?;
+        let job = worker.receive()?;
+        ensure!(job.contains(&string(expected)), "expected the job {expected}, got {job}");
+    }
+    Ok(())
+}
+
+fn check_ttl(node: &Node, key: &str) -> Result<()> {
+    let ttl: u64 = redis(node)?.call(&["TTL", key])?.concat().parse()?;
+    ensure!((6 * DAY_S..=7 * DAY_S).contains(&ttl), "{key} expires in {ttl} s");
+    Ok(())
+}
+
+/// Each pair is a Redis command and its reply, with spaces between the words.
+fn check_replies(node: &Node, expected: &[(&str, &str)]) -> Result<()> {
+    let mut redis = redis(node)?;
+    for (command, expected) in expected {
+        let reply = redis.call(&command.split(' ').collect::<Vec<_>>())?.join(" ");
+        ensure!(reply == *expected, "`{command}` returned {reply:?}, not {expected:?}");
+    }
+    Ok(())
+}
+
+fn redis(node: &Node) -> Result<Redis<TcpStream>> {
+    Redis::connect(node.port("redis")?)
+}
