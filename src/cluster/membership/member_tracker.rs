@@ -244,14 +244,7 @@ impl MemberTracker {
         let names: BTreeSet<NameHash> = up.map(|member| NameHash::of(&member.id.name)).collect();
         let unlinked: Vec<NameHash> =
             names.into_iter().filter(|name| linked.binary_search(name).is_err()).collect();
-        // While an older version is in the cluster, all nodes use the full lists that it understands. Otherwise it
-        // would compute a different view.
-        let all_support_unlinked = others.iter().all(|member| member.metadata.unlinked.is_some());
-        let links = if all_support_unlinked && others.len() >= FULL_LINK_LIST_NODES_MAX {
-            vec![]
-        } else {
-            linked
-        };
+        let links = if others.len() >= FULL_LINK_LIST_NODES_MAX { vec![] } else { linked };
         let mut metadata = self.me.metadata.clone();
         (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
         // A node that is joining or leaving gets no slots anyway.

@@ -69,8 +69,7 @@ pub struct MemberMetadata {
     pub client_url: String,
     /// Its lifecycle state.
     pub state: MemberState,
-    /// The peers that it has a working link to, sorted. Empty in a large cluster in which all members support
-    /// `unlinked`.
+    /// The peers that it has a working link to, sorted. Empty in a large cluster, which uses `unlinked`.
     pub links: Vec<NameHash>,
     /// The `up` members that it has no working link to, sorted. Older versions don't gossip this.
     pub unlinked: Option<Vec<NameHash>>,
