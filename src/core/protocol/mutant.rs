@@ -245,6 +245,8 @@ rules! {
     NoLateAppend = "no-late-append",
     /// When a parked request expires, the owner serves those that were parked behind it.
     ServeAfterExpiry = "serve-after-expiry",
+    /// A pull lists where a stream's earlier epochs end, so an outdated replica doesn't send all of its publications.
+    ListEarlierEpochs = "list-earlier-epochs",
 }
 
 /// Whether a rule is disabled.

@@ -36,6 +36,7 @@ pub use idempotency::{IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{Message, OperationId};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChannelInterest, LastPosition};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -186,6 +187,18 @@ impl SlotData {
         let positions = streams.map(|(channel, stream)| LastPosition {
             channel: channel.clone(),
             position: stream.position(),
+        });
+        positions.collect()
+    }
+
+    /// The positions that a pull lists for each stream: the ends of earlier epochs, and then the last position. Nodes of
+    /// 0.4 use only the last one.
+    pub fn known_positions(&self) -> Vec<LastPosition> {
+        let positions = self.streams.iter().flat_map(|(channel, stream)| {
+            let ends =
+                stream.earlier_epoch_ends().filter(|_| !is_disabled(Rule::ListEarlierEpochs));
+            let positions = ends.chain([stream.position()]);
+            positions.map(|position| LastPosition { channel: channel.clone(), position })
         });
         positions.collect()
     }

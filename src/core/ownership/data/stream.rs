@@ -29,6 +29,10 @@ pub use read::{CATCH_UP_BYTES_MAX, CATCH_UP_LEN_MAX, Resume};
 /// Maximum number of epochs in an epoch history. Each owner change adds one, so a position can resume across this many
 /// changes.
 pub const EPOCH_HISTORY_LEN_MAX: usize = 256;
+/// A pull lists the ends of this many earlier epochs of a stream: one for each recent change of owner.
+const LISTED_EPOCHS_MAX: usize = 4;
+/// It lists them only for a stream with this many payload bytes, so that it stays far smaller than the data.
+const LISTED_STREAM_BYTES_MIN: usize = 16 << 10;
 /// Hard limit on the publications in a stream, regardless of configuration. That is about 100 MB of small ones.
 pub const HISTORY_SIZE_MAX: u32 = 1_000_000;
 /// The capacity, in entries, that an empty stream may keep allocated.
@@ -205,6 +209,17 @@ impl Stream {
         let mut others = self.entries.iter().rev().map(|entry| entry.operation);
         others
             .any(|other| other.requester == operation.requester && other.number > operation.number)
+    }
+
+    /// Where the latest epochs before the current one end, oldest first. A replica that ends within one of them has no
+    /// publication to send. Returns none for a small stream, which is as cheap to send as to list.
+    pub fn earlier_epoch_ends(&self) -> impl Iterator<Item = Position> {
+        let is_small = self.payload_bytes < LISTED_STREAM_BYTES_MIN;
+        let current = if is_small { 0 } else { self.epoch_history.len().saturating_sub(1) };
+        (current.saturating_sub(LISTED_EPOCHS_MAX)..current).map(|index| Position {
+            epoch: self.epoch_history[index].epoch,
+            offset: self.epoch_end(index),
+        })
     }
 
     fn add_epoch(&mut self, start: EpochStart) {

@@ -104,7 +104,10 @@ impl Pulls {
     /// The last positions of this node's streams in a slot. The sender sends what follows them.
     pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotPositions {
         let known = slots.data(slot).filter(|_| !self.needs_full_pull.contains(&slot));
-        SlotPositions { slot, streams: known.map(|data| data.last_positions()).unwrap_or_default() }
+        SlotPositions {
+            slot,
+            streams: known.map(|data| data.known_positions()).unwrap_or_default(),
+        }
     }
 
     /// Requests the missing data of these slots from a node. Returns the pull's number.

@@ -100,7 +100,8 @@ pub struct FollowAck {
 pub struct SlotPositions {
     /// The slot to pull.
     pub slot: Slot,
-    /// The streams that the node has already, so that it needs only what follows.
+    /// The streams that the node has already, so that it needs only what follows. A stream's last position may
+    /// follow the ends of its earlier epochs.
     pub streams: Vec<LastPosition>,
 }
 

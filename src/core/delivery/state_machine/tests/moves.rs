@@ -85,6 +85,32 @@ fn a_claimant_serves_other_slots_while_it_pulls_a_large_one() {
 }
 
 #[test]
+fn a_claimant_does_not_wait_for_the_publications_of_an_outdated_replica() {
+    let mut mesh = Mesh::new();
+    let [joiner, owner, follower, other] = four_nodes(&mut mesh);
+    mesh.set_view(&[owner, follower, other]);
+    mesh.machines.remove(&joiner);
+    mesh.run(2_000);
+    for _ in 0..5 {
+        mesh.request(owner, large_publication(200_000));
+    }
+    // The slot moves to a new node, and the old follower keeps a replica that ends in the old epoch.
+    let joiner = Incarnation(joiner.0 + RESTART_OFFSET);
+    mesh.machines.insert(joiner, StateMachine::new(joiner, SETTINGS, 5));
+    mesh.set_view(&[joiner, owner, follower, other]);
+    mesh.run(2_000);
+    assert!(mesh.machines[&joiner].ownership().owns(alice().slot(SLOTS)));
+    mesh.publish(owner, "1");
+    mesh.machines.remove(&joiner);
+    let mut links = SlowLinks::new(mesh, 100, 10);
+    for node in [owner, follower, other] {
+        links.inject(node, cluster_state_event(&[owner, follower, other], &[], Serving::Full));
+    }
+    links.run(1_000);
+    assert!(links.mesh.machines[&owner].ownership().owns(alice().slot(SLOTS)));
+}
+
+#[test]
 fn the_last_registered_replicas_stay_until_there_is_a_new_set() {
     let mut mesh = Mesh::new();
     mesh.stable_membership = Some([1, 2, 3, 4].map(Incarnation).into());

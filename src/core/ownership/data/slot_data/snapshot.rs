@@ -33,6 +33,10 @@ impl SlotData {
         known_positions: &[LastPosition],
         now: Millis,
     ) -> Vec<SlotSnapshot> {
+        let epoch_ends: BTreeMap<_, u64> = known_positions
+            .iter()
+            .map(|known| ((&known.channel, known.position.epoch), known.position.offset))
+            .collect();
         let known_positions: BTreeMap<&Channel, Position> =
             known_positions.iter().map(|last| (&last.channel, last.position)).collect();
         let mut builder = SnapshotBuilder::new(slot);
@@ -68,16 +72,14 @@ impl SlotData {
                 .push(snapshot);
         }
         for (channel, stream) in self.streams.iter() {
+            let Position { epoch, offset } = stream.position();
+            // An epoch has one sequence of publications, so only the commit state can be new to the node.
+            if epoch_ends.get(&(channel, epoch)).is_some_and(|end| *end >= offset) {
+                let snapshot = stream.metadata_snapshot(channel, now);
+                builder.part_for(stream_snapshot_bytes(&snapshot)).streams.push(snapshot);
+                continue;
+            }
             let after = match known_positions.get(channel) {
-                // An epoch has one sequence of publications, so only the commit state can be new to the node.
-                Some(position)
-                    if position.epoch == stream.position().epoch
-                        && position.offset >= stream.position().offset =>
-                {
-                    let snapshot = stream.metadata_snapshot(channel, now);
-                    builder.part_for(stream_snapshot_bytes(&snapshot)).streams.push(snapshot);
-                    continue;
-                }
                 Some(position) if stream.is_on_branch(*position) => position.offset,
                 _ => 0,
             };
