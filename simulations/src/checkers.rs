@@ -10,6 +10,7 @@ pub(crate) mod delivery;
 pub(crate) mod disks;
 pub(crate) mod durability;
 pub(crate) mod epochs;
+pub(crate) mod full_replicas;
 pub(crate) mod history_removal;
 pub(crate) mod in_order;
 pub(crate) mod jobs;

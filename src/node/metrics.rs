@@ -81,6 +81,8 @@ impl Metrics for NodeMetrics {
             "orbweb_copy_pulled" => counter(counters.snapshots_pulled),
             /// Times that a substitute replaced an unresponsive follower. Growing: a node is overloaded
             "orbweb_copy_spares" => counter(counters.substitutes_added),
+            /// Times that a follower found its replica incomplete, and needed a new snapshot. Rare after a fault
+            "orbweb_snapshots_revoked" => counter(counters.snapshots_revoked),
             /// Changes that aren't yet replicated to enough nodes. Growing: followers are slow or down
             "orbweb_change_uncommitted" => gauge(status.replication.uncommitted),
             /// Changes replicated to enough nodes: publications to channels with history, and user data. 0 while

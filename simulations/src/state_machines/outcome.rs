@@ -106,6 +106,7 @@ impl Outcome {
                 before.substitutes_added,
                 after.substitutes_added,
             ),
+            ("snapshot revoked", before.snapshots_revoked, after.snapshots_revoked),
             ("parked, then served", before.requests_unparked, after.requests_unparked),
             ("duplicate suppressed", before.duplicate_operations, after.duplicate_operations),
             ("query deferred until commit", before.queries_deferred, after.queries_deferred),

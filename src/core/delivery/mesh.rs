@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use orbweb_protocol::link::PROTOCOL_MAX;
 use crate::event::{
     Action, Delivery, DeliveryBody, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind,
     ShardId,
@@ -104,6 +105,8 @@ pub struct Mesh {
     pub announced_to: Vec<Incarnation>,
     /// The replication factor.
     pub copies: u8,
+/// The lowest protocol version of any member, for the next views.
+pub protocol_version: u16,
     /// One side of a network partition: these nodes reach only each other.
     pub partitioned: Vec<Incarnation>,
     /// The stable membership, with `partition = "majority"`.
@@ -142,7 +145,7 @@ impl Mesh {
             drained: vec![],
             delivery_targets: vec![],
             announced_to: vec![],
-            copies: config.settings.copies,
+            copies: config.settings.copies, protocol_version: PROTOCOL_MAX,
             partitioned: vec![],
             stable_membership: None,
             seeds: vec![],
@@ -187,6 +190,7 @@ impl Mesh {
             joining,
             live,
             copies,
+protocol_version: self.protocol_version,
             serving,
             zones: self.zones.clone(),
             memberships: self.stable_membership.as_ref().map(|stable| {

@@ -48,6 +48,10 @@
 //! A publication to a channel *without* history is acknowledged by the publisher's node, before the owner has it
 //! (`delivery/router/submit.rs`). The owner only fans it out (`slot/requests.rs`).
 //!
+//! **Incomplete replicas.** A new follower gets the owner's changes at once, and everything earlier as a snapshot. It is a
+//! *full replica* once it has both. If it can't apply a change or drops data, it *revokes* its snapshot, and the owner
+//! asks it to pull a new one (`slot/follower.rs`).
+//!
 //! **Retries.** Frames can be lost, but a node sends nothing again that is still in transit. A requester first asks the
 //! owner which of its requests are missing (`procedures/inquiries.rs`). For changes, snapshots and claims, a node probes
 //! the lane that carries them (`slot/transit.rs`).

@@ -34,7 +34,8 @@ const FRAMES: &str = concat!(
     include_str!("../../../tests/fixtures/golden/frames-2.txt"),
     include_str!("../../../tests/fixtures/golden/frames-3.txt"),
     include_str!("../../../tests/fixtures/golden/frames-4.txt"),
-    include_str!("../../../tests/fixtures/golden/frames-5.txt")
+    include_str!("../../../tests/fixtures/golden/frames-5.txt"),
+    include_str!("../../../tests/fixtures/golden/frames-6.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/fixtures/golden/link-frames-1.txt");
 

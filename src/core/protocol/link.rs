@@ -17,12 +17,12 @@ pub const ALPN: &[u8] = b"orbweb/1";
 /// the comparisons with versions up to it, and extend [`upgrade_advice`].
 pub const PROTOCOL_MIN: u16 = 5;
 /// The newest version of peer frames that this build supports. Release 0.4 uses version 5, which has the frames in
-/// `tests/fixtures/golden/frames-1.txt` to `frames-5.txt`.
+/// `tests/fixtures/golden/frames-1.txt` to `frames-5.txt`. Version 6 adds those in `frames-6.txt`.
 ///
 /// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
 /// 1. If the latest release uses the current version, increment this constant.
-/// 2. Give the feature a constant with that number, such as `const PROTOCOL_OF_X: u16 = 6`. Never compare with
+/// 2. Give the feature a constant with that number, `PROTOCOL_OF_X`, like [`PROTOCOL_OF_REVOKED_SNAPSHOTS`]. Never compare with
 ///    `PROTOCOL_MAX`: it will change again.
 /// 3. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
 ///    frame under the heading of the new version in `src/core/protocol/peer.rs`, and handle it in `Ownership::handle`
@@ -40,7 +40,9 @@ pub const PROTOCOL_MIN: u16 = 5;
 /// 8. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
 ///    where N is the version. If that file is new, add it to `FRAMES` in `golden.rs`.
 /// 9. Use the feature in the upgrade tests (`tests/e2e/test_rolling.py`).
-pub const PROTOCOL_MAX: u16 = 5;
+pub const PROTOCOL_MAX: u16 = 6;
+/// The first version in which a follower reports an incomplete replica (`TailAck::revoked_snapshot`).
+pub const PROTOCOL_OF_REVOKED_SNAPSHOTS: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

@@ -247,6 +247,8 @@ rules! {
     ServeAfterExpiry = "serve-after-expiry",
     /// A pull lists where a stream's earlier epochs end, so an outdated replica doesn't send all of its publications.
     ListEarlierEpochs = "list-earlier-epochs",
+    /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
+    RevokeSnapshot = "revoke-snapshot",
 }
 
 /// Whether a rule is disabled.

@@ -7,6 +7,7 @@ mod claims;
 mod collections;
 mod control;
 mod disk_sync;
+mod full_replicas;
 mod handover;
 mod idempotency;
 mod journal;

@@ -2,7 +2,7 @@
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::state::SlotState;
-use orbweb_protocol::ids::Slot;
+use orbweb_protocol::ids::{Incarnation, Slot};
 
 /// Whether the slots that a node owns have enough replicas, and whether other nodes may need its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -78,6 +78,16 @@ impl Ownership {
         };
         let (last, committed) = (log.last(), log.committed());
         format!("changes {committed}/{last}, followers {:?}", log.followers)
+    }
+
+    /// The followers that count as full replicas of an owned slot, and have acknowledged all committed changes.
+    pub fn current_replicas(&self, slot: Slot) -> impl Iterator<Item = Incarnation> {
+        self.slots.get(slot).and_then(SlotState::log).into_iter().flat_map(|log| {
+            let followers = log.followers.iter();
+            followers
+                .filter(|(_, it)| it.is_full_replica() && it.acked >= log.committed())
+                .map(|(node, _)| *node)
+        })
     }
 
     /// The largest number of uncommitted changes in any one slot.

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::owner::Ownership;
 use crate::procedures::pull::{NO_CLAIM, Pulls};
-use crate::slot::follower::FollowerState;
 use crate::slot::output::Output;
-use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{FollowAck, FollowRequest};
 use orbweb_protocol::time::Millis;
@@ -123,10 +121,15 @@ impl Ownership {
                 continue;
             }
             let state = &mut self.slots[slot];
-            if committed && state.digest() == Some(digest) {
+            let is_equal = committed && state.digest() == Some(digest);
+            let (follower, _) = state.follow(0);
+            if is_equal {
+                follower.start_snapshot();
+            }
+            if is_equal && let Some(ack) = state.acknowledge_snapshot(snapshot_id) {
                 state.commit_all(epoch, &mut self.node);
                 self.pending_snapshots.cancel(slot);
-                completed.push(FollowAck { slot, term, number: snapshot_id });
+                completed.push(ack);
             } else if self.node.journal.unsynced.has_snapshot(FollowAck {
                 slot,
                 term,
@@ -167,9 +170,9 @@ impl Ownership {
                 slots.iter().map(|slot| self.pulls.stream_positions(&self.slots, *slot)).collect();
             let pull = self.pulls.start(owner, NO_CLAIM, missing, now, out);
             for slot in slots {
-                let following = self.slots.get(slot).and_then(SlotState::follower);
-                let snapshot_index = following.map_or(0, FollowerState::committed);
-                self.pending_snapshots.record_pull(slot, pull, snapshot_index);
+                let (follower, _) = self.slots[slot].follow(0);
+                follower.start_snapshot();
+                self.pending_snapshots.record_pull(slot, pull, follower.committed());
             }
         }
     }
@@ -195,7 +198,7 @@ impl Ownership {
                     owner_has_data,
                     &mut self.node.context(now, out),
                 );
-                completed.push(FollowAck { slot, term, number: snapshot_id });
+                completed.extend(state.acknowledge_snapshot(snapshot_id));
             }
         }
         self.node.counters.snapshots_pulled += completed.len() as u64;

@@ -24,6 +24,8 @@ pub struct SlotCounters {
     pub snapshot_parts_pulled: u64,
     /// Substitutes that were added for an unresponsive follower.
     pub substitutes_added: u64,
+    /// Followers that reported an incomplete replica after they had acknowledged their snapshot.
+    pub snapshots_revoked: u64,
     /// Requests that were parked and then handled by this node.
     pub requests_unparked: u64,
     /// Operations that were detected as duplicates.

@@ -1,18 +1,25 @@
 //! The follower role: a node replicates a slot that another node owns. It applies the owner's changes as they arrive,
 //! and acknowledges them. The data from before these changes arrives as a snapshot (`procedures/snapshot_transfer.rs`). A promise to
 //! another node ends the role: the follower then accepts nothing more from the old owner.
-use std::collections::{HashSet, VecDeque};
+//!
+//! Until the snapshot arrives, a follower also acknowledges changes that it can only buffer. So each acknowledgement
+//! says whether the replica is complete. If it isn't, the follower revokes its last snapshot and acknowledges no new one.
+//! The owner then doesn't count it as a full replica.
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
-use crate::slot::node_state::SlotContext;
+use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::replica::Replica;
 use crate::slot::requests::delivery_frame;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
-use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame, SlotTail, TailAck};
+use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::peer::{Change, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 /// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
 /// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
@@ -22,7 +29,7 @@ const PENDING_MAX: usize = 16_384;
 pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
 
 /// A follower's progress in the owner's replication log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct FollowerState {
     /// This node has the changes after the index `from`, up to and including `index`.
     from: u64,
@@ -34,13 +41,18 @@ pub(crate) struct FollowerState {
     /// The changes that this node has yet to commit, by index. The owner's limits bound the uncommitted ones. The others are
     /// detached publications, which share their payloads with the data.
     pending: VecDeque<(u64, Arc<Change>)>,
+    /// The last change of values that this node has received. Its table is complete if it has applied this one.
+    last_value_change: Option<Stamp>,
+    /// Whether this node has dropped data since it last started to pull a snapshot.
+    has_dropped: bool,
+    /// The number of the last snapshot that it has acknowledged; 0 = none.
+    snapshot_id: u64,
 }
 
 impl FollowerState {
     /// Starts with the changes after index `from`.
     pub(crate) fn new(from: u64) -> Self {
-        let (committed, pending) = (0, VecDeque::new());
-        Self { from, index: from, committed, delivered_after: from, pending }
+        Self { from, index: from, delivered_after: from, ..Self::default() }
     }
 
     /// This node has the changes after the first index, up to and including the second.
@@ -54,12 +66,27 @@ impl FollowerState {
     }
 
     /// Publications from the owner that may not be attached to this node's stream yet.
-    pub(crate) fn pending_publications(&self) -> HashSet<(&Channel, Position)> {
-        let publications = self.pending.iter().filter_map(|(_, change)| match &**change {
+    pub(crate) fn pending_publications(&self) -> impl Iterator<Item = (&Channel, Position)> {
+        self.pending.iter().filter_map(|(_, change)| match &**change {
             Change::Publish { channel, entry, .. } => Some((channel, entry.publication.position())),
             _ => None,
+        })
+    }
+
+    /// Whether the data has applied all changes that this node has received, and nothing was dropped.
+    fn is_complete(&self, data: Option<&SlotData>) -> bool {
+        let has_values = self
+            .last_value_change
+            .is_none_or(|last| data.is_some_and(|data| data.values.has_applied(last)));
+        let has_detached = data.filter(|data| data.has_detached()).is_some_and(|data| {
+            self.pending_publications().any(|(channel, at)| data.is_detached(channel, at))
         });
-        publications.collect()
+        has_values && !has_detached && !self.has_dropped || is_disabled(Rule::RevokeSnapshot)
+    }
+
+    /// Records that this node starts to pull a snapshot, or has the same data as the owner.
+    pub(crate) fn start_snapshot(&mut self) {
+        self.has_dropped = false;
     }
 
     /// Releases unused capacity.
@@ -72,6 +99,16 @@ impl FollowerState {
     /// Records that the next change is stored, and returns its index.
     pub(super) fn append(&mut self, change: &Arc<Change>) -> u64 {
         self.index += 1;
+        match &**change {
+            Change::TakeOverValues { epoch, .. } => {
+                self.last_value_change = Some(Stamp { epoch: *epoch, index: 0 })
+            }
+            Change::Values { change, link, .. } => {
+                self.last_value_change =
+                    link.map(|it| Stamp { epoch: change.epoch, index: it.index });
+            }
+            _ => {}
+        }
         if matches!(**change, Change::Publish { .. } | Change::User { .. } | Change::Values { .. })
         {
             if self.pending.capacity() == 0 {
@@ -166,7 +203,7 @@ impl SlotState {
         awaits_position: &impl Fn(Slot, &Channel) -> bool,
         cx: &mut SlotContext<'_>,
     ) {
-        let SlotTail { slot, term, from, after, changes, committed, commit_on_receipt } = tail;
+        let SlotTail { slot, from, after, changes, committed, commit_on_receipt, .. } = tail;
         let owner = self.promised().owner;
         if !changes.is_empty() {
             self.record_source(owner, self.has_data(), cx.now, cx.node);
@@ -177,8 +214,8 @@ impl SlotState {
             return;
         }
         if from > follower.from {
-            let pending = std::mem::take(&mut follower.pending);
-            *follower = FollowerState { pending, ..FollowerState::new(from) };
+            (follower.from, follower.index) = (from, from);
+            (follower.committed, follower.delivered_after) = (0, from);
         }
         let behind = after > follower.index;
         if !behind {
@@ -193,20 +230,60 @@ impl SlotState {
         if replica.data().is_some() {
             follower.deliver_early(slot, replica, commit_on_receipt, awaits_position, cx);
         }
-        let FollowerState { mut index, delivered_after, .. } = *follower;
+        let FollowerState { index, delivered_after, .. } = *follower;
         debug_assert!(from <= index && delivered_after <= index, "{slot:?}: {follower:?}");
         if waits_for_disk && !changes.is_empty() {
             cx.node.journal.unsynced.add(slot);
         }
-        if waits_for_disk {
-            // The rest is acknowledged once it is on the disk.
-            index = from;
-        }
         // A tail that only carries the commit index is acknowledged only if changes are missing.
         if behind || !changes.is_empty() && !waits_for_disk {
-            let ack = TailAck { slot, term, from, index, has_gap: behind, delivered_after };
+            // With a disk, the changes are acknowledged once they are on it.
+            let index = if waits_for_disk { from } else { index };
+            let ack = TailAck {
+                index,
+                has_gap: behind,
+                delivered_after,
+                ..self.empty_ack(from, cx.node)
+            };
             cx.node.replies.ack(owner, ack);
         }
+    }
+
+    /// An acknowledgement of no change after `from`. It revokes the last snapshot if the replica isn't complete.
+    pub(super) fn empty_ack(&self, from: u64, node: &NodeState) -> TailAck {
+        let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_REVOKED_SNAPSHOTS;
+        let incomplete = self.follower().filter(|it| is_supported && !it.is_complete(self.data()));
+        let (slot, term) = (self.id, self.promised().term);
+        let revoked_snapshot = incomplete.map(|follower| follower.snapshot_id);
+        TailAck {
+            slot,
+            term,
+            from,
+            index: from,
+            has_gap: false,
+            delivered_after: from,
+            revoked_snapshot,
+        }
+    }
+
+    /// Records that this node has dropped data, and notifies the owner that it follows.
+    pub(super) fn report_dropped_data(&mut self, node: &mut NodeState) {
+        let Some((follower, _)) = self.follower_mut() else { return };
+        follower.has_dropped = true;
+        let from = follower.from;
+        let ack = self.empty_ack(from, node);
+        node.replies.ack(self.promised().owner, ack);
+    }
+
+    /// Returns the acknowledgement of a snapshot, unless the replica is incomplete despite it. The owner then asks
+    /// again.
+    pub(crate) fn acknowledge_snapshot(&mut self, number: u64) -> Option<FollowAck> {
+        let (slot, term) = (self.id, self.promised().term);
+        let (follower, replica) = self.follow(0);
+        follower.is_complete(replica.data()).then(|| {
+            follower.snapshot_id = follower.snapshot_id.max(number);
+            FollowAck { slot, term, number }
+        })
     }
 
     /// Records that a snapshot that the owner asked this node to pull is complete. It includes all changes up to

@@ -226,7 +226,7 @@ impl SlotState {
 
     /// Makes an idle node a follower of the promised owner, starting after index `from`. Returns the follower state and
     /// the replica.
-    pub(super) fn follow(&mut self, from: u64) -> (&mut FollowerState, &mut Replica) {
+    pub(crate) fn follow(&mut self, from: u64) -> (&mut FollowerState, &mut Replica) {
         if matches!(self.role, Role::Idle) {
             self.role = Role::Follower(Box::new(FollowerState::new(from)));
         }

@@ -180,13 +180,12 @@ impl SlotState {
 
     /// Records that the changes that this node had applied when a batch was taken are on its disk.
     pub(crate) fn record_synced(&mut self, applied: AppliedRange, cx: &mut SlotContext<'_>) {
-        let AppliedRange { slot, epoch, from, index } = applied;
+        let AppliedRange { epoch, from, index, .. } = applied;
         if self.promised() != epoch {
             return;
         }
         if self.follower().is_some() {
-            let (term, behind, delivered_after) = (epoch.term, false, index);
-            let ack = TailAck { slot, term, from, index, has_gap: behind, delivered_after };
+            let ack = TailAck { index, delivered_after: index, ..self.empty_ack(from, cx.node) };
             cx.node.replies.ack(epoch.owner, ack);
         } else if let Some(mut owned) = self.owned() {
             if let Some(log) = owned.log_mut() {

@@ -147,10 +147,19 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     };
     let tail_5 = SlotTail { changes: vec![key.into()].into(), ..tail.clone() };
     let tail_6 = SlotTail { changes: values::changes().into(), ..tail.clone() };
-    let ack = TailAck { slot, term: 7, from: 1, index: 9, has_gap: false, delivered_after: 8 };
+    let ack = TailAck {
+        slot,
+        term: 7,
+        from: 1,
+        index: 9,
+        has_gap: false,
+        delivered_after: 8,
+        revoked_snapshot: None,
+    };
     let follow_request =
         FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: false };
     vec![
+        PeerFrame::Replicated { slots: vec![TailAck { revoked_snapshot: Some(2), ..ack }] },
         PeerFrame::Owned { slots: vec![range], is_preferred_owner: true },
         PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: None },
         PeerFrame::Promise(ClaimResponse {

@@ -52,6 +52,10 @@ pub struct TailAck {
     /// The node has delivered the publications after this index to its clients, and has acknowledged them to their
     /// senders.
     pub delivered_after: u64,
+    /// Set if the node has dropped data, or can't apply some of the changes: the number of the last snapshot that it has
+    /// acknowledged, or 0. It isn't a full replica until it has a later one (version 6).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revoked_snapshot: Option<u64>,
 }
 
 /// Asks a node to keep a full replica of a slot.

@@ -59,6 +59,11 @@ impl SlotData {
         self.detached.values().map(Vec::len).sum()
     }
 
+    /// Whether any publication is detached.
+    pub(crate) fn has_detached(&self) -> bool {
+        !self.detached.is_empty()
+    }
+
     /// Whether the publication at a position is detached, and may still be attached.
     pub fn is_detached(&self, channel: &Channel, position: Position) -> bool {
         let queue = self.detached.get(channel).map_or(&[][..], Vec::as_slice);

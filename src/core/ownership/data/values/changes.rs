@@ -108,6 +108,12 @@ impl ValueTable {
         }
     }
 
+    /// Whether the table has applied the change with this stamp, as one of its latest epoch. The index 0 stands for the
+    /// takeover.
+    pub fn has_applied(&self, Stamp { epoch, index }: Stamp) -> bool {
+        self.epoch == epoch && self.history.as_ref().is_some_and(|it| it.last(epoch) >= index)
+    }
+
     /// Whether changes are buffered because they don't continue the table.
     pub fn has_buffered_changes(&self) -> bool {
         self.buffered.is_some()

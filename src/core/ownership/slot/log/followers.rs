@@ -55,6 +55,14 @@ pub(crate) enum SyncState {
 }
 
 impl SyncState {
+    /// The ID of the snapshot that the follower has, or must have.
+    pub(crate) fn snapshot_id(self) -> Option<u64> {
+        match self {
+            Self::Substitute => None,
+            Self::NeedsSnapshot { id, .. } | Self::Full { snapshot_id: id } => Some(id),
+        }
+    }
+
     /// Needs the snapshot with the next ID.
     pub(super) fn next_snapshot(last_id: &mut u64) -> Self {
         *last_id += 1;
@@ -128,6 +136,18 @@ impl Log {
     /// Whether a node is a full replica of the slot. It may still be missing the latest changes.
     pub(crate) fn is_full_replica(&self, node: Incarnation) -> bool {
         self.followers.get(&node).is_some_and(FollowerProgress::is_full_replica)
+    }
+
+    /// Makes a follower pull a new snapshot, because the one with this ID isn't enough. Returns false if it must pull a
+    /// later one anyway.
+    pub(crate) fn revoke_snapshot(&mut self, node: Incarnation, id: u64) -> bool {
+        let follower = self.followers.get_mut(&node);
+        let is_current =
+            |it: &&mut FollowerProgress| it.sync.snapshot_id().is_some_and(|current| current <= id);
+        follower
+            .filter(is_current)
+            .map(|it| it.invalidate_snapshot(&mut self.last_snapshot_id))
+            .is_some()
     }
 
     /// Promotes a substitute to a regular follower, which must pull a snapshot.

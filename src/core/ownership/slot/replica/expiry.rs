@@ -68,6 +68,7 @@ impl SlotState {
         let idle = data.idle_streams(cx.now);
         if dropped {
             cx.node.journal.mark_for_rewrite(self.id);
+            self.report_dropped_data(cx.node);
         }
         for (channel, position) in idle {
             // The stream proves that an idempotency key belongs to a publication. Without the stream, a retry would be

@@ -1,5 +1,7 @@
 //! Adds data that isn't in the replication log to a replica: a pulled snapshot, or the data of a disk. Also removes the
 //! detached publications that a merge leaves behind.
+use std::collections::HashSet;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replica;
@@ -112,8 +114,8 @@ impl SlotState {
             None => (None, &mut self.replica),
         };
         replica.drop_detached(slot, node, |data| {
-            let in_owner_log =
-                follower.map(FollowerState::pending_publications).unwrap_or_default();
+            let in_owner_log: HashSet<_> =
+                follower.into_iter().flat_map(FollowerState::pending_publications).collect();
             data.drop_detached(|channel, position| {
                 position.epoch.epoch < promised && !in_owner_log.contains(&(channel, position))
             });

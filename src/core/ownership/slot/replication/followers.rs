@@ -64,6 +64,13 @@ impl OwnedSlot<'_> {
     /// Handles a follower's acknowledgement of changes.
     pub(crate) fn handle_ack(&mut self, from: Incarnation, ack: TailAck, cx: &mut SlotContext<'_>) {
         let Some(log) = self.state.log.as_deref_mut() else { return };
+        if ack.revoked_snapshot.is_some_and(|number| log.revoke_snapshot(from, number)) {
+            cx.node.counters.snapshots_revoked += 1;
+            cx.node.pending.needs_snapshot.insert(self.id);
+            if cx.node.registry.is_active() {
+                cx.node.pending.to_reconcile.insert(self.id);
+            }
+        }
         let last = log.last();
         let Some(follower) = log.followers.get_mut(&from) else { return };
         if follower.from != ack.from || ack.index > last {
@@ -148,10 +155,9 @@ impl OwnedSlot<'_> {
     ) {
         let follower = self.log_mut().and_then(|log| log.followers.get_mut(&from));
         if let Some(FollowerProgress { sync, .. }) = follower
-            && let SyncState::NeedsSnapshot { id, .. } | SyncState::Full { snapshot_id: id } = *sync
-            && id == snapshot.number
+            && sync.snapshot_id() == Some(snapshot.number)
         {
-            *sync = SyncState::Full { snapshot_id: id };
+            *sync = SyncState::Full { snapshot_id: snapshot.number };
             self.try_commit(cx);
             self.assign_followers(cx.now, cx.node);
         }
