@@ -17,6 +17,11 @@
 //! | `procedures` | procedures that span many slots: claims, pulls, promises |
 //! | `owner.rs` | dispatches frames, ticks and cluster states, and decides nothing |
 //!
+//! **Changes.** The owner describes each change before it makes it (`Change`), and *proposes* it (`slot/replica.rs`). The
+//! owner, its followers and a replay of the disk all *apply* it with one function, and later *commit* it with another
+//! (`data/slot_data/changes.rs`). Only merges and expiry modify a slot's data without a change. The data is private to
+//! `slot/replica.rs`, so the compiler allows no other way.
+//!
 //! **Claim** (`procedures/claim.rs`). A claim is like phase 1 of Paxos: the *claimant* is the proposer, the epoch is the
 //! ballot number, and all live nodes are *acceptors*.
 //!
