@@ -3,3 +3,4 @@ mod dependency_rule;
 mod manual;
 mod processes;
 mod regressions;
+mod style;
