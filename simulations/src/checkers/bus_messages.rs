@@ -51,7 +51,7 @@ struct SubscriberRecord {
     last: BTreeMap<Incarnation, u64>,
 }
 
-/// A former subscriber.
+/// A process that has unsubscribed. Counts may still include it for a while.
 #[derive(Debug)]
 struct FormerSubscriber {
     topic: BusTopic<'static>,

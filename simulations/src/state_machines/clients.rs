@@ -22,7 +22,7 @@ use crate::harness::channel_clients::ChannelClients;
 pub(crate) enum PendingRequest {
     /// A publication of this payload, with or without an idempotency key.
     Publish { channel: Channel, payload: u64, keyed: bool },
-    /// A subscription.
+    /// Subscribes this client to the channel.
     Subscribe { client: ClientId },
     /// A presence query.
     Presence { channel: Channel },

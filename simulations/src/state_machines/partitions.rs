@@ -43,8 +43,9 @@ impl World {
         self.log(format_args!("the network is partitioned into {sides:?}"));
         let before = std::mem::replace(&mut self.sides, sides);
         let all: Vec<_> = self.nodes.iter().map(|(node, it)| (*node, it.number)).collect();
-        all.iter()
-            .for_each(|(node, number)| self.network.set_side(*node, self.sides.side_of(*number)));
+        for (node, number) in &all {
+            self.network.set_side(*node, self.sides.side_of(*number));
+        }
         self.observe_partition();
         for (observer, one) in &all {
             for (peer, other) in &all {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use orbweb_protocol::link::PROTOCOL_MAX;
 use crate::event::{
     Action, Delivery, DeliveryBody, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind,
     ShardId,
@@ -19,6 +18,7 @@ use orbweb_ownership::zones::Zones;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Position};
+use orbweb_protocol::link::PROTOCOL_MAX;
 use orbweb_protocol::peer::{ConnectionAction, PeerFrame};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::TokenRevocation;
@@ -105,8 +105,8 @@ pub struct Mesh {
     pub announced_to: Vec<Incarnation>,
     /// The replication factor.
     pub copies: u8,
-/// The lowest protocol version of any member, for the next views.
-pub protocol_version: u16,
+    /// The lowest protocol version of any member, for the next views.
+    pub protocol_version: u16,
     /// One side of a network partition: these nodes reach only each other.
     pub partitioned: Vec<Incarnation>,
     /// The stable membership, with `partition = "majority"`.
@@ -145,7 +145,8 @@ impl Mesh {
             drained: vec![],
             delivery_targets: vec![],
             announced_to: vec![],
-            copies: config.settings.copies, protocol_version: PROTOCOL_MAX,
+            copies: config.settings.copies,
+            protocol_version: PROTOCOL_MAX,
             partitioned: vec![],
             stable_membership: None,
             seeds: vec![],
@@ -190,7 +191,7 @@ impl Mesh {
             joining,
             live,
             copies,
-protocol_version: self.protocol_version,
+            protocol_version: self.protocol_version,
             serving,
             zones: self.zones.clone(),
             memberships: self.stable_membership.as_ref().map(|stable| {

@@ -133,9 +133,9 @@ pub enum PeerFrame {
     // To a requester, on the data lane unless a comment says otherwise.
     /// The response to an `Operation`.
     Result {
-        /// The [`Operation::slot`].
+        /// Operations are numbered for each slot separately.
         slot: Slot,
-        /// The [`Operation::number`].
+        /// The requester's sequence number of the operation.
         number: u64,
         /// Whether the operation was applied, or what the requester must do next.
         outcome: Outcome,

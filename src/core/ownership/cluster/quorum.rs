@@ -36,7 +36,7 @@ pub type Names = Vec<NameHash>;
 /// The cluster as one node sees it at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct QuorumObservation<'a> {
-    /// This node.
+    /// The incarnation of the node that counts.
     pub me: Incarnation,
     /// Whether this node's own ticks are delayed. Its observation may then be stale.
     pub stalled: bool,

@@ -8,7 +8,7 @@ pub struct SlotCounters {
     pub claims_started: u64,
     /// How long claims took until they were won.
     pub claim_durations: DurationHistogram,
-    /// Slots won.
+    /// Slots that this node has won. A slot counts each time.
     pub slots_won: u64,
     /// Slots that this node claimed and gave up, because a response had a higher epoch.
     pub slots_rejected: u64,
@@ -16,7 +16,7 @@ pub struct SlotCounters {
     pub slots_won_incomplete: u64,
     /// Changes that weren't committed when their slot was lost.
     pub changes_fenced: u64,
-    /// Changes committed.
+    /// Changes that this node has committed as an owner.
     pub changes_committed: u64,
     /// Snapshots that this node has pulled.
     pub snapshots_pulled: u64,

@@ -125,9 +125,9 @@ fn the_parts_of_a_sorted_set_add_up_to_it() {
 #[test]
 fn a_merge_keeps_the_pushes_of_both_sides_and_no_popped_element() {
     let mut left = Collection::new(List);
-    ["a", "b", "c"]
-        .into_iter()
-        .for_each(|it| drop(run(&mut left, &push(End::Back, it), stamp(1, 1))));
+    for it in ["a", "b", "c"] {
+        run(&mut left, &push(End::Back, it), stamp(1, 1));
+    }
     let mut right = left.clone();
     run(&mut left, &CollectionOp::Any(List, MemberOp::Pop(End::Front, 1)), stamp(1, 2));
     run(&mut left, &push(End::Back, "left"), stamp(1, 3));

@@ -39,7 +39,7 @@ pub struct SlotTail {
 /// Acknowledges the changes of a slot that a node has stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TailAck {
-    /// The [`SlotTail::slot`].
+    /// The slot whose replication log the indexes refer to.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,

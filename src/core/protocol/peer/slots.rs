@@ -87,7 +87,7 @@ pub struct AckedOrphan {
 /// Acknowledges that a follower has the full replica that the slot's owner requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FollowAck {
-    /// The [`FollowRequest::slot`](super::FollowRequest::slot).
+    /// The slot of which the node now has a full replica.
     pub slot: Slot,
     /// The term of the owner's epoch.
     pub term: u64,

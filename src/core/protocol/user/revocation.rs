@@ -1,4 +1,4 @@
-//! Token revocations. A user's record stores each revocation as an attribute with a reserved key. Gateways refuse the
+//! Token revocations. A user's record stores each revocation as an attribute with a reserved key. Each gateway refuses the
 //! revoked tokens.
 use std::sync::Arc;
 

@@ -46,7 +46,17 @@ pub(super) struct KeyUse {
 }
 
 /// An idempotency key, which is valid only in its channel.
-type ChannelKey = (Channel, Arc<str>);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct ChannelKey {
+    channel: Channel,
+    key: Arc<str>,
+}
+
+impl ChannelKey {
+    fn new(channel: &Channel, key: Arc<str>) -> Self {
+        Self { channel: channel.clone(), key }
+    }
+}
 
 /// The operations that used one key, sorted.
 type KeyUses = SmallVec<[KeyUse; 1]>;
@@ -88,7 +98,7 @@ impl HasEmpty for IdempotencyKeys {
     };
 }
 
-fn string_bytes_of((channel, key): &ChannelKey) -> usize {
+fn string_bytes_of(ChannelKey { channel, key }: &ChannelKey) -> usize {
     channel.as_str().len() + key.len()
 }
 
@@ -128,7 +138,7 @@ impl LazyBox<IdempotencyKeys> {
 impl IdempotencyKeys {
     /// Records that an operation used a key. If nodes disagree on the expiry, the later one wins.
     pub(super) fn insert(&mut self, channel: Channel, key: Arc<str>, key_use: KeyUse) {
-        let at = (channel, key.clone());
+        let at = ChannelKey { channel, key: key.clone() };
         let string_bytes = string_bytes_of(&at);
         let operations = self.uses.entry(at).or_default();
         if operations.is_empty() {
@@ -188,8 +198,8 @@ impl IdempotencyKeys {
         if self.is_empty() {
             return false;
         }
-        let mut following = self.uses.range((channel.clone(), Arc::from(""))..);
-        following.next().is_some_and(|((other, _), _)| other == channel)
+        let mut following = self.uses.range(ChannelKey::new(channel, Arc::from(""))..);
+        following.next().is_some_and(|(other, _)| other.channel == *channel)
     }
 
     /// The operations that used a key. For a version, this includes those with later versions, latest first.
@@ -199,18 +209,22 @@ impl IdempotencyKeys {
         key: &Arc<str>,
         now: Millis,
     ) -> impl Iterator<Item = OperationId> {
-        let (first, last) =
-            ((channel.clone(), key.clone()), (channel.clone(), max_equivalent_key(key)));
+        let (first, last) = (
+            ChannelKey::new(channel, key.clone()),
+            ChannelKey::new(channel, max_equivalent_key(key)),
+        );
         let known = self.uses.range(first..=last).rev().flat_map(|(_, operations)| operations);
         known.filter(move |key_use| key_use.expires_at > now).map(|key_use| key_use.operation)
     }
 
     /// The versions that a later one of the same version epoch has superseded, by channel.
     fn superseded(&self) -> BTreeMap<&Channel, Vec<&Arc<str>>> {
-        let versions = self.uses.keys().filter(|(_, key)| is_version(key));
+        let versions = self.uses.keys().filter(|it| is_version(&it.key));
         let following = versions.clone().skip(1);
         let mut superseded: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for ((channel, key), (next, later)) in versions.zip(following) {
+        for (ChannelKey { channel, key }, ChannelKey { channel: next, key: later }) in
+            versions.zip(following)
+        {
             if channel == next && epoch_prefix(key) == epoch_prefix(later) {
                 superseded.entry(channel).or_default().push(key);
             }
@@ -228,7 +242,7 @@ impl IdempotencyKeys {
     /// The current or former position of the publication of an operation that used a key.
     fn position(&self, channel: &Channel, operation: OperationId) -> Option<Position> {
         let key = self.find(operation)?;
-        let operations = self.uses.get(&(channel.clone(), key.clone()))?;
+        let operations = self.uses.get(&ChannelKey::new(channel, key.clone()))?;
         operations.iter().find(|key_use| key_use.operation == operation)?.position
     }
 
@@ -255,7 +269,7 @@ impl IdempotencyKeys {
 
     /// Each key with each of its operations.
     pub(super) fn all(&self) -> impl Iterator<Item = (&Channel, &Arc<str>, &KeyUse)> {
-        self.uses.iter().flat_map(|((channel, key), operations)| {
+        self.uses.iter().flat_map(|(ChannelKey { channel, key }, operations)| {
             operations.iter().map(move |key_use| (channel, key, key_use))
         })
     }
@@ -307,7 +321,7 @@ impl SlotData {
             let stored: BTreeSet<_> = stream.chain(detached).map(|entry| entry.operation).collect();
             let excess = versions.len().saturating_sub(SUPERSEDED_MAX);
             for (number, key) in versions.into_iter().enumerate() {
-                let map_key = (channel.clone(), key.clone());
+                let map_key = ChannelKey::new(channel, key.clone());
                 let key_use = self.keys.uses.get(&map_key).into_iter().flatten();
                 if number < excess
                     || !key_use.into_iter().any(|key_use| stored.contains(&key_use.operation))
