@@ -148,8 +148,8 @@ impl OwnedValues<'_, '_> {
 
     /// Starts to compute the slot's next change.
     fn start_execution(&self, cx: &SlotContext<'_>) -> Execution<'_> {
+        debug_assert!(self.table().has_history(), "{:?} isn't taken over", self.0.id);
         let mode = WriteMode {
-            allows_deltas: self.table().has_history(),
             is_partial: cx.node.registry.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,

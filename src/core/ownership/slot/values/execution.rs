@@ -34,8 +34,6 @@ pub(crate) enum Growth {
 /// The conditions that determine how a slot's changes are written.
 #[derive(Clone, Copy)]
 pub(super) struct WriteMode {
-    /// Whether all replicas understand deltas.
-    pub(super) allows_deltas: bool,
     /// Whether missing replicas may have keys that aren't in the table. Deleting such a key leaves a tombstone.
     pub(super) is_partial: bool,
     /// Whether expired and evicted values leave tombstones.
@@ -211,7 +209,7 @@ impl<'a> Execution<'a> {
     pub(super) fn into_change(self) -> (ValuesSnapshot, Vec<ValueKey>) {
         let Self { stamp, mode, .. } = self;
         let in_transaction = self.written.len() > 1 || self.continues_transaction;
-        let snapshot = |key, value, in_transaction| ValueSnapshot {
+        let snapshot = |key, value| ValueSnapshot {
             key,
             stamp,
             value,
@@ -221,8 +219,8 @@ impl<'a> Execution<'a> {
         };
         let mut change = ValuesSnapshot::new(stamp.epoch);
         for (key, draft) in self.written {
-            match draft.into_write(mode.allows_deltas && key.space() != KeySpace::Jobs) {
-                Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
+            match draft.into_write(key.space() != KeySpace::Jobs) {
+                Write::Replace(value) => change.values.push(snapshot(key, value)),
                 Write::Members(members, ttl_ms) => {
                     change.deltas.push(members.into_delta(key, ttl_ms))
                 }
@@ -237,11 +235,7 @@ impl<'a> Execution<'a> {
             }
         }
         for (key, ()) in self.removed {
-            let needs_tombstone = mode.needs_tombstones;
-            match mode.allows_deltas {
-                true => change.deltas.push(ValueDelta::Remove { key, needs_tombstone }),
-                false => change.values.push(snapshot(key, None, false)),
-            }
+            change.deltas.push(ValueDelta::Remove { key, needs_tombstone: mode.needs_tombstones });
         }
         (change, self.expired.into_iter().map(|(key, ())| key).collect())
     }
