@@ -433,6 +433,7 @@ impl World {
             SimEvent::PowerOn(number) => self.power_on(number),
             SimEvent::Recover(number) => self.recover(number),
             SimEvent::StartWorkers => self.start_workers(),
+            SimEvent::FinishScript(node, it) => self.dispatch(node, Event::ScriptFinished(it)),
             SimEvent::Rejoin(node) => self.rejoin(node),
             // Real links refuse a second node with the same name, but they are not simulated here.
             SimEvent::Restart(number) if self.nodes.values().any(|node| node.number == number) => {
@@ -458,8 +459,7 @@ impl World {
             SimEvent::RemovalStep => self.step_removals(),
             SimEvent::ValueStep => self.step_values(),
             SimEvent::CollectionStep => self.step_collections(),
-            // A script that still runs when the faults stop never finishes. Its slot must recover from that.
-            SimEvent::FinishScript(node, it) => self.dispatch(node, Event::ScriptFinished(it)),
+
             SimEvent::InvokeRandomOperation => self.invoke_random_operation(),
             SimEvent::Disrupt => self.disrupt(),
             SimEvent::AcquireLock(node, lock) => self.reacquire_lock(node, lock),

@@ -293,6 +293,8 @@ impl World {
     /// may become permanently blocked.
     pub(super) fn stop_faults(&mut self) -> anyhow::Result<()> {
         self.quiet = true;
+        // The last fault: the scripts that run now never finish. Their slots must recover from that.
+        self.events.retain(|_, event| !matches!(event, SimEvent::FinishScript(..)));
         let deadline = self.network.heal(self.now);
         self.expedite_snapshots(deadline);
         self.log("faults stop");
