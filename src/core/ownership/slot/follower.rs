@@ -16,8 +16,11 @@ use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
+use orbweb_protocol::message::Message;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck};
+use orbweb_protocol::peer::{
+    Change, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck, ValuesSnapshot,
+};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -38,8 +41,7 @@ pub(crate) struct FollowerState {
     /// The publications after this index, up to `index`, were delivered to this node's clients before the owner got the
     /// acknowledgement.
     delivered_after: u64,
-    /// The changes that this node has yet to commit, by index. The owner's limits bound the uncommitted ones. The others are
-    /// detached publications, which share their payloads with the data.
+    /// The changes that this node has yet to commit, by index: uncommitted ones, and detached publications.
     pending: VecDeque<(u64, Arc<Change>)>,
     /// The last change of values that this node has received. Its table is complete if it has applied this one.
     last_value_change: Option<Stamp>,
@@ -89,10 +91,20 @@ impl FollowerState {
         self.has_dropped = false;
     }
 
-    /// Releases unused capacity.
+    /// Releases unused capacity, and the payloads of pending changes, which a commit doesn't need. They stay pending for
+    /// ever if the owner has removed this follower, and the memory accounting has only the data.
     pub(crate) fn shrink(&mut self) {
         if self.pending.is_empty() {
             self.pending = VecDeque::new();
+            return;
+        }
+        let empty = Arc::<Message>::default();
+        for (_, change) in &mut self.pending {
+            match Arc::make_mut(change) {
+                Change::Publish { entry, .. } => entry.publication.message = empty.clone(),
+                Change::Values { change, .. } => *change = ValuesSnapshot::new(change.epoch).into(),
+                _ => {}
+            }
         }
     }
 
@@ -163,7 +175,10 @@ impl FollowerState {
         let (committed, index) = (self.committed, self.index);
         let mut new = self.pending.iter().filter(|(index, _)| *index > committed);
         // Only the owner knows what to send for changes of users and values.
-        let is_deliverable = |(_, change): &(u64, Arc<Change>)| matches!(&**change, Change::Publish { channel, .. } if !awaits_position(slot, channel));
+        let is_deliverable = |(_, change): &(u64, Arc<Change>)| match &**change {
+            Change::Publish { channel, .. } => !awaits_position(slot, channel),
+            _ => false,
+        };
         let before = out.frames.len();
         let mut deliver = |(index, change): &(u64, Arc<Change>)| {
             let (Change::Publish { channel, .. }, Committed::Publication(committed)) =

@@ -224,3 +224,19 @@ fn a_duplicate_key_returns_the_first_position_as_long_as_the_key_is_known() {
     mesh.run(3_000);
     assert_eq!(position(mesh.request(newcomers[0], idempotent)), first);
 }
+
+#[test]
+fn a_follower_that_never_learns_of_a_commit_frees_the_payload_when_it_expires() {
+    let mut mesh = Mesh::with_copies(3);
+    let [owner, ..] = mesh.roles();
+    mesh.drop_if =
+        |frame| matches!(frame, PeerFrame::Replicate { tails } if tails[0].changes.is_empty());
+    let message = Arc::new(Message { data: "1".into(), ..Message::default() });
+    let payload = Arc::downgrade(&message);
+    let reply =
+        mesh.request(owner, RequestKind::Operation(OperationBody::Publish { message, key: None }));
+    assert!(matches!(reply, Reply::Published { .. }), "{reply:?}");
+    assert!(payload.strong_count() > 0);
+    mesh.run(OPTIONS.history_ttl_ms + 10_000);
+    assert_eq!(payload.strong_count(), 0);
+}
