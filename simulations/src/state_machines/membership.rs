@@ -56,7 +56,7 @@ pub(crate) fn leaving(members: &[MemberInfo]) -> Vec<NodeName> {
     members.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
 }
 
-/// What a node knows about itself when it decides whether to serve.
+/// A node's own state when it decides whether to serve.
 pub(crate) struct NodeFacts {
     /// It was configured with seeds.
     pub(crate) seeded: bool,

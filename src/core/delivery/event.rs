@@ -108,7 +108,7 @@ pub struct Request {
     pub channel: Channel,
     /// The channel's options on this node.
     pub options: ChannelOptions,
-    /// What to do with the channel. It also determines the kind of reply.
+    /// The action on the channel. It also determines the kind of reply.
     pub kind: RequestKind,
 }
 
@@ -211,11 +211,11 @@ impl From<Response> for Reply {
 pub struct Delivery {
     /// The shards look up their subscribers by this name.
     pub channel: Channel,
-    /// What the shards do for each of these subscribers.
+    /// The action of the shards for each of these subscribers.
     pub body: DeliveryBody,
 }
 
-/// What a shard passes on to the subscribers of a channel, or does to their connections.
+/// A message for the subscribers of a channel, or an action on their connections.
 #[derive(Clone, PartialEq, Debug)]
 pub enum DeliveryBody {
     /// A message that was published. In a channel with history, it is committed.

@@ -27,7 +27,7 @@ use orbweb_protocol::value::ScriptJob;
 /// Incarnations that differ by this offset belong to the same node name.
 pub const RESTART_OFFSET: u128 = 1_000;
 
-/// What stays the same during a test.
+/// The settings that stay the same during a test.
 #[derive(Clone, Copy)]
 pub struct MeshConfig {
     /// The settings with which each node starts.

@@ -1,9 +1,10 @@
 //! One slot: its state (`slot/state.rs`), and the logic of its owner (`slot/owned.rs`) and its followers. Nothing here
-//! knows about other slots, and only `slot/replica.rs` can modify the slot's data.
-//! `slot/node_state.rs` has the state that all slots share.
+//! knows about other slots, and only `slot/replica.rs` can modify the slot's data. `slot/node_state.rs` has the state
+//! that all slots share.
 //!
 //! Most files here are one type, so they import each other: they have the methods of `SlotState` and of `OwnedSlot`,
-//! its view for the owner, by topic. `backoff`, `counters`, `log`, `output`, `parked`, `subscribers` and `transit` use neither type.
+//! its view for the owner, by topic. `backoff`, `counters`, `log`, `output`, `parked`, `subscribers` and `transit` use
+//! neither type.
 pub mod backoff;
 mod channel_members;
 mod connections;

@@ -176,7 +176,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Converts the stored form of an event. Its subject tells whether it is about a user, a channel or both.
+    /// Converts the stored form of an event. Its subject shows whether it is about a user, a channel or both.
     pub fn from_pending(event: PendingEvent) -> Self {
         let PendingEvent { subject: channel, is_present, detail, .. } = event;
         if let Some((user, channel)) = channel.as_presence_entry() {

@@ -22,8 +22,8 @@ pub const PROTOCOL_MIN: u16 = 5;
 /// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
 /// 1. If the latest release uses the current version, increment this constant.
-/// 2. Give the feature a constant with that number, `PROTOCOL_OF_X`, like [`PROTOCOL_OF_REVOKED_SNAPSHOTS`]. Never compare with
-///    `PROTOCOL_MAX`: it will change again.
+/// 2. Give the feature a constant with that number, `PROTOCOL_OF_X`, like [`PROTOCOL_OF_REVOKED_SNAPSHOTS`]. Never
+///    compare with `PROTOCOL_MAX`: it will change again.
 /// 3. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
 ///    frame under the heading of the new version in `src/core/protocol/peer.rs`, and handle it in `Ownership::handle`
 ///    or `Router::handle`.
@@ -37,8 +37,9 @@ pub const PROTOCOL_MIN: u16 = 5;
 ///    `PROTOCOL_OF_X` (`validate_hello` in `src/cluster/transport/handshake.rs`). Say in the changelog that using the
 ///    feature rules out a rollback.
 /// 7. Validate its content in `src/core/ownership/validate.rs`.
-/// 8. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for `tests/fixtures/golden/frames-N.txt`,
-///    where N is the version. If that file is new, add it to `FRAMES` in `golden.rs`.
+/// 8. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for
+///    `tests/fixtures/golden/frames-N.txt`, where N is the version. If that file is new, add it to `FRAMES` in
+///    `golden.rs`.
 /// 9. Use the feature in the upgrade tests (`tests/e2e/test_rolling.py`).
 pub const PROTOCOL_MAX: u16 = 6;
 /// The first version in which a follower reports an incomplete replica (`TailAck::revoked_snapshot`).

@@ -50,7 +50,7 @@ pub struct ClusterStateTask {
 
 impl ClusterStateTask {
     /// Creates the task. It builds cluster states from snapshots with `builder`, and sends them to the state machines.
-    /// It tells the links which nodes to connect to.
+    /// It gives the links the nodes to connect to.
     pub(in crate::node) fn new(
         builder: ClusterStateBuilder,
         peers: Peers,

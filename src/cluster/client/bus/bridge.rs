@@ -77,7 +77,7 @@ pub struct BridgedNamespace {
 
 /// The work queued for the bridge's worker task.
 pub(super) struct BridgeQueue {
-    /// What the namespace's channels start with: its name and a colon.
+    /// The prefix of the namespace's channels: its name and a colon.
     prefix: String,
     spaces: &'static [BridgedSpace],
     outgoing: VecDeque<BusMessage>,

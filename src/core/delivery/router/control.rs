@@ -33,14 +33,14 @@ use orbweb_protocol::time::Millis;
 /// The maximum bytes of connection descriptions in one response. A longer list is truncated.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// What the coordinator needs for its reply to the server API.
+/// The state that the coordinator needs for its reply to the server API.
 #[derive(Debug)]
 struct Gathered {
     scope: Scope,
     results: Vec<(Incarnation, ControlResult)>,
 }
 
-/// What a command addresses.
+/// The target of a command.
 #[derive(Debug)]
 enum Scope {
     /// Some connections. The call fails unless all live nodes respond.

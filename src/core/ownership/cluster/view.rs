@@ -201,9 +201,9 @@ impl View {
     }
 
     /// Returns this view without the members that more than half of the view's members still distrust
-    /// ([`Candidate::distrusted`]). `own_list` is the list of this node, `me`, which is newer than its gossip. When a partition
-    /// heals, the nodes on both sides first adopt the larger side as the view. Later, they all admit the other nodes at
-    /// the same time.
+    /// ([`Candidate::distrusted`]). `own_list` is the list of this node, `me`, which is newer than its gossip. When a
+    /// partition heals, the nodes on both sides first adopt the larger side as the view. Later, they all admit the
+    /// other nodes at the same time.
     pub fn without_distrusted(
         &self,
         candidates: &[Candidate],

@@ -7,7 +7,7 @@ pub struct LazyBox<T>(Option<Box<T>>);
 
 /// A type with a constant empty value.
 pub trait HasEmpty: Default + PartialEq + 'static {
-    /// What readers see while nothing is allocated.
+    /// The value that readers see while nothing is allocated.
     const EMPTY: &'static Self;
 }
 

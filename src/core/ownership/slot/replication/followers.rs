@@ -109,7 +109,8 @@ impl OwnedSlot<'_> {
     /// Adds a request to `requests` for each follower that must be asked to pull a snapshot. Returns whether all
     /// followers are full replicas.
     ///
-    /// `is_sending` returns whether a snapshot is in flight to a node. `backlog` is the number of its slots that wait for a snapshot.
+    /// `is_sending` returns whether a snapshot is in flight to a node. `backlog` is the number of its slots that wait
+    /// for a snapshot.
     pub(crate) fn request_snapshots(
         &mut self,
         is_sending: impl Fn(Incarnation) -> bool,

@@ -44,7 +44,8 @@ impl OwnerState {
 }
 
 impl OwnedSlot<'_> {
-    /// Delivers a publication, unless its key was used before. `None`: the sender gets the result once the key is committed.
+    /// Delivers a publication, unless its key was used before. `None`: the sender gets the result once the key is
+    /// committed.
     pub(super) fn publish_transient(
         &mut self,
         SequencedOperation { id, is_retry, .. }: SequencedOperation,
