@@ -98,13 +98,13 @@ pub struct BackendEvent {
     /// A unique id, which is never reused. The backend may receive an event more than once, and deduplicates by the id.
     /// Of two events about the same user or channel, the later one has the lexicographically larger id.
     pub id: String,
-    /// What has happened, and to which user or channel.
+    /// The kind of event, with its user or channel.
     pub kind: EventKind,
     /// How long ago it happened, in milliseconds.
     pub ago_ms: u64,
 }
 
-/// What a webhook event reports.
+/// The content of a webhook event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EventKind {
     /// A user has a connection.

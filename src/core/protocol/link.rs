@@ -53,7 +53,7 @@ pub const LINK_FRAME_BYTES_MAX: usize = GOSSIP_BYTES_MAX + (4 << 10);
 /// tolerated.
 pub const PROOFS_MAX: usize = 4;
 
-/// What the operator must do if a node's newest version is too old for another node.
+/// The advice for the operator if a node's newest version is too old for another node.
 pub fn upgrade_advice(version: u16) -> &'static str {
     match version {
         ..=3 => "upgrade all nodes to release 0.3, and then to 0.4",

@@ -1,4 +1,4 @@
-//! What a node reports about its ability to serve. The state machines decide it, and frontends show it.
+//! A node's ability to serve. The state machines decide it, and frontends show it.
 
 /// Whether a node may claim slots and acknowledge writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

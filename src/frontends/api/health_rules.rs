@@ -85,7 +85,7 @@ pub(super) struct Problem {
 /// A problem and its remedy.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// What is wrong, in words for an operator.
+    /// The problem, in words for an operator.
     pub description: String,
     /// The action that solves it.
     pub remedy: String,

@@ -196,7 +196,7 @@ pub struct PublishRequest<'a> {
     /// The name as the client sent it; empty if it is missing.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
-    /// What the subscribers receive; `None` if it is missing.
+    /// The payload for the subscribers; `None` if it is missing.
     #[serde(borrow, deserialize_with = "publication_payload")]
     pub data: Option<Payload<'a>>,
     /// The entry of a map that the publication would set; not supported.

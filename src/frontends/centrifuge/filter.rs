@@ -23,7 +23,7 @@ pub struct FilterNode {
     pub key: String,
     /// The comparison operator.
     pub cmp: String,
-    /// What `cmp` compares the tag's value with.
+    /// The operand that `cmp` compares the tag's value with.
     pub val: String,
     /// The operands for `in` and `nin`.
     pub vals: Vec<String>,
@@ -39,7 +39,7 @@ pub enum FilterError {
     Unknown {
         /// The field that contains the operator.
         field: &'static str,
-        /// What the client wrote there.
+        /// The text that the client sent.
         operator: String,
     },
     /// A condition has no tag name.

@@ -275,7 +275,7 @@ impl<const BYTES_MAX: usize> SizedDecoder<BYTES_MAX> {
     }
 }
 
-/// What the first frame of a message says about its payload.
+/// The kind of payload that the first frame of a message announces.
 struct MessageFlags {
     text: bool,
     compressed: bool,

@@ -14,7 +14,7 @@ use crate::value::STEP_OVERHEAD_BYTES;
 /// The approximate memory of a member in addition to its name and its value.
 const MEMBER_OVERHEAD_BYTES: usize = 20;
 
-/// What an operation would change. The collection stays as it is until these changes are applied.
+/// The changes of an operation. The collection stays as it is until these changes are applied.
 #[derive(Debug, Default)]
 pub struct Edits {
     /// The changes, in order.

@@ -55,7 +55,7 @@ impl ConnectionSelector {
     }
 }
 
-/// What a node does to each selected connection.
+/// An action on each selected connection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ConnectionAction {
     /// Only count the connection.

@@ -28,7 +28,7 @@ pub struct ScriptJob {
     pub code: Bytes,
 }
 
-/// What a script would change, and its reply. The owner applies the changes afterwards.
+/// The changes of a script, and its reply. The owner applies the changes afterwards.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScriptResult {
     /// Its writes, with a guard for each key that it has read.

@@ -70,7 +70,7 @@ pub enum Ttl {
     Ms(u64),
 }
 
-/// What must hold for a step to change its key. Otherwise the step is skipped.
+/// The condition under which a step changes its key. Otherwise the step is skipped.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Condition {
     /// The step is unconditional.
@@ -154,7 +154,7 @@ pub struct ValueStep {
     pub key: ValueKey,
     /// The change is made only if this condition is met. Operations on collections have none.
     pub condition: Condition,
-    /// What the step does if the condition is met.
+    /// The edit that runs if the condition is met.
     pub edit: ValueEdit,
     /// Whether the outcome includes the bytes of the previous value.
     pub return_previous: bool,
@@ -182,7 +182,7 @@ pub enum StepStatus {
     OutOfRange,
 }
 
-/// What one step returns to the requester.
+/// The result of one step, for the requester.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StepOutcome {
     /// Whether the change was made, or why not.
