@@ -98,7 +98,7 @@ spec:
         app.kubernetes.io/instance: orbweb
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 0fceb829c3c565f2d626f0e9584c9438b65767acfc3353f0be4b117aaebe11b1
+        checksum/values: 013a6305512c3ab94539325078747977b37300639424292e59005a1c32ef281d
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
