@@ -171,6 +171,12 @@ mod tests {
         run(Scenario::Values, 485_150_368, 0).expect("the disk matches the memory");
     }
 
+    /// A slot moves, and both new replicas pause at once. Its previous owner is stale, and does an unclean failover.
+    #[test]
+    fn a_previous_owner_does_not_count_as_up_to_date() {
+        run(Scenario::Values, 1_075_486_725, 0).expect("the slot needn't be linearizable");
+    }
+
     /// A script never finishes, and the queries of workers are parked behind it.
     #[test]
     fn workers_get_their_jobs_after_a_parked_request_has_expired() {

@@ -219,17 +219,44 @@ impl World {
         // The owner may begin to serve a moment before the requester does.
         let side_serves = self.nodes_on_side_of(node).any(|it| self.serves(it));
         let is_weak = side_serves && self.may_miss_values(node, observation);
+        let is_current =
+            |node: &&Node| node.paused.is_none() && !self.is_former_replica(node, slot);
+        let current = (committed && sees_up_to_date).then(|| {
+            let nodes =
+                self.nodes.values().filter(|it| observation.up_to_date.contains(&it.number));
+            nodes
+                .filter(|it| self.sides.side_of(it.number) == side)
+                .filter(is_current)
+                .map(|it| it.number)
+                .collect()
+        });
         let observation = self.observer.slots.entry(slot).or_default();
         if is_weak {
             observation.weak_since.get_or_insert(self.now);
         }
-        if committed && sees_up_to_date {
-            let reachable = self.nodes.values().filter(|it| it.paused.is_none());
-            let reachable: Vec<usize> = reachable.map(|it| it.number).collect();
-            observation
-                .up_to_date
-                .retain(|it| self.sides.side_of(*it) == side && reachable.contains(it));
+        if let Some(current) = current {
+            observation.up_to_date = current;
         }
+    }
+
+    /// Whether a slot has moved away from a node, and its side has committed values since. A designated replica that
+    /// misses a commit doesn't qualify: that would hide a fault of the replication.
+    fn is_former_replica(&self, node: &Node, slot: Slot) -> bool {
+        let owners =
+            self.nodes_on_side_of(node).map(|it| it.machine.ownership()).filter(|it| it.owns(slot));
+        // The node's own view may lag.
+        let Some(owner) = owners.max_by_key(|it| it.promised(slot)) else { return false };
+        if owner.cluster_state().designated_replicas(slot).any(|it| it == node.id.incarnation) {
+            return false;
+        }
+        let replicas =
+            self.nodes_on_side_of(node).filter_map(|it| it.machine.ownership().slot_data(slot));
+        let committed = replicas.map(|data| data.values.committed()).max();
+        let version =
+            node.machine.ownership().slot_data(slot).and_then(|data| data.values.version());
+        committed.is_some_and(|it| {
+            it.index > version.map_or(0, |version| version.history.last(it.epoch))
+        })
     }
 
     fn observe_serving(&mut self, reporter: Incarnation) {
