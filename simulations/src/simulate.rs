@@ -174,7 +174,11 @@ mod tests {
     /// A slot moves, and both new replicas pause at once. Its previous owner is stale, and does an unclean failover.
     #[test]
     fn a_previous_owner_does_not_count_as_up_to_date() {
-        run(Scenario::Values, 1_075_486_725, 0).expect("the slot needn't be linearizable");
+        // A worker on the owner's node takes a backlog of jobs recursively, and unoptimised frames are large.
+        let thread = std::thread::Builder::new().stack_size(64 << 20);
+        let replay = thread.spawn(|| run(Scenario::Values, 1_075_486_725, 0).map(drop));
+        let result = replay.expect("a thread").join().expect("no panic");
+        result.expect("the slot needn't be linearizable");
     }
 
     /// A script never finishes, and the queries of workers are parked behind it.
