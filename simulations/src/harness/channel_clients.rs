@@ -80,7 +80,7 @@ impl Subscriber {
     }
 }
 
-/// What all publishers and subscribers have observed.
+/// The observations of all publishers and subscribers.
 #[derive(Default)]
 pub(crate) struct ChannelClients {
     pub(crate) subscribers: BTreeMap<ClientId, Subscriber>,

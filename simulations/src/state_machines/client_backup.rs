@@ -90,7 +90,7 @@ struct Due {
 enum Queue {
     /// The packets from one node to another. A node's queue to itself has its restart.
     Packets { from: Incarnation, to: Incarnation },
-    /// What a node learns about a peer. A node's queue for itself has its exit.
+    /// A node's membership events about a peer. A node's queue for itself has its exit.
     Membership { at: Incarnation, peer: Incarnation },
 }
 

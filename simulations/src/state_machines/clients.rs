@@ -87,7 +87,7 @@ pub(crate) enum CollectionCall {
     ReadUsers(u64),
 }
 
-/// What clients know of the collections in one slot.
+/// The clients' record of the collections in one slot.
 #[derive(Default)]
 pub(crate) struct CollectionChecks {
     pub(crate) jobs: MemberChecker,

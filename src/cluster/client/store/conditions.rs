@@ -1,4 +1,4 @@
-//! What the store knows about the cluster: whether this node has been unable to serve for long. The store then fails
+//! Tracks whether this node has been unable to serve for long. The store then fails
 //! fast, so that callers know that their requests didn't run. A request that was sent would time out with an unknown
 //! outcome.
 use std::sync::Mutex;

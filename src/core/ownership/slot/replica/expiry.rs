@@ -96,7 +96,7 @@ impl SlotState {
     }
 
     /// Deletes expired data. An owner proposes the change, if its log has capacity. Any other node applies it only to
-    /// its own replica. The journal doesn't need it, because the data also expires after a replay.
+    /// its own replica. It isn't journaled, because the data expires again after a restart.
     fn delete(&mut self, change: Change, cx: &mut SlotContext<'_>) {
         match self.owned() {
             Some(mut owned) if owned.state.can_append(cx.node) => {
