@@ -82,6 +82,7 @@ pub(super) fn redis_check(
         let label = match severity {
             Severity::Breaks => "BREAKS",
             Severity::Inconclusive => "unseen",
+            Severity::NeedsSetting => "SET",
             Severity::Note => "note",
         };
         writeln!(out, "{label:8} {text}")?;
@@ -109,6 +110,9 @@ pub(super) fn redis_check(
         "the commands are supported, but this Redis doesn't show whether its pattern subscribers get keyspace notifications"
     );
     writeln!(out, "Orbweb supports all commands and settings that this check can see.")?;
+    if has(Severity::NeedsSetting) {
+        writeln!(out, "The nodes need the setting marked SET, or every request fails.")?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -32,13 +32,17 @@ trait ReadWrite: Read + Write {}
 impl<T: Read + Write> ReadWrite for T {}
 
 /// A blocking connection to a Redis server.
-pub(super) struct RedisConnection(BufReader<Box<dyn ReadWrite>>);
+pub(super) struct RedisConnection {
+    stream: BufReader<Box<dyn ReadWrite>>,
+    /// Whether it has logged in with a password.
+    pub(super) has_password: bool,
+}
 
 impl RedisConnection {
     /// Connects, and authenticates if the URL has a password.
     pub(super) fn connect(url: &str) -> anyhow::Result<Self> {
         let url = Url::parse(url).map_err(|_| anyhow!(URL_FORMAT_ERROR))?;
-        let mut redis = Self(BufReader::new(open(&url)?));
+        let mut redis = Self { stream: BufReader::new(open(&url)?), has_password: false };
         // As in redis-cli, a single value before the `@` is the password.
         let parts = [url.username(), url.password().unwrap_or_default()];
         let credentials = parts.into_iter().filter(|part| !part.is_empty());
@@ -47,6 +51,7 @@ impl RedisConnection {
         if !credentials.is_empty() {
             let reply = redis.exchange(&[&[b"AUTH".to_vec()], &credentials[..]].concat());
             reply.context("can't log in")?;
+            redis.has_password = true;
         }
         Ok(redis)
     }
@@ -77,7 +82,10 @@ impl RedisConnection {
             count += 1;
         }
         // No `io::Error`: the CLI would take a broken pipe for its closed output, and exit with 0.
-        self.0.get_mut().write_all(&requests).map_err(|error| anyhow!("can't send: {error}"))?;
+        self.stream
+            .get_mut()
+            .write_all(&requests)
+            .map_err(|error| anyhow!("can't send: {error}"))?;
         let mut bytes_left = REPLY_BYTES_MAX;
         (0..count).map(|_| self.read_reply(DEPTH_MAX, &mut bytes_left)).collect()
     }
@@ -89,6 +97,9 @@ impl RedisConnection {
             Resp::Error(error) if error.starts_with("NOAUTH") => {
                 bail!("Redis requires a password: write it as redis://:PASSWORD@HOST")
             }
+            Resp::Error(error) if error.contains("without any password configured") => bail!(
+                "the server has no password: remove it from the URL, or set `redis.password` if it is a node"
+            ),
             Resp::Error(error) => bail!("Redis replied: {}", single_line(&error)),
             _ => bail!(NOT_REDIS),
         }
@@ -100,7 +111,7 @@ impl RedisConnection {
             left.with_context(|| format!("the replies exceed {REPLY_BYTES_MAX} bytes"))
         };
         let mut line = Vec::new();
-        let read = self.0.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        let read = self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
         let read = read.context("no reply received; a server with TLS needs rediss://")?;
         ensure!(read > 0, "the server has closed the connection; one with TLS needs rediss://");
         charge((read + size_of::<Resp>()) as u64)?;
@@ -113,7 +124,7 @@ impl RedisConnection {
             Some(("$", length)) if let Ok(length) = length.parse() => {
                 charge(length)?;
                 let mut bytes = vec![0; length as usize + "\r\n".len()];
-                self.0.read_exact(&mut bytes)?;
+                self.stream.read_exact(&mut bytes)?;
                 bytes.truncate(length as usize);
                 Ok(Resp::Bulk(bytes.into()))
             }

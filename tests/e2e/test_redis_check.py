@@ -34,7 +34,8 @@ async def test_the_check_reports_unsupported_commands() -> None:
         client.eval("return redis.call('incr', 'k')", 0)
         client.slowlog_get()
         output = orbweb("redis-check", env={"REDIS_URL": url}).stdout
-        assert "clients  shop\nserved   eval incr set\n" in output and "Orbweb supports all" in output, output
+        assert "served   eval incr set\n" in output and "Orbweb supports all" in output, output
+        assert "clients  shop\nSET      password: " in output and "secret" not in output, output
 
         client.eval("return redis.call('pfadd', 'visitors', 'ann')", 0)
         client.rpush("jobs", "job")
@@ -56,7 +57,7 @@ async def test_the_check_reports_settings_and_says_what_it_cannot_see() -> None:
         client, url = redis.Redis("127.0.0.1", server.port), f"redis://127.0.0.1:{server.port}"
         client.set("k", 1)
         done = check(url)
-        assert done.returncode == 0 and "unseen   " in done.stdout, done
+        assert done.returncode == 0 and "unseen   " in done.stdout and "password" not in done.stdout, done
         client.config_set("notify-keyspace-events", "Ex", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
         done = check(url)
         assert done.returncode == 3 and "Orbweb supports all" not in done.stdout, done

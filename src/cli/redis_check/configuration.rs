@@ -1,4 +1,5 @@
-//! Finds what applications may rely on besides commands: notifications, eviction, persistence and the topology.
+//! Finds what applications may rely on besides commands: notifications, eviction, a password, persistence and the
+//! topology.
 use crate::cli::redis_connection::{RedisConnection, ServerInfo};
 use orbweb_redis::resp::Resp;
 use orbweb_redis::values::DATABASES;
@@ -11,6 +12,8 @@ pub(super) enum Severity {
     Breaks,
     /// The server hides something that may break applications.
     Inconclusive,
+    /// Applications work unchanged, but only if the nodes get a setting.
+    NeedsSetting,
     /// The operator should know it.
     Note,
 }
@@ -22,10 +25,13 @@ pub(super) struct ServerSettings {
     save: Option<String>,
     /// Whether a client has subscribed to a notification channel by its name.
     has_notification_subscriber: bool,
+    /// Whether this check needed a password, as the applications then do.
+    has_password: bool,
 }
 
 impl ServerSettings {
     pub(super) fn read(redis: &mut RedisConnection) -> Self {
+        let has_password = redis.has_password;
         let mut last_item = |command: [&str; 3]| match redis.call(&command) {
             Ok(Resp::Array(ref items)) if let Some(Resp::Bulk(text)) = items.last() => {
                 Some(single_line(&String::from_utf8_lossy(text)))
@@ -37,6 +43,7 @@ impl ServerSettings {
             save: last_item(["CONFIG", "GET", "save"]),
             has_notification_subscriber: last_item(["PUBSUB", "CHANNELS", "__key*@*__:*"])
                 .is_some(),
+            has_password,
         }
     }
 }
@@ -56,6 +63,9 @@ pub(super) fn findings(info: &ServerInfo, settings: &ServerSettings) -> Vec<(Sev
         Severity::Breaks,
         &text,
     );
+    let text = "password: your applications log in, and a node without a password refuses that; \
+        set `redis.password` to the same password on all nodes";
+    add(settings.has_password, Severity::NeedsSetting, text);
     let last = info.databases().last().map_or(0, |(number, _)| *number);
     let text = format!("database {last} has keys; nodes have the databases 0 to {}", DATABASES - 1);
     add(last >= DATABASES.into(), Severity::Breaks, &text);

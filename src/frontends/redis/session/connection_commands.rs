@@ -56,10 +56,13 @@ pub(crate) fn hello(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, 
 
 pub(crate) fn auth(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
     match args {
-        [_, _] if !session.entry.needs_password() => Err(Resp::static_error(
-            "ERR AUTH <password> called without any password configured for the default user. \
-             Are you sure your configuration is correct?",
-        )),
+        [_, _] if !session.entry.needs_password() => {
+            record_needless_password(session);
+            Err(Resp::static_error(
+                "ERR AUTH <password> called without any password configured for the default user. \
+                 Are you sure your configuration is correct?",
+            ))
+        }
         [_, password] => authenticate(session, b"default", password),
         [_, user, password] => authenticate(session, user, password),
         _ => Err(SYNTAX),
@@ -70,7 +73,11 @@ pub(crate) fn auth(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
 fn authenticate(session: &mut RedisSession, user: &[u8], password: &[u8]) -> Result<Resp, Resp> {
     let rights = match session.entry.needs_password() {
         true => session.entry.authenticate(password),
-        false => (user == b"default").then_some(PortRights::ALL),
+        false if user == b"default" => Some(PortRights::ALL),
+        false => {
+            record_needless_password(session);
+            None
+        }
     };
     if rights.is_none() {
         session.throttle.record(session.service.started_at);
@@ -80,6 +87,12 @@ fn authenticate(session: &mut RedisSession, user: &[u8], password: &[u8]) -> Res
     }
     session.rights = rights;
     Ok(Resp::OK)
+}
+
+/// Client libraries fail every request after such a login, so the operator must learn why.
+fn record_needless_password(session: &RedisSession) {
+    let detail = "the client sends a password, but the port has none: set `redis.password` to it";
+    session.entry.record_refusal("wrong_password", detail);
 }
 
 pub(crate) fn select(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
