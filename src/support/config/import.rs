@@ -26,7 +26,7 @@ pub struct Imported {
     pub config: Option<Config>,
 }
 
-/// Imports the configuration file of Centrifugo or of a Pusher app, together with the variables in `environment` that
+/// Imports the configuration file of another server, together with the variables in `environment` that
 /// the old server would read. `secret` becomes the cluster secret if the old setup had several nodes.
 pub fn import(
     path: &Path,

@@ -36,7 +36,7 @@ use crate::source_file::SourceFile;
 use crate::tree::Tree;
 use crate::values::{EnvVars, is_disabled};
 
-const UNKNOWN_VARIABLE: &str = "Centrifugo doesn't read this variable either";
+const UNKNOWN_VARIABLE: &str = "left out, because the import doesn't know this variable: if your release of Centrifugo reads it, check whether you need its feature";
 const DUPLICATE_NAMESPACE: &str = "several namespaces have this name, and their options were merged: Centrifugo doesn't start with such a file";
 const INBOX_ALREADY_SUBSCRIBED: &str = "the server subscribes every user to the channel `#USER`, so an application that subscribes to it gets error 105: receive these publications through the client's own `publication` event instead, and set the options of these channels in `[inbox]`";
 const INBOX_HAS_NO_NAMESPACE: &str =
@@ -176,7 +176,7 @@ fn import_personal_channels(source: &OldConfig, draft: &mut Draft) {
     }
     channel_options::import("inbox", &key_prefix, options, draft);
     if let Some(setting) = part("single_connection") {
-        let reason = "an older connection isn't closed when its user connects again; `per_user.connections_max = 1` refuses the newer one";
+        let reason = "an older connection isn't closed when its user connects again; no setting replaces this for a whole cluster, because `per_user.connections_max = 1` refuses the newer one, and only on the same node: let your backend call `disconnect` for the user's other clients";
         draft.note_breaking(&setting.name, reason);
     }
 }

@@ -149,8 +149,18 @@ impl Draft {
 
     /// Prepares a cluster, because the old setting `name` connected several servers.
     pub(super) fn replace_broker(&mut self, name: &str) {
+        self.prepare_cluster(name, NO_BROKER_NEEDED);
+    }
+
+    /// Gives the new file a cluster secret, and adds a note on the old setting that calls for it.
+    pub(super) fn prepare_cluster(&mut self, name: &str, reason: &str) {
         self.set("secret", self.cluster_secret.clone().into(), "new, and the same on every node");
-        self.note(name, NO_BROKER_NEEDED, false);
+        self.note(name, reason, false);
+    }
+
+    /// Whether the settings so far show that there were several servers.
+    pub(super) fn is_cluster(&self) -> bool {
+        self.assignments.contains_key("secret")
     }
 
     /// Converts a value for `key`. Adds a note and returns `None` if that fails.
@@ -239,10 +249,12 @@ impl Draft {
         }
     }
 
-    /// Notes a key that the old server doesn't have.
+    /// Notes a key that no importer knows. The old server may have it, if it is newer than the import.
     pub(super) fn note_unknown(&mut self, name: &str, value: &Value) {
-        let reason =
-            format!("left out, because {} has no such key: is it misspelled?", self.server);
+        let reason = format!(
+            "left out, because the import doesn't know this key: if your release of {} has it, check whether you need its feature; otherwise it had no effect",
+            self.server
+        );
         self.note(name, &reason, !is_disabled(value));
     }
 

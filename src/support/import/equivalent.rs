@@ -36,7 +36,7 @@ use Equivalent::{
     Unsupported,
 };
 
-/// The equivalent of a setting; `None` if the old server has no setting of this name.
+/// The equivalent of a setting; `None` if the importer doesn't know it.
 pub(crate) fn find(equivalents: Equivalents, key: &str) -> Option<Equivalent> {
     let is_match = |known: &str| key == known || (known.ends_with('.') && key.starts_with(known));
     let matching = equivalents.iter().filter(|(known, _)| is_match(known));

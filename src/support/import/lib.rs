@@ -1,11 +1,11 @@
-//! `config import`: converts the configuration of Centrifugo, Reverb, soketi or webman's push plugin into Orbweb
-//! settings. Each key that it reads is translated or named. The caller provides the settings ([`Schema`]) and writes the
-//! new file.
+//! `config import`: converts the configuration of Centrifugo, GatewayWorker, Reverb, Sockudo, soketi or webman's push
+//! plugin into Orbweb settings. Each key that it reads is translated or named. The caller provides the settings
+//! ([`Schema`]) and writes the new file.
 //!
 //! The steps, in order:
 //! 1. `source_file` reads the file, and `server` detects whose it is.
 //! 2. `formats` parse it, and `deployment` finds the configuration inside a deployment file.
-//! 3. `centrifugo` or `pusher` translates the `keys`. Most of them have an `equivalent` in a table.
+//! 3. `centrifugo`, `gatewayworker` or `pusher` translates the `keys`. Most of them have an `equivalent` in a table.
 //! 4. `draft` collects the result. It takes no `placeholder` for a value.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -23,6 +23,7 @@ mod deployment;
 mod draft;
 mod equivalent;
 mod formats;
+mod gatewayworker;
 mod keys;
 mod listen;
 mod placeholder;
@@ -60,6 +61,8 @@ pub fn import(
     let imported = SourceFile::read(path).and_then(|file| {
         let import = match Server::detect(&file, environment, &mut draft)? {
             Server::Centrifugo => centrifugo::import,
+            Server::GatewayWorker => gatewayworker::import,
+            Server::Sockudo => pusher::sockudo::import,
             Server::Reverb => pusher::reverb::import,
             Server::Soketi => pusher::soketi::import,
             Server::Pusher => pusher::hosted::import,

@@ -4,22 +4,25 @@ use crate::deployment::starts;
 use crate::draft::Draft;
 use crate::formats::dotenv::{Dialect, EnvFile};
 use crate::formats::php;
-use crate::pusher::soketi;
+use crate::gatewayworker;
+use crate::pusher::{sockudo, soketi};
 use crate::source_file::SourceFile;
 use crate::values::EnvVars;
 
-const OTHER_PHP: &str = "it is neither Reverb's config/reverb.php nor webman's config/plugin/webman/push/app.php: import one of them, or the application's .env";
+const OTHER_PHP: &str = "it is neither Reverb's config/reverb.php, nor webman's config/plugin/webman/push/app.php, nor a start script or process.php with a Gateway of GatewayWorker: import one of them, or the application's .env";
 
 /// A server whose configuration can be imported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Server {
     Centrifugo,
+    GatewayWorker,
     Reverb,
+    Sockudo,
     Soketi,
     Pusher,
     Webman,
 }
-use Server::{Centrifugo, Pusher, Reverb, Soketi, Webman};
+use Server::{Centrifugo, GatewayWorker, Pusher, Reverb, Sockudo, Soketi, Webman};
 
 impl Server {
     /// Detects the server, and adds a note on the settings of other servers in the file.
@@ -38,8 +41,18 @@ impl Server {
     }
 
     fn of_php(file: &SourceFile) -> Result<Self, String> {
+        if file.text.trim().is_empty() {
+            return Err("it is empty".to_owned());
+        }
+        if gatewayworker::is_start_script(&file.text)? {
+            return Ok(GatewayWorker);
+        }
+        if !php::has_return(&file.text)? {
+            return Err(OTHER_PHP.to_owned());
+        }
         let keys = php::parse(&file.text, &|_| None)?;
         match () {
+            () if gatewayworker::has_gateway_process(&keys) => Ok(GatewayWorker),
             () if keys.has("app_key") => Ok(Webman),
             () if keys.iter().any(|setting| setting.key.starts_with("apps.")) => Ok(Reverb),
             () => Err(OTHER_PHP.to_owned()),
@@ -56,20 +69,22 @@ impl Server {
             Pusher => names.contains(&"PUSHER_APP_KEY"),
             _ => names.iter().any(|name| name.starts_with(server.prefix())),
         };
-        let all = [Centrifugo, Reverb, Soketi, Pusher];
+        let all = [Centrifugo, Reverb, Sockudo, Soketi, Pusher];
         let driver = ["BROADCAST_CONNECTION", "BROADCAST_DRIVER"].map(|it| file.variables.get(it));
         let driver = driver.into_iter().flatten().next().map(|it| it.to_ascii_lowercase());
         let of_driver: &[Self] = match driver.as_deref().unwrap_or_default() {
             "reverb" => &[Reverb],
-            "pusher" | "soketi" => &[Soketi, Pusher, Reverb],
+            "soketi" => &[Soketi, Pusher, Reverb],
+            "pusher" | "sockudo" => &[Sockudo, Soketi, Pusher, Reverb],
             other if other.starts_with("centrifug") => &[Centrifugo],
             _ => &[],
         };
         let chosen = of_driver.iter().copied().find(is_configured);
         let server = chosen.or_else(|| all.into_iter().find(is_configured)).unwrap_or(Centrifugo);
-        // soketi's applications use the variables of Pusher.
-        for other in all.into_iter().filter(|it| *it != server && (server, *it) != (Soketi, Pusher))
-        {
+        // The applications of soketi and Sockudo use the variables of Pusher.
+        let is_own =
+            |it: &Self| *it == server || matches!((server, it), (Soketi | Sockudo, Pusher));
+        for other in all.into_iter().filter(|it| !is_own(it)) {
             let is_ambiguous = chosen.is_none() && is_configured(&other);
             for name in names.iter().filter(|name| name.starts_with(other.prefix())) {
                 draft.note(name, &server.left_out(), is_ambiguous);
@@ -81,13 +96,18 @@ impl Server {
     /// A file that can't be parsed is left to Centrifugo's importer, which reports why.
     fn of_tree(file: &SourceFile, draft: &mut Draft) -> Self {
         let Ok(tree) = file.tree(false, |_| false) else { return Centrifugo };
+        if sockudo::is_config(&tree, &file.name) {
+            return Sockudo;
+        }
         if soketi::is_config(&tree, &file.name) {
             return Soketi;
         }
-        let all = [Centrifugo, Soketi, Reverb];
+        let all = [Centrifugo, Soketi, Sockudo, Reverb];
         let mut started = all.into_iter().filter(|server| starts(&tree, server.name()));
         let mentioned = || all.into_iter().find(|server| file.text.contains(server.prefix()));
-        let server = started.next().or_else(mentioned).unwrap_or(Centrifugo);
+        // Sockudo's Helm chart has other keys than its server, and is recognized by its image.
+        let by_image = || file.text.contains("sockudo/sockudo").then_some(Sockudo);
+        let server = started.next().or_else(mentioned).or_else(by_image).unwrap_or(Centrifugo);
         for other in started {
             draft.note_breaking(&format!("the container of {}", other.name()), &server.left_out());
         }
@@ -101,7 +121,9 @@ impl Server {
     fn name(self) -> &'static str {
         match self {
             Centrifugo => "Centrifugo",
+            GatewayWorker => "GatewayWorker",
             Reverb => "Reverb",
+            Sockudo => "Sockudo",
             Soketi => "soketi",
             Pusher => "Pusher",
             Webman => "webman/push",
@@ -112,7 +134,9 @@ impl Server {
     pub(crate) fn prefix(self) -> &'static str {
         match self {
             Centrifugo => "CENTRIFUGO_",
+            GatewayWorker => "GATEWAY_",
             Reverb => "REVERB_",
+            Sockudo => "SOCKUDO_",
             Soketi => "SOKETI_",
             Pusher => "PUSHER_",
             Webman => "WEBMAN_",

@@ -3,10 +3,12 @@
 mod addresses;
 mod clients;
 mod embedded;
+mod gatewayworker;
 mod hooks;
 mod keys;
 mod notes;
 mod pusher;
+mod sockudo;
 mod versions;
 
 use std::fs;

@@ -7,7 +7,11 @@ use crate::settings::{CHANNEL_SETTINGS, settings};
 use crate::show::TomlWriter;
 
 /// The arrays of tables, each with the fields to write first. They go at the end of the file.
-const LISTS: [(&str, [&str; 2]); 2] = [("pusher.apps", ["id", "key"]), ("hooks", ["name", "url"])];
+const LISTS: [(&str, [&str; 2]); 3] = [
+    ("gatewayworker.listeners", ["listen", "protocol"]),
+    ("pusher.apps", ["id", "key"]),
+    ("hooks", ["name", "url"]),
+];
 
 /// The contents of the new file. `from` is the name of the old file.
 pub(super) fn write(draft: &Draft, from: &str) -> String {

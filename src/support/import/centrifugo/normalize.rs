@@ -30,7 +30,7 @@ impl OldConfig {
         let source = if v6.score() > v5.score() { v6 } else { v5 };
         if source.is_empty() {
             return Err(
-                "it has none of the keys of Centrifugo, Reverb, soketi or webman's push plugin"
+                "it has none of the keys of Centrifugo, Reverb, Sockudo, soketi or webman's push plugin"
                     .to_owned(),
             );
         }

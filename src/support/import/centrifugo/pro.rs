@@ -8,12 +8,13 @@ use crate::values::is_disabled;
 const FEATURE: &str = "a Centrifugo PRO feature that Orbweb doesn't have";
 /// The note for a setting that can be dropped without a replacement.
 const TUNING: &str = "only relevant to Centrifugo PRO, so no replacement is needed";
-const RATE_LIMITS: &str = "Centrifugo PRO limits each kind of command: in Orbweb, `client.commands_per_second` and `per_user.commands_per_second` limit all commands together";
+const RATE_LIMITS: &str = "Centrifugo PRO limits each kind of command: in Orbweb, `client.commands_per_second` limits all commands of a connection together, and `per_user.commands_per_second` those of a user on one node";
+const SHARED_RATE_LIMITS: &str = "Centrifugo PRO counts these commands in Redis, for the whole cluster, and Orbweb has no such limit: with `per_user.commands_per_second`, a user gets the rate once on each node";
 const TOKEN_REVOCATION: &str = "a Centrifugo PRO feature: in Orbweb, the methods `revoke_token` and `invalidate_user_tokens` of the server API need no setting";
 const USER_STATUS: &str = "a Centrifugo PRO feature: in Orbweb, `client.allow_status` lets clients subscribe to `@USER`, which reports whether that user is connected";
 
 /// Settings and sections: the key, whether dropping it is breaking, and the note.
-const SETTINGS: [(&str, bool, &str); 52] = [
+const SETTINGS: [(&str, bool, &str); 53] = [
     ("admin.api_key", true, FEATURE),
     ("admin.oidc", true, FEATURE),
     ("brokers", false, TUNING),
@@ -31,6 +32,8 @@ const SETTINGS: [(&str, bool, &str); 52] = [
     ("client.error_limits", true, RATE_LIMITS),
     ("client.max_messages_in_frame", false, TUNING),
     ("client.queue_shrink_delay", false, TUNING),
+    // The first match wins.
+    ("client.rate_limit.redis_user_command", true, SHARED_RATE_LIMITS),
     ("client.rate_limit", true, RATE_LIMITS),
     ("client.reply_without_queue", false, TUNING),
     ("client.token.jwks", true, FEATURE),
@@ -41,7 +44,7 @@ const SETTINGS: [(&str, bool, &str); 52] = [
     ("database", false, TUNING),
     ("distributed_rate_limit", true, FEATURE),
     ("engine.redis.channel_state", true, FEATURE),
-    ("engine.redis.user_command_rate_limit", true, RATE_LIMITS),
+    ("engine.redis.user_command_rate_limit", true, SHARED_RATE_LIMITS),
     ("grpc_api.jwks", true, FEATURE),
     ("http_api.jwks", true, FEATURE),
     ("license", false, TUNING),

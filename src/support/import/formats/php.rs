@@ -1,6 +1,11 @@
 //! Reads the array that a PHP configuration file returns, without running PHP. It evaluates literals, and the functions
 //! that such files usually call. Any other expression becomes a placeholder, which is reported if its key matters.
+//!
+//! `script` reads the objects that a script creates, with the same expressions.
+pub(crate) mod script;
 mod tokens;
+
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -11,7 +16,8 @@ use crate::values::{is_disabled, parse_string};
 
 /// Maximum nesting depth. Real files have fewer than ten levels.
 const DEPTH_MAX: usize = 32;
-/// Maximum number of bytes that function calls add to a file. Otherwise many calls could repeat a long variable.
+/// Maximum number of bytes that function calls and variables add to a file. Otherwise many of them could repeat a long
+/// value.
 const LOOKED_UP_BYTES_MAX: usize = 1 << 20;
 /// The tokens that end an expression.
 const DELIMITERS: [&str; 5] = [",", "]", ")", "=>", ";"];
@@ -19,12 +25,17 @@ const DELIMITERS: [&str; 5] = [",", "]", ")", "=>", ";"];
 /// Looks up the first argument of a call of `env`, `getenv` or `config`; `None` if it isn't set.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<OldSetting>;
 
+/// Whether a file may return settings. The error says what is wrong and where.
+pub(crate) fn has_return(text: &str) -> Result<bool, String> {
+    Ok(tokenize(text)?.iter().any(|(token, _)| token.is("return")))
+}
+
 /// Parses a file into its keys. A value from `lookup` keeps its name. The error says what is wrong and where.
 pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<OldKeys, String> {
     let tokens = tokenize(text)?;
     let start = tokens.iter().position(|(token, _)| token.is("return"));
     let start = start.ok_or("it is PHP, but returns no array of settings")?;
-    let mut parser = Parser { tokens: &tokens[start + 1..], lookup, budget: LOOKED_UP_BYTES_MAX };
+    let mut parser = Parser::new(&tokens[start + 1..], lookup);
     let Expression::Array(entries) = parser.expression(0)? else {
         return Err("it is PHP, but returns no literal array of settings".to_owned());
     };
@@ -35,6 +46,7 @@ pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<OldKeys, String> {
     Ok(keys)
 }
 
+#[derive(Clone)]
 enum Expression {
     /// A value, and its name if it was looked up.
     Known(Value, Option<String>),
@@ -71,6 +83,42 @@ impl Expression {
         }
     }
 
+    /// About the bytes that a copy needs.
+    fn size(&self) -> usize {
+        match self {
+            Self::Known(value, _) => value.to_string().len(),
+            Self::Array(entries) => {
+                entries.iter().map(|(key, it)| key.len() + it.size()).sum::<usize>() + 2
+            }
+            Self::Unknown(_) => 1,
+        }
+    }
+
+    fn depth(&self) -> usize {
+        match self {
+            Self::Array(entries) => 1 + entries.iter().map(|(_, it)| it.depth()).max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+
+    /// The result of PHP's `json_encode`, unless that would escape characters outside ASCII.
+    fn json(&self) -> Option<String> {
+        let encode =
+            |value: &Value| Some(value.to_string().replace('/', "\\/")).filter(|it| it.is_ascii());
+        let entries = match self {
+            Self::Known(value, _) => return encode(value),
+            Self::Array(entries) => entries,
+            Self::Unknown(_) => return None,
+        };
+        let is_list = entries.iter().enumerate().all(|(index, (key, _))| *key == index.to_string());
+        let items = entries.iter().map(|(key, it)| match is_list {
+            true => it.json(),
+            false => Some(format!("{}:{}", encode(&key.as_str().into())?, it.json()?)),
+        });
+        let items = items.collect::<Option<Vec<_>>>()?.join(",");
+        Some(if is_list { format!("[{items}]") } else { format!("{{{items}}}") })
+    }
+
     fn text(&self) -> Option<String> {
         match self {
             Self::Known(value, _) => parse_string(value),
@@ -91,16 +139,26 @@ struct Parser<'a> {
     lookup: Lookup<'a>,
     /// How many more bytes lookups may add.
     budget: usize,
+    /// The variables and constants of a script.
+    names: BTreeMap<String, Expression>,
 }
 
 impl<'a> Parser<'a> {
+    fn new(tokens: &'a [(Token, usize)], lookup: Lookup<'a>) -> Self {
+        Self { tokens, lookup, budget: LOOKED_UP_BYTES_MAX, names: BTreeMap::new() }
+    }
+
     /// Parses up to the next delimiter.
     fn expression(&mut self, depth: usize) -> Result<Expression, String> {
         let line = self.line();
         if depth > DEPTH_MAX {
             return Err(format!("line {line}: it has more than {DEPTH_MAX} levels"));
         }
-        let first = self.operand(depth)?;
+        let mut parts = vec![self.operand(depth)?];
+        while self.accept(".") {
+            parts.push(self.operand(depth)?);
+        }
+        let first = if parts.len() == 1 { parts.remove(0) } else { concatenate(&parts, line) };
         let is_fallback_needed: fn(&Value) -> bool = match () {
             () if self.is_at_delimiter() => return Ok(first),
             () if self.accept("??") => Value::is_null,
@@ -131,9 +189,66 @@ impl<'a> Parser<'a> {
             Token::Literal(value) => Expression::Known(value.clone(), None),
             token if token.is("[") => Expression::Array(self.entries("]", depth)?),
             token if token.is("(") => self.call("", line, depth)?,
+            token if ["function", "fn", "static"].iter().any(|it| token.is(it)) => {
+                self.closure(line)?
+            }
             Token::Word(function) if self.accept("(") => self.call(function, line, depth)?,
+            Token::Word(class) if self.accept("::") => match self.accept("class") {
+                true => Expression::Known(class.as_str().into(), None),
+                false => Expression::Unknown(line),
+            },
+            Token::Word(name) => self.indexed(name, line, depth)?,
+            Token::Template(parts) => {
+                let parts = parts.iter().map(|part| match part {
+                    Token::Literal(text) => Expression::Known(text.clone(), None),
+                    Token::Word(name) => self.value_of(name, line, depth),
+                    _ => Expression::Unknown(line),
+                });
+                concatenate(&parts.collect::<Vec<_>>(), line)
+            }
             _ => Expression::Unknown(line),
         })
+    }
+
+    /// Skips a closure. One with an empty body does nothing, and counts as null.
+    fn closure(&mut self, line: usize) -> Result<Expression, String> {
+        let before = self.tokens;
+        self.skip_expression()?;
+        while self.accept("=>") {
+            self.skip_expression()?;
+        }
+        let tokens = &before[..before.len() - self.tokens.len()];
+        Ok(match tokens.iter().position(|(token, _)| token.is("{")) {
+            Some(open) if open + 2 == tokens.len() => Expression::Known(Value::Null, None),
+            _ => Expression::Unknown(line),
+        })
+    }
+
+    /// Evaluates a variable or a constant, with the indexes that follow it.
+    fn indexed(&mut self, name: &str, line: usize, depth: usize) -> Result<Expression, String> {
+        let mut value = self.value_of(name, line, depth);
+        while self.accept("[") {
+            let index = self.entries("]", depth)?.pop().and_then(|(_, index)| index.text());
+            let entry = match value {
+                Expression::Array(entries) => {
+                    entries.into_iter().rfind(|(key, _)| Some(key) == index.as_ref())
+                }
+                _ => None,
+            };
+            value = entry.map_or(Expression::Unknown(line), |(_, entry)| entry);
+        }
+        Ok(value)
+    }
+
+    fn value_of(&mut self, name: &str, line: usize, depth: usize) -> Expression {
+        let Some(value) = self.names.get(name).filter(|_| self.budget > 0) else {
+            return Expression::Unknown(line);
+        };
+        self.budget = self.budget.saturating_sub(value.size());
+        match self.budget > 0 && depth + value.depth() <= DEPTH_MAX {
+            true => value.clone(),
+            false => Expression::Unknown(line),
+        }
     }
 
     /// Parses the arguments of a call, and evaluates it.
@@ -151,6 +266,11 @@ impl<'a> Parser<'a> {
                 first.and_then(|name| self.look_up(&name.text()?, second))
             }
             "explode" => first.zip(second).and_then(|(separator, text)| explode(&separator, &text)),
+            "json_encode" if second.is_none() => {
+                let json =
+                    first.and_then(|value| value.json()).filter(|it| it.len() <= self.budget);
+                json.map(|json| Expression::Known(json.into(), None))
+            }
             _ => None,
         };
         Ok(evaluated.unwrap_or(Expression::Unknown(line)))
@@ -199,7 +319,7 @@ impl<'a> Parser<'a> {
     }
 
     fn next(&mut self) -> Result<&'a Token, String> {
-        let ((token, _), rest) = self.tokens.split_first().ok_or("it ends within its array")?;
+        let ((token, _), rest) = self.tokens.split_first().ok_or("it ends within an expression")?;
         self.tokens = rest;
         Ok(token)
     }
@@ -219,6 +339,11 @@ impl<'a> Parser<'a> {
     fn line(&self) -> usize {
         self.tokens.first().map_or(0, |(_, line)| *line)
     }
+}
+
+fn concatenate(parts: &[Expression], line: usize) -> Expression {
+    let text: Option<String> = parts.iter().map(Expression::text).collect();
+    text.map_or(Expression::Unknown(line), |text| Expression::Known(text.into(), None))
 }
 
 fn explode(separator: &Expression, text: &Expression) -> Option<Expression> {
@@ -249,6 +374,11 @@ mod tests {
             (r#""a\"\$b" # ,"#, "k", json!("a\"$b")),
             ("10_000", "k", json!(10_000)),
             ("-1", "k", json!(-1)),
+            ("0.5", "k", json!(0.5)),
+            (r#"'a:' . 80 . "\r\n""#, "k", json!("a:80\r\n")),
+            ("A\\B::class", "k", json!("A\\B")),
+            ("function ($a) {}", "k", json!(null)),
+            ("json_encode(['b' => '/', 'a' => [1]])", "k", json!(r#"{"b":"\/","a":[1]}"#)),
             ("TRUE", "k", json!(true)),
             ("['a', 'b',]", "k", json!(["a", "b"])),
             ("array('x' => [['y' => 1]])", "k.x.0.y", json!(1)),
@@ -266,12 +396,16 @@ mod tests {
     #[test]
     fn other_expressions_become_placeholders() {
         for expression in [
-            "'a' . 'b'",
+            "'a' . env('UNSET')",
+            "json_encode(['é'])",
+            "<<<END\nit's\n  END",
+            "fn ($a) => [$a => 1]",
+            "static function () use ($a) { f(); }",
             "\"a$b\"",
             "\"\\x41\"",
             "010",
             "$secret",
-            "A::class",
+            "A::B",
             "trim(file_get_contents('/a'))",
             "env('SET') === 'a' ? [1, 2] : f(3, 4)",
         ] {

@@ -61,6 +61,21 @@ impl App {
         self.import("connections_max", max, ValueKind::Integer, draft);
     }
 
+    /// The same for a limit that all old servers shared. Each node enforces it separately.
+    pub(super) fn import_shared_connections_max(
+        &mut self,
+        max: Option<&OldSetting>,
+        draft: &mut Draft,
+    ) {
+        self.import_connections_max(max, draft);
+        if let Some(max) =
+            max.filter(|_| self.0.contains_key("connections_max") && draft.is_cluster())
+        {
+            let reason = "it held for all servers together, and the app's `connections_max` holds for each node: divide it by the number of nodes";
+            draft.note_breaking(&max.name, reason);
+        }
+    }
+
     /// Allows client events in all kinds of channels, as Reverb and soketi do.
     pub(super) fn allow_client_events(&mut self, is_allowed: bool, name: &str, draft: &mut Draft) {
         self.set("client_events", is_allowed, name, draft);
@@ -87,6 +102,35 @@ impl App {
             Some(rule) => draft.note_breaking(name, &format!("left out of the app: {rule}")),
         }
     }
+}
+
+/// Imports a webhook of soketi or Sockudo, and adds its fields to `webhook`. `filter_keys` are the old keys for the prefix
+/// and the suffix of its channels.
+pub(super) fn import_webhook(
+    keys: &OldKeys,
+    mut webhook: Table,
+    filter_keys: [&str; 2],
+    draft: &mut Draft,
+) -> Option<Value> {
+    let url = keys.given("url")?;
+    if keys.get("event_types").is_some_and(|it| it.value.as_array().is_some_and(Vec::is_empty)) {
+        draft.note(&url.name, "left out, because its `event_types` are empty", false);
+        return None;
+    }
+    for (field, key, kind) in [
+        ("events", "event_types", ValueKind::StringList),
+        ("channel_prefix", filter_keys[0], ValueKind::String),
+        ("channel_suffix", filter_keys[1], ValueKind::String),
+    ] {
+        let value = keys.given(key).and_then(|setting| draft.read(field, setting, kind));
+        webhook.extend(value.map(|value| (field.to_owned(), value)));
+    }
+    let headers = keys.section("headers").into_iter().filter_map(|(name, setting)| {
+        Some((name.to_owned(), draft.read_secret("hooks.static_headers", setting)?.into()))
+    });
+    let headers = headers.collect();
+    webhook.insert("hook".to_owned(), add_hook(url, headers, draft)?.into());
+    Some(webhook.into())
 }
 
 /// Adds a hook for webhooks, and returns its name.

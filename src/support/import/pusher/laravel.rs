@@ -6,7 +6,7 @@ use crate::keys::{OldKeys, OldSetting};
 use crate::values::EnvVars;
 
 /// Parses a `.env` file, whose variables the environment overrides. Only those with this prefix must be well-formed.
-pub(super) fn read(text: &str, prefix: &str, environment: &EnvVars) -> Result<EnvVars, String> {
+pub(crate) fn read(text: &str, prefix: &str, environment: &EnvVars) -> Result<EnvVars, String> {
     let file = EnvFile::parse(text, Dialect::Laravel, environment);
     let mut variables = file.checked(|name| name.starts_with(prefix))?;
     variables.extend(environment.clone());
@@ -24,7 +24,7 @@ pub(super) fn keys(variables: &EnvVars, prefix: &str) -> OldKeys {
 }
 
 /// A variable as a setting. Laravel converts a few words.
-pub(super) fn setting(name: &str, text: &str) -> OldSetting {
+pub(crate) fn setting(name: &str, text: &str) -> OldSetting {
     let value = match &*text.to_ascii_lowercase() {
         "true" | "(true)" => true.into(),
         "false" | "(false)" => false.into(),

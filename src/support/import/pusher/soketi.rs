@@ -5,7 +5,7 @@ mod source;
 use serde_json::Value;
 
 use super::app::add_apps;
-use super::{ENCRYPTED_KEY, NO_CLIENT_CA, import_path_prefix};
+use super::{ENCRYPTED_KEY, NAME_LENGTH, NO_CLIENT_CA, NO_MEMBER_LIMIT, import_path_prefix};
 use crate::draft::Draft;
 use crate::equivalent::Equivalent::{
     Custom, Differs, KnownKeys, NotNeeded, OnlyUpTo, Same, Unsupported,
@@ -24,8 +24,6 @@ const CACHE_TTL_DEFAULT: &str = "1h";
 const APPS_IN_DATABASE: &str = "soketi reads the apps from a database: add a `[[pusher.apps]]` table and a namespace for each of them";
 const OTHER_METRICS: &str =
     "metrics have other names, and /usage isn't served: update your dashboards";
-const NAME_LENGTH: &str = "a channel name has at most 254 bytes, including the app's namespace";
-const NO_MEMBER_LIMIT: &str = "the number of members of a presence channel isn't limited";
 
 /// The keys that `apps` doesn't read.
 const EQUIVALENTS: Equivalents = &[

@@ -70,16 +70,16 @@ fn unsupported_settings_get_a_note_with_a_remedy() {
             "`client.channels_max`, which must be a whole number from 2 to 1000",
         ),
         (json!({"address": "chat.example.org"}), true, "address", "an IP address"),
-        (json!({"port": 1, "rate_limits": {"a": 1}}), true, "rate_limits", "no such key"),
-        (json!({"port": 1, "rate_limits": false}), false, "rate_limits", "no such key"),
-        (json!({"token_hmac_secret": KEY}), true, "token_hmac_secret", "no such key"),
+        (json!({"port": 1, "rate_limits": {"a": 1}}), true, "rate_limits", "doesn't know this key"),
+        (json!({"port": 1, "rate_limits": false}), false, "rate_limits", "doesn't know this key"),
+        (json!({"token_hmac_secret": KEY}), true, "token_hmac_secret", "doesn't know this key"),
         (
             json!({"websocket": {"tls": {"compression": true}}}),
             true,
             "websocket.tls.compression",
-            "no such key",
+            "doesn't know this key",
         ),
-        (json!({"client": {"zebra": 1}}), true, "client.zebra", "no such key"),
+        (json!({"client": {"zebra": 1}}), true, "client.zebra", "doesn't know this key"),
         (
             json!({"client": {"ping_interval": "25s"}, "admin_password": "x"}),
             false,
@@ -216,4 +216,45 @@ fn settings_without_effect_get_no_note() {
         "consumers": null,
     }));
     assert_eq!(notes, []);
+}
+
+#[test]
+fn a_limit_of_the_whole_cluster_is_not_taken_for_one_of_each_node() {
+    let limit = json!({"enabled": true, "default": {"buckets": [{"interval": "1s", "rate": 6}]}});
+    let (_, notes) = import_json(&json!({"client": {
+        "rate_limit": {"redis_user_command": limit, "user_command": limit},
+        "subscribe_to_user_personal_channel": {"enabled": true, "single_connection": true},
+    }}));
+    for (name, expected) in [
+        ("client.rate_limit.redis_user_command", "once on each node"),
+        ("client.rate_limit", "on one node"),
+        ("client.subscribe_to_user_personal_channel.single_connection", "only on the same node"),
+    ] {
+        assert_eq!(find_note(&notes, name, expected), Some(true), "{name}: {notes:?}");
+    }
+    let (_, notes) = import_json(&json!({"redis_user_command_rate_limit": limit}));
+    assert_eq!(
+        find_note(&notes, "redis_user_command_rate_limit", "whole cluster"),
+        Some(true),
+        "{notes:?}"
+    );
+    for (adapter, expected) in [("local", None), ("redis", Some(true))] {
+        let apps = json!([{"id": "a", "key": "k", "secret": "s", "maxConnections": 900}]);
+        let (_, notes) = import_json(
+            &json!({"adapter": {"driver": adapter}, "appManager": {"array": {"apps": apps}}}),
+        );
+        assert_eq!(
+            find_note(&notes, "appManager.array.apps.0.maxConnections", "divide it"),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_key_of_a_newer_release_is_not_called_misspelled() {
+    let (_, notes) = import_json(&json!({"client": {"channel_limit": 9, "new_feature": true}}));
+    assert_eq!(
+        find_note(&notes, "client.new_feature", "if your release of Centrifugo 6 has it"),
+        Some(true)
+    );
 }

@@ -6,7 +6,7 @@ const REVERB: &str =
 
 /// The new file as JSON. It must be valid, and exactly these keys must be reported as missing.
 #[track_caller]
-fn settings(imported: &Imported, missing: &[&str]) -> Value {
+pub(super) fn settings(imported: &Imported, missing: &[&str]) -> Value {
     let notes = imported.notes.iter().filter(|note| note.breaking);
     assert_eq!(notes.flat_map(|note| &note.names).collect::<Vec<_>>(), missing, "{imported:#?}");
     toml::from_str(&imported.text).expect("TOML")

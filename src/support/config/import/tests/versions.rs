@@ -83,7 +83,7 @@ fn legacy_names_are_reported_with_their_current_names() {
     ] {
         assert_eq!(find_note(&notes, name, current_name), Some(breaking), "{name}: {notes:?}");
     }
-    assert!(notes.iter().all(|note| !note.reason.contains("misspelled")), "{notes:?}");
+    assert!(notes.iter().all(|note| !note.reason.contains("doesn't know")), "{notes:?}");
 }
 
 #[test]

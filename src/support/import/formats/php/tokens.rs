@@ -4,18 +4,20 @@ use serde_json::Value;
 use orbweb_runtime::files::text::CURLY_QUOTES;
 
 /// The operators of two characters that the parser knows.
-const OPERATORS: [&str; 3] = ["=>", "??", "?:"];
+const OPERATORS: [&str; 6] = ["=>", "??", "?:", "->", "::", "=="];
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Token {
-    /// A string, a decimal integer, a boolean or null.
+    /// A string, a decimal number, a boolean or null.
     Literal(Value),
     /// A name or a keyword.
     Word(String),
     /// A bracket or an operator.
     Symbol(String),
-    /// A string that only PHP can evaluate, such as one with a variable.
-    Template,
+    /// A string with variables, as literals and words.
+    Template(Vec<Token>),
+    /// A string that only PHP can evaluate.
+    Opaque,
 }
 
 impl Token {
@@ -57,8 +59,12 @@ fn next_token(first: char, text: &str) -> Result<(Option<Token>, usize), &'stati
             let (token, length) = string(first, text).ok_or("the closing quote is missing")?;
             (Some(token), length)
         }
-        _ if is_word_char(first) || first == '-' => {
-            let end = text[length..].find(|c| !is_word_char(c));
+        _ if text.starts_with("<<<") => {
+            (Some(Token::Opaque), heredoc_length(text).ok_or("the heredoc isn't closed")?)
+        }
+        _ if is_word_char(first) || first == '-' && !text.starts_with("->") => {
+            let is_number = first.is_ascii_digit() || first == '-';
+            let end = text[length..].find(|c| !(is_word_char(c) || is_number && c == '.'));
             let end = end.map_or(text.len(), |end| length + end);
             (Some(word(&text[..end])), end)
         }
@@ -80,22 +86,64 @@ fn word(text: &str) -> Token {
 
 /// Parses the string that a text starts with. Returns it with its length in the text.
 fn string(quote: char, text: &str) -> Option<(Token, usize)> {
-    let (mut value, mut is_literal) = (String::new(), true);
-    let mut chars = text.char_indices().skip(1);
+    let (mut parts, mut value, mut is_known) = (Vec::new(), String::new(), true);
+    let mut rest = &text[1..];
     loop {
+        if let Some((name, after)) = variable(rest).filter(|_| quote == '"') {
+            parts.push(Token::Literal(std::mem::take(&mut value).into()));
+            parts.push(Token::Word(name.to_owned()));
+            rest = after;
+            continue;
+        }
+        let mut chars = rest.chars();
         match chars.next()? {
-            (at, c) if c == quote => {
-                let token = if is_literal { Token::Literal(value.into()) } else { Token::Template };
-                return Some((token, at + 1));
-            }
-            (_, '\\') => match chars.next()?.1 {
+            c if c == quote => break,
+            '\\' => match chars.next()? {
                 c if c == quote || c == '\\' => value.push(c),
                 c if quote == '\'' => value.extend(['\\', c]),
                 '$' => value.push('$'),
-                _ => is_literal = false,
+                'n' => value.push('\n'),
+                'r' => value.push('\r'),
+                't' => value.push('\t'),
+                _ => is_known = false,
             },
-            (_, '$') if quote == '"' => is_literal = false,
-            (_, c) => value.push(c),
+            '$' if quote == '"' => is_known = false,
+            c => value.push(c),
         }
+        rest = chars.as_str();
     }
+    let last = Token::Literal(value.into());
+    let token = match () {
+        () if !is_known => Token::Opaque,
+        () if parts.is_empty() => last,
+        () => Token::Template(parts.into_iter().chain([last]).collect()),
+    };
+    Some((token, text.len() - rest.len() + 1))
+}
+
+/// Splits off `$name` or `{$name}`, unless an index or a property follows the name.
+fn variable(text: &str) -> Option<(&str, &str)> {
+    let inner = text.strip_prefix('{').unwrap_or(text);
+    let length = inner.strip_prefix('$')?.find(|c: char| !c.is_alphanumeric() && c != '_')?;
+    let (name, rest) = inner.split_at(length + 1);
+    let rest = match text.starts_with('{') {
+        true => rest.strip_prefix('}')?,
+        false if rest.starts_with('[') || rest.starts_with("->") => return None,
+        false => rest,
+    };
+    (length > 0).then_some((name, rest))
+}
+
+/// The length of a text from `<<<LABEL` to the line that begins with the label.
+fn heredoc_length(text: &str) -> Option<usize> {
+    let mut lines = text.split_inclusive('\n');
+    let first = lines.next()?;
+    let (label, mut length) = (first[3..].trim().trim_matches(['\'', '"']), first.len());
+    for line in lines {
+        if let Some(rest) = line.trim_start().strip_prefix(label) {
+            return Some(length + line.len() - rest.len());
+        }
+        length += line.len();
+    }
+    None
 }

@@ -1,13 +1,16 @@
 //! Imports soketi's apps, with their limits and webhooks.
-use toml::{Table, Value};
+use toml::Table;
 
-use super::{NAME_LENGTH, NO_MEMBER_LIMIT, read_flag};
+use super::read_flag;
 use crate::draft::Draft;
 use crate::equivalent::Equivalent::{Custom, Differs, NotNeeded, Unsupported};
 use crate::equivalent::Equivalents;
 use crate::keys::{OldKeys, OldSetting};
-use crate::pusher::CLIENT_RATE_LIMIT;
-use crate::pusher::app::{App, add_hook};
+use crate::pusher::app::{App, import_webhook};
+use crate::pusher::{
+    CLIENT_RATE_LIMIT, NAME_LENGTH, NO_BACKEND_RATE_LIMIT, NO_LAMBDA, NO_MEMBER_LIMIT,
+    SIGN_IN_OPTIONAL,
+};
 use crate::values::{ValueKind, parse_integer};
 
 pub(super) const APPS: &str = "appManager.array.apps";
@@ -15,8 +18,7 @@ pub(super) const APPS: &str = "appManager.array.apps";
 const PAYLOAD_KIB_DEFAULT: i64 = 100;
 const DEFAULT_SECRET: &str =
     "soketi then uses its publicly known default: give the app and its backends a new secret";
-const NO_LAMBDA: &str =
-    "Orbweb calls no Lambda functions: give yours a function URL, and add it as a webhook";
+const FILTER_KEYS: [&str; 2] = ["filter.channel_name_starts_with", "filter.channel_name_ends_with"];
 
 /// Limits: the app's field in Orbweb, its key in soketi, the key for all apps, and its type.
 const LIMITS: [(&str, &str, &str, ValueKind); 4] = [
@@ -37,12 +39,7 @@ const LIMITS: [(&str, &str, &str, ValueKind); 4] = [
 ];
 
 const EQUIVALENTS: Equivalents = &[
-    (
-        "enableUserAuthentication",
-        Unsupported(
-            "clients that don't sign in stay connected, and may subscribe to public channels",
-        ),
-    ),
+    ("enableUserAuthentication", Unsupported(SIGN_IN_OPTIONAL)),
     ("maxBackendEventsPerSecond", Custom(note_backend_rate)),
     ("maxChannelNameLength", Differs(NAME_LENGTH)),
     ("maxClientEventsPerSecond", Custom(note_client_rate)),
@@ -107,7 +104,7 @@ fn import_app(keys: &OldKeys, server: &OldKeys, draft: &mut Draft) -> App {
     if keys.given("secret").is_none() {
         draft.note_breaking(&keys.name_of("secret"), DEFAULT_SECRET);
     }
-    app.import_connections_max(keys.given("maxConnections"), draft);
+    app.import_shared_connections_max(keys.given("maxConnections"), draft);
     let has_events = keys.given("enableClientMessages").is_some_and(|it| read_flag(it, draft));
     app.allow_client_events(has_events, &keys.name_of("enableClientMessages"), draft);
     for (field, own, shared, kind) in LIMITS {
@@ -119,7 +116,9 @@ fn import_app(keys: &OldKeys, server: &OldKeys, draft: &mut Draft) -> App {
     draft.import_message_max(payload.unwrap_or(&default), ValueKind::Kibibytes);
     let mut webhooks = Vec::new();
     for (_, webhook) in keys.tables("webhooks", draft) {
-        webhooks.extend(import_webhook(&webhook, draft));
+        // soketi posts the data of client events as JSON, and Pusher as a string.
+        let fields = Table::from_iter([("json_data".to_owned(), true.into())]);
+        webhooks.extend(import_webhook(&webhook, fields, FILTER_KEYS, draft));
         webhook.close(WEBHOOK_EQUIVALENTS, draft);
     }
     if !webhooks.is_empty() {
@@ -128,36 +127,12 @@ fn import_app(keys: &OldKeys, server: &OldKeys, draft: &mut Draft) -> App {
     app
 }
 
-fn import_webhook(keys: &OldKeys, draft: &mut Draft) -> Option<Value> {
-    let url = keys.given("url")?;
-    // soketi posts the data of client events as JSON, and Pusher as a string.
-    let mut webhook = Table::from_iter([("json_data".to_owned(), true.into())]);
-    if keys.get("event_types").is_some_and(|it| it.value.as_array().is_some_and(Vec::is_empty)) {
-        draft.note(&url.name, "left out, because its `event_types` are empty", false);
-        return None;
-    }
-    for (field, key, kind) in [
-        ("events", "event_types", ValueKind::StringList),
-        ("channel_prefix", "filter.channel_name_starts_with", ValueKind::String),
-        ("channel_suffix", "filter.channel_name_ends_with", ValueKind::String),
-    ] {
-        let value = keys.given(key).and_then(|setting| draft.read(field, setting, kind));
-        webhook.extend(value.map(|value| (field.to_owned(), value)));
-    }
-    let headers = keys.section("headers").into_iter().filter_map(|(name, setting)| {
-        Some((name.to_owned(), draft.read_secret("hooks.static_headers", setting)?.into()))
-    });
-    let headers = headers.collect();
-    webhook.insert("hook".to_owned(), add_hook(url, headers, draft)?.into());
-    Some(webhook.into())
-}
-
 fn note_client_rate(setting: &OldSetting, draft: &mut Draft) {
     note_rate(setting, CLIENT_RATE_LIMIT, draft);
 }
 
 fn note_backend_rate(setting: &OldSetting, draft: &mut Draft) {
-    note_rate(setting, "backend requests aren't rate-limited", draft);
+    note_rate(setting, NO_BACKEND_RATE_LIMIT, draft);
 }
 
 /// A negative rate means no limit.
