@@ -12,6 +12,7 @@ mod drain_notice;
 mod environment;
 mod forwarder;
 mod gatewayworker;
+mod handover;
 pub mod maintenance;
 mod metrics;
 mod open_files;
@@ -20,6 +21,7 @@ mod port_probe;
 mod ports;
 mod query_handler;
 mod reload;
+mod restart;
 mod routes;
 mod self_check;
 mod settings;
@@ -33,6 +35,7 @@ mod tests;
 mod traces;
 mod wiring;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +60,7 @@ use orbweb_hooks::HookStats;
 use orbweb_hooks::webhooks::{LocalEvents, WebhookEndpoint};
 use orbweb_membership::{MemberState, Membership};
 use orbweb_ownership::state::ClusterState;
-use orbweb_ports::Ports;
+use orbweb_ports::{Handover, Ports};
 use orbweb_protocol::peer::SlotRange;
 use orbweb_runtime::log;
 use orbweb_runtime::tasks::{self, TaskExit};
@@ -69,8 +72,10 @@ pub use environment::{
     Environment, MeshSockets, PreparedEnvironment, thread_mode, worker_thread_count,
 };
 pub use gatewayworker::check_workers_address;
+pub use handover::InheritedSockets;
 pub use outbox::outbox_settings;
 pub use reload::{ConfigSource, Reloader};
+pub use restart::Invocation;
 
 use crate::node::maintenance::persistence::{Persistence, member_names};
 use crate::node::maintenance::service_status::ServiceStatus;
@@ -85,69 +90,139 @@ use task_set::TaskSet;
 const CLOSES_PER_SECOND: u32 = 2_000;
 /// The minimum time reserved for the final stop of a leaving node, so that the links can still send their close frames.
 const STOP_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// How long the links may take to close while application processes wait for the next process. That is enough to send the
+/// close frames, but not to repeat a lost one: the next process resets such a link.
+const RESTART_CLOSE_TIMEOUT: Duration = Duration::from_millis(15);
 /// How often a node logs the progress of its handover.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The exit code after a second stop signal.
 const EXIT_SECOND_SIGNAL: i32 = 130;
 
 /// Binds the sockets, runs a node until a signal or an API call asks it to leave, and then drains it. A second stop
-/// signal exits the process immediately. SIGHUP reloads the configuration from `source`.
-pub async fn run(config: Config, source: ConfigSource) -> anyhow::Result<()> {
-    let mut signals = Signals::listen()?;
-    let notifier = Arc::new(SystemdNotifier::from_env(|name| std::env::var_os(name)));
+/// signal exits the process immediately. SIGHUP reloads the configuration from `source`. After SIGUSR2, returns the
+/// command with which the caller must replace the process.
+pub async fn run(
+    config: Config,
+    source: ConfigSource,
+    inherited: InheritedSockets,
+) -> anyhow::Result<Option<Invocation>> {
+    let mut process = Process {
+        signals: Signals::listen()?,
+        notifier: Arc::new(SystemdNotifier::from_env(|name| std::env::var_os(name))),
+        handover: inherited.take_over(&config),
+        invocation: Invocation::current(),
+    };
+    if process.notifier.is_connected() {
+        process.handover.expect_successor();
+    }
     let environment = tokio::select! {
         environment = Environment::prepare(&config) => environment?,
-        () = signals.wait_for_stop() => return Ok(()),
+        () = process.signals.wait_for_stop() => return Ok(None),
     };
     match environment {
         PreparedEnvironment::Plain(environment) => {
-            serve(config, environment, source, signals, notifier).await
+            serve(config, environment, source, process).await
         }
-        PreparedEnvironment::Tls(environment) => {
-            serve(config, environment, source, signals, notifier).await
-        }
+        PreparedEnvironment::Tls(environment) => serve(config, environment, source, process).await,
     }
+}
+
+/// The node's links to the operating system, and to its own next process.
+struct Process {
+    signals: Signals,
+    notifier: Arc<SystemdNotifier>,
+    handover: Handover,
+    invocation: Invocation,
 }
 
 async fn serve<L: Listener>(
     config: Config,
     environment: Environment<L>,
     source: ConfigSource,
-    mut signals: Signals,
-    notifier: Arc<SystemdNotifier>,
-) -> anyhow::Result<()> {
+    mut process: Process,
+) -> anyhow::Result<Option<Invocation>> {
     let time_limit = config.drain_timeout;
     // The handover is more important, so the notice period for load balancers gets at most half of the time.
     let notice_period = config.drain_notice.min(time_limit / 2);
     let mut reloader = Reloader::new(config.clone(), source);
     let mut node = Node::start(config, environment).await?;
-    tasks::spawn_background("systemd notifier", notifier.clone().run(node.vitals()));
+    process.handover.close_unclaimed();
+    handover::store_listeners(&process.handover, &process.notifier).await;
+    tasks::spawn_background("systemd notifier", process.notifier.clone().run(node.vitals()));
     let drain_state = node.context.drain_state();
-    loop {
+    let restarts = loop {
         let request = tokio::select! {
-            request = signals.next() => request,
+            request = process.signals.next() => request,
             () = drain_state.requested() => SignalRequest::Leave,
             error = node.wait_for_failure() => return Err(error),
             failure = tasks::next_exit() => return Err(critical_task_error(failure, "this node can't continue")),
         };
         match request {
-            SignalRequest::Leave => break,
-            SignalRequest::Reload => notifier.reload(reloader.reload(&node)).await,
+            SignalRequest::Leave => break false,
+            SignalRequest::Reload => process.notifier.reload(reloader.reload(&node)).await,
+            SignalRequest::Restart => match process.invocation.check().await {
+                Ok(()) => break true,
+                Err(error) => tracing::error!(error = format!("{error:#}"), "node.not_restarted"),
+            },
         }
+    };
+    tracing::info!(timeout = ?time_limit, notice = ?notice_period, restarts, "node.leaving");
+    let leave = async {
+        let result = node.leave(notice_period, time_limit).await;
+        tracing::info!("node.left");
+        result?;
+        tasks::take_panic().map_or(Ok(()), |failure| {
+            Err(critical_task_error(failure, "this node may have left too early"))
+        })
+    };
+    match restarts {
+        true => process.restart_after(leave).await,
+        false => process.stop_after(leave).await.map(|()| None),
     }
-    tracing::info!(timeout = ?time_limit, notice = ?notice_period, "node.leaving");
-    tasks::spawn_background("second signal", async move {
-        signals.wait_for_second_stop().await;
-        tracing::warn!("node.killed_by_second_signal");
-        log::exit(EXIT_SECOND_SIGNAL);
-    });
-    notifier.stopping().await;
-    let result = node.leave(notice_period, time_limit).await;
-    tracing::info!("node.left");
-    result?;
-    tasks::take_panic().map_or(Ok(()), |failure| {
-        Err(critical_task_error(failure, "this node may have left too early"))
-    })
+}
+
+impl Process {
+    /// Keeps the sockets while the node leaves. A stop signal meanwhile turns the restart into a stop.
+    async fn restart_after(
+        mut self,
+        leave: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<Option<Invocation>> {
+        self.handover.expect_successor();
+        let mut leave = pin!(leave);
+        let result = tokio::select! {
+            biased;
+            () = self.signals.wait_for_stop() => return self.stop_after(leave).await.map(|()| None),
+            result = &mut leave => result,
+        };
+        // Data that only this node has is another reason to start again.
+        if let Err(error) = result {
+            log::print_stderr(&format!("orbweb: {error:#}"));
+        }
+        Ok(Some(self.invocation))
+    }
+
+    /// Leaves the sockets to systemd, which keeps them only if it starts the node again.
+    async fn stop_after(
+        self,
+        leave: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        let Self { signals, notifier, handover, invocation } = self;
+        tasks::spawn_background("second signal", async move {
+            signals.wait_for_second_stop().await;
+            tracing::warn!("node.killed_by_second_signal");
+            log::exit(EXIT_SECOND_SIGNAL);
+        });
+        notifier.stopping().await;
+        // After a rollback, an older release couldn't bind an address that systemd holds.
+        let has_successor = notifier.is_connected()
+            && (!invocation.has_new_binary() || invocation.check().await.is_ok());
+        if !has_successor {
+            handover::release(&handover, &notifier).await;
+        }
+        let result = leave.await;
+        handover::store_connections(&handover, &notifier).await;
+        result
+    }
 }
 
 /// Logs that a critical task has exited, and returns the error for it.
@@ -364,7 +439,10 @@ impl<L: Listener> Node<L> {
                 membership.shutdown().await;
             }
             if let Some(peers) = peers {
-                peers.close().await;
+                match handover::current().keeps_listeners() {
+                    true => drop(timeout(RESTART_CLOSE_TIMEOUT, peers.close()).await),
+                    false => peers.close().await,
+                }
             }
         };
         if timeout(time_limit, stopped).await.is_err() {

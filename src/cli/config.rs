@@ -1,7 +1,7 @@
 //! `orbweb config`: creates, imports, checks or shows a configuration.
 pub(super) mod check;
 pub(super) mod credentials;
-mod dry_run;
+pub(super) mod dry_run;
 mod import;
 mod new;
 
@@ -23,8 +23,8 @@ pub(super) enum ConfigCommand {
         /// The file to create, readable only by its owner; must not exist yet [default: standard output]
         file: Option<PathBuf>,
     },
-    /// Convert the configuration of Centrifugo, Reverb, soketi or webman's push plugin, and list the settings without
-    /// an equivalent; exit code 3 = something is missing that clients or backends will notice
+    /// Convert the configuration of Centrifugo, GatewayWorker, Reverb, Sockudo, soketi or webman's push plugin, and list
+    /// the settings without an equivalent; exit code 3 = something is missing that clients or backends will notice
     Import {
         /// The old server's file in JSON, YAML, TOML or PHP, or a file that contains its settings: a .env file, a
         /// compose file, a ConfigMap, Helm values

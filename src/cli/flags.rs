@@ -97,6 +97,9 @@ pub(super) struct ServeFlags {
     /// Exit when standard input closes, so that the demo's nodes always exit with it
     #[arg(long, hide = true)]
     pub(super) stop_with_stdin: bool,
+    /// Only check that the node would start; a running node asks this before it restarts
+    #[arg(long, hide = true)]
+    pub(super) check_restart: bool,
 }
 
 impl ServeFlags {

@@ -2,24 +2,46 @@
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write};
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::runtime;
 
 use super::config::credentials;
+use super::config::dry_run::dry_run;
 use super::flags::ServeFlags;
 use crate::cli::CommandResult;
 use crate::node::allocator;
-use crate::node::{ConfigSource, thread_mode, worker_thread_count};
-use orbweb_config::{Config, ProcessEnv};
+use crate::node::{ConfigSource, InheritedSockets, thread_mode, worker_thread_count};
+use orbweb_config::{Config, ConfigError, ProcessEnv};
 use orbweb_gateway::Threads;
 use orbweb_runtime::linger;
 use orbweb_runtime::log;
 use orbweb_runtime::tasks;
 
+/// systemd restarts a failed node at once, so that application processes needn't wait. A node that fails as it starts
+/// exits only after this time, or it would start many times per second.
+const FAILED_RUN_MIN: Duration = Duration::from_secs(2);
+
 pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let started_at = Instant::now();
+    let result = run(flags, env, out);
+    let is_restarted = env.environment.contains_key("NOTIFY_SOCKET") && !flags.check_restart;
+    if is_restarted && result.as_ref().is_err_and(|error| !error.is::<ConfigError>()) {
+        std::thread::sleep(FAILED_RUN_MIN.saturating_sub(started_at.elapsed()));
+    }
+    result
+}
+
+fn run(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let inherited = InheritedSockets::from_env();
     let config = flags.load(env)?.read_secrets()?;
     credentials::check(&config)?; // the running node logs the warnings repeatedly
+    if flags.check_restart {
+        // The running node still writes to its data directory, and a second copy of the data would double the memory.
+        dry_run(Config { data_dir: None, ..config })?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let set_log_level = log::start(config.log.level.as_ref(), config.log.format)?;
     tasks::spawn_optional_thread("allocator", allocator::purge_loop)?;
     if flags.stop_with_stdin {
@@ -34,20 +56,23 @@ pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -
         (thread_mode(&config), worker_thread_count(&config), config.linger);
     let (flags, env) = (flags.clone(), env.clone());
     let load = Box::new(move || Ok(flags.load(&env)?.read_secrets()?));
-    let node = crate::node::run(config, ConfigSource { load, set_log_level });
-    if threads == Threads::Dedicated {
+    let node = crate::node::run(config, ConfigSource { load, set_log_level }, inherited);
+    let restart = if threads == Threads::Dedicated {
         let mut builder = runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(workers).thread_name("worker").enable_all().build();
         let runtime = runtime.context("cannot start threads")?;
         let result = runtime.block_on(node);
         // A thread may be blocked on a hanging disk.
         runtime.shutdown_background();
-        result?;
+        result?
     } else {
         let runtime = linger::runtime(linger).context("cannot start")?;
         let result = runtime.block_on(node);
         runtime.shutdown_background();
-        result?;
+        result?
+    };
+    if let Some(invocation) = restart {
+        invocation.exec()?;
     }
     Ok(ExitCode::SUCCESS)
 }

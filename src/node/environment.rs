@@ -9,13 +9,12 @@ use std::thread::available_parallelism;
 
 use anyhow::Context as _;
 use quinn::{AsyncUdpSocket, Runtime};
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
 use super::certificates::clients::load_certificate;
 use super::clock::Clocks;
-use super::open_files;
-use orbweb_config::Config;
+use super::{handover, open_files};
+use orbweb_config::{Config, PortAddress};
 use orbweb_gateway::Threads;
 use orbweb_gateway::socket::tls::{Certificate, TlsListener};
 use orbweb_membership::config::system_resolver;
@@ -29,9 +28,6 @@ mod advertise;
 mod dns_wait;
 
 use advertise::{AddressFamilies, AddressSelector};
-
-/// The maximum number of connections that wait to be accepted.
-const LISTEN_BACKLOG: i32 = 4_096;
 
 /// The external resources with which a node is started.
 #[derive(Debug)]
@@ -291,14 +287,9 @@ fn bind_liveness_listener(address: SocketAddr) -> Option<std::net::TcpListener> 
     listener.inspect_err(|error| tracing::info!(%address, %error, "lifeline.no_listener")).ok()
 }
 
-/// Binds a TCP socket and listens on it.
+/// Binds a TCP socket and listens on it. The socket for GatewayWorker's PHP processes may come from the previous process.
 pub(super) fn listen(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(LISTEN_BACKLOG)?;
-    Ok(socket.into())
+    Ok(handover::current().listen(&PortAddress::Tcp(address))?.into())
 }
 
 fn listen_async(address: SocketAddr) -> std::io::Result<TcpListener> {

@@ -1,21 +1,25 @@
 //! Binds the Redis and Workerman ports for backend processes, and gives each protocol the components that it needs.
+use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use arc_swap::ArcSwap;
 use prometheus_client::registry::Registry;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::certificates::clients::CertificateFiles;
+use super::handover;
 use super::task_set::TaskSet;
-use orbweb_api::{NodeContext, NodeState, ServingState};
+use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_config::{Config, HostPort, PortAddress};
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Membership, Snapshot};
+use orbweb_ownership::state::ClusterState;
 use orbweb_ports::{PortListener, PortProtocol, PortService, PortTls, Ports, RedisAddresses};
 use orbweb_protocol::time::WallClock;
 use orbweb_redis::{RedisContext, RedisService};
@@ -24,6 +28,8 @@ use orbweb_workerman::{ChannelService, GlobalDataService};
 
 /// The interval between readiness checks of a node that isn't ready yet.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which a starting node checks whether it has found the owners of the slots.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// After this many checks in which the node is serving, the ports open even if it is still waiting for slot snapshots.
 const SERVING_POLLS_MAX: u32 = 40;
 
@@ -33,6 +39,7 @@ pub(super) struct PortDependencies<'a> {
     pub(super) config: &'a Config,
     pub(super) ports: Ports,
     pub(super) node_context: Arc<dyn NodeContext>,
+    pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
     pub(super) memory: MemoryBudget,
     pub(super) store: Store,
     pub(super) bus: Bus,
@@ -50,7 +57,7 @@ pub(super) struct PortSockets {
 impl PortSockets {
     pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
         let bind = |(protocol, address): (PortProtocol, &PortAddress)| {
-            PortListener::bind(protocol, address).with_context(|| {
+            PortListener::bind(protocol, address, &handover::current()).with_context(|| {
                 format!("`{}`: cannot serve processes on {address}", protocol.listen_key())
             })
         };
@@ -89,9 +96,15 @@ impl PortSockets {
             return;
         }
         orbweb_runtime::metrics::register(registry, deps.ports.clone());
+        let unserved = self.listeners.iter().filter_map(PortListener::time_unserved).min();
         tasks.spawn_background(
             "open ports",
-            open_when_ready(deps.ports.clone(), deps.node_context.clone()),
+            open_when_possible(
+                deps.ports.clone(),
+                deps.node_context.clone(),
+                deps.cluster_state.clone(),
+                unserved.and_then(|time| Instant::now().checked_sub(time)),
+            ),
         );
         if let Some((files, certificate)) = self.certificate {
             let ports = deps.ports.clone();
@@ -166,9 +179,50 @@ fn peer_redis_addresses(snapshot: &Snapshot) -> Vec<HostPort> {
     others.filter(|it| it.metadata.state == MemberState::Up).filter_map(address).collect()
 }
 
-/// Opens the ports when the node is ready. Large snapshot transfers may take long, and the current owners respond
-/// meanwhile. So a node that is serving doesn't wait for all of them.
-async fn open_when_ready(ports: Ports, node_context: Arc<dyn NodeContext>) {
+/// Opens the ports as soon as requests can succeed. `last_served` is when the previous process closed them, if this one
+/// has inherited their sockets. Processes are then already waiting.
+async fn open_when_possible(
+    ports: Ports,
+    node_context: Arc<dyn NodeContext>,
+    cluster_state: Arc<ArcSwap<ClusterState>>,
+    last_served: Option<Instant>,
+) {
+    let rejoined = async {
+        let Some(last_served) = last_served else { return pending().await };
+        while !can_forward(&node_context.report(), &cluster_state.load()) {
+            sleep(JOIN_POLL_INTERVAL).await;
+        }
+        // After a restart of all nodes, the owners may not have the data of every disk yet.
+        while !has_kept_running(&node_context.cluster().await, last_served) {
+            sleep(READY_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = wait_until_ready(&*node_context) => {}
+        () = rejoined => {}
+    }
+    ports.open();
+}
+
+/// Whether other nodes serve all slots, and this node has a link to each. It then needn't wait for its own replicas.
+/// With one replica, the data of a crashed node is only on its own disk.
+fn can_forward(report: &NodeReport, cluster_state: &ClusterState) -> bool {
+    let owners = cluster_state.view.len();
+    cluster_state.serving.is_allowed()
+        && cluster_state.copies > 1
+        && (1..=report.links as usize).contains(&owners)
+}
+
+/// Whether a node that is up now was already running at this time.
+fn has_kept_running(reports: &[NodeReport], since: Instant) -> bool {
+    let is_older = |report: &NodeReport| Duration::from_secs(report.uptime_s) > since.elapsed();
+    reports.iter().any(|report| report.state == NodeState::Up && is_older(report))
+}
+
+/// Large snapshot transfers may take long, and the current owners respond meanwhile. So a node that is serving doesn't
+/// wait for all of them.
+async fn wait_until_ready(node_context: &dyn NodeContext) {
     let mut serving_polls = 0;
     while serving_polls < SERVING_POLLS_MAX && node_context.ready().await.is_err() {
         let report = node_context.report();
@@ -176,5 +230,4 @@ async fn open_when_ready(ports: Ports, node_context: Arc<dyn NodeContext>) {
         serving_polls = if is_serving { serving_polls + 1 } else { 0 };
         sleep(READY_POLL_INTERVAL).await;
     }
-    ports.open();
 }

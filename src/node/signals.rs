@@ -1,5 +1,5 @@
 //! Unix signal handling. SIGTERM and SIGINT start a graceful shutdown, and a second one exits the process immediately.
-//! SIGHUP reloads the configuration and never stops the node.
+//! SIGHUP reloads the configuration and never stops the node. SIGUSR2 restarts the node in place.
 use std::io;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
+    restart: Signal,
     stop_tracker: StopTracker,
 }
 
@@ -24,6 +25,7 @@ pub(super) struct Signals {
 pub(super) enum SignalRequest {
     Leave,
     Reload,
+    Restart,
 }
 
 /// A signal that stops a node.
@@ -56,6 +58,7 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
+            restart: signal(SignalKind::user_defined2())?,
             stop_tracker: StopTracker::default(),
         })
     }
@@ -68,10 +71,11 @@ impl Signals {
                 SignalRequest::Leave
             }
             _ = self.hangup.recv() => SignalRequest::Reload,
+            _ = self.restart.recv() => SignalRequest::Restart,
         }
     }
 
-    /// Waits for a stop signal while the node is still starting.
+    /// Waits for a stop signal while the node is starting or restarting. Cancel-safe.
     pub(super) async fn wait_for_stop(&mut self) {
         while self.next().await != SignalRequest::Leave {}
     }

@@ -1,7 +1,9 @@
 //! Reports the node's state to systemd with the `sd_notify` protocol: one datagram per message, sent to the socket in
 //! `$NOTIFY_SOCKET`. Without this variable, nothing is sent.
 use std::ffi::{OsStr, OsString};
-use std::io;
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
 #[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,7 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
@@ -79,6 +83,40 @@ impl SystemdNotifier {
     /// Reports that the node is leaving.
     pub(super) async fn stopping(&self) {
         self.notify("STOPPING=1").await;
+    }
+
+    /// Whether a service manager has started this process.
+    pub(super) fn is_connected(&self) -> bool {
+        self.socket.is_some()
+    }
+
+    /// Adds descriptors to systemd's store, which passes them to the next process of the service. It ignores those
+    /// that it already has, and closes all when the service is stopped.
+    pub(super) async fn store(&self, name: &str, descriptors: &[OwnedFd]) -> io::Result<()> {
+        let Some(socket) = &self.socket else { return Ok(()) };
+        let message = format!("FDSTORE=1\nFDNAME={name}");
+        let descriptors: Vec<_> = descriptors.iter().map(AsFd::as_fd).collect();
+        let send = || {
+            let mut space =
+                vec![MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(descriptors.len()))];
+            let mut control = SendAncillaryBuffer::new(&mut space);
+            assert!(
+                control.push(SendAncillaryMessage::ScmRights(&descriptors)),
+                "the buffer fits them"
+            );
+            Ok(sendmsg(
+                socket,
+                &[IoSlice::new(message.as_bytes())],
+                &mut control,
+                SendFlags::empty(),
+            )?)
+        };
+        timeout(NOTIFY_TIMEOUT, socket.async_io(Interest::WRITABLE, send)).await?.map(drop)
+    }
+
+    /// Removes the descriptors with this name from systemd's store.
+    pub(super) async fn remove_stored(&self, name: &str) {
+        self.notify(&format!("FDSTOREREMOVE=1\nFDNAME={name}")).await;
     }
 
     /// Reports readiness, and a human-readable status line.

@@ -11,6 +11,7 @@ use super::context::LocalNodeContext;
 use super::environment::{Environment, MeshSockets};
 use super::forwarder::{Forwarder, InboundHandlers};
 use super::gatewayworker::GatewayWorkerSetup;
+use super::handover;
 use super::outbox::{OutboxReader, outbox_settings};
 use super::port_probe::PortProbe;
 use super::ports::{PortDependencies, PortSockets, redis_addresses};
@@ -435,8 +436,9 @@ fn serve_ports(
     let SharedHandles { config, memory, .. } = shared;
     let dependencies = PortDependencies {
         config,
-        ports: Ports::new(PortSettings::from_config(config), memory.clone()),
+        ports: Ports::new(PortSettings::from_config(config), memory.clone(), handover::current()),
         node_context: node_context.clone(),
+        cluster_state: shared.cluster_state.clone(),
         memory: memory.clone(),
         store,
         bus: shared.bus.clone(),

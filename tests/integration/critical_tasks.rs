@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use orbweb::node::{ConfigSource, Environment, Node, run};
+use orbweb::node::{ConfigSource, Environment, InheritedSockets, Node, run};
 use orbweb_config::{Config, MeshListen, SecretString};
 use orbweb_runtime::tasks;
 use tempfile::TempDir;
@@ -69,7 +69,9 @@ async fn error_after_abort(task_name: &str) -> String {
             yield_now().await;
         }
     };
-    let both = async { tokio::join!(run(config(directory.path()), source), abort_one) };
+    let both = async {
+        tokio::join!(run(config(directory.path()), source, InheritedSockets::from_env()), abort_one)
+    };
     let (result, ()) = timeout(TIMEOUT, both).await.expect("the node exits in time");
     format!("{:#}", result.expect_err("a node can't run without this task"))
 }

@@ -16,7 +16,7 @@ use orbweb_storage::dry_run::DryRunStorage;
 /// The timeout for stopping the node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) fn dry_run(mut config: Config) -> anyhow::Result<()> {
+pub(in crate::cli) fn dry_run(mut config: Config) -> anyhow::Result<()> {
     check_addresses(&config)?;
     listen_on_free_ports(&mut config);
     remove_outbound_connections(&mut config);

@@ -1,16 +1,17 @@
 //! Admission control: accepts connections, admits or rejects them, and spawns a task for each admitted one.
 use std::future::{pending, poll_fn};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use tokio::time::{sleep, timeout};
+use bytes::Bytes;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::entry::BUFFER_BYTES;
+use super::handover::SuspendedConnection;
 use super::listener::{AcceptedConnection, PortSocket};
 use super::time_slice::with_time_slices;
 use super::tls::SESSION_BYTES;
@@ -23,8 +24,10 @@ use orbweb_runtime::tasks::{Spawner, lock};
 /// Backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free file
 /// descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// Maximum number of connections that a draining node still accepts from the listen backlog.
-const DRAIN_ACCEPTS_MAX: usize = 4_096;
+/// Maximum number of connections that a starting or draining node accepts from the listen backlog at once.
+const BACKLOG_ACCEPTS_MAX: usize = 8_192;
+/// How often a listener records that it is served. After a crash, the next process overestimates waits by this much.
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may take for its TLS handshake, and to log in.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,7 +39,13 @@ impl Ports {
         tracing::info!(protocol = %protocol.name(), address = %listener.address, "port.listening");
         let (ports, tls) = (self.clone(), listener.tls.clone());
         let acceptor = Acceptor { ports, protocol, tls, service, tasks: tasks.clone() };
-        tasks.spawn_background("port", self.0.tasks.track_future(acceptor.accept_loop(listener)));
+        if let Some(unserved) = listener.time_unserved() {
+            acceptor.take_over(&listener, unserved);
+        }
+        tasks.spawn_background(
+            "port",
+            self.0.listeners.track_future(acceptor.accept_loop(listener)),
+        );
     }
 
     /// Closes the oldest connection before `id` that has never logged in. Returns whether there is one.
@@ -56,31 +65,104 @@ struct Acceptor<S> {
     tasks: Spawner,
 }
 
+/// The part of a suspended connection that its task needs.
+#[derive(Default)]
+struct Resumption<R> {
+    input: Bytes,
+    state: R,
+}
+
 impl<S: PortService> Acceptor<S> {
-    async fn accept_loop(self, listener: PortListener) {
-        let closing = &self.ports.0.closing;
-        while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
-            match accepted {
-                Ok(accepted) => self.admit(accepted),
-                Err(error) => {
-                    let protocol = self.protocol.name();
-                    if let Some(count) = lock(&self.ports.0.log_throttle).record(protocol) {
-                        tracing::warn!(%protocol, count, %error, "port.accept_failed");
-                    }
-                    sleep(ACCEPT_BACKOFF).await;
-                }
-            }
+    /// Continues the connections of the previous process, and accepts those that have arrived since.
+    fn take_over(&self, listener: &PortListener, unserved: Duration) {
+        let suspended = self.ports.0.handover.take_inherited(self.protocol);
+        for connection in suspended.into_iter().filter(|_| self.tls.is_none()) {
+            self.resume(connection, unserved);
         }
-        // A client in the backlog may have sent its message and exited. It would never notice a connection reset.
-        let backlog = std::iter::from_fn(|| listener.accept().now_or_never()?.ok());
-        for accepted in backlog.take(DRAIN_ACCEPTS_MAX) {
-            self.admit(accepted);
+        for accepted in std::iter::from_fn(|| listener.accept_now()).take(BACKLOG_ACCEPTS_MAX) {
+            let entry = self.register(&accepted, unserved);
+            self.admit(accepted.socket, entry, None);
         }
     }
 
-    fn admit(&self, AcceptedConnection { socket, address }: AcceptedConnection) {
-        let Self { ports, protocol, tls, service, tasks } = self;
-        let entry = ConnectionEntry::register(ports, *protocol, address);
+    fn resume(
+        &self,
+        SuspendedConnection { socket, saved }: SuspendedConnection,
+        unserved: Duration,
+    ) {
+        let accepted = match AcceptedConnection::inherited(socket, saved.address.clone()) {
+            Ok(accepted) => accepted,
+            Err(error) => return self.log_accept_error(&error),
+        };
+        let entry = self.register(&accepted, unserved);
+        if !entry.restore(&saved) {
+            let error = ConnectionError::Revoked;
+            return entry.record_refusal(error.reason(), error);
+        }
+        match self.service.resume(&saved.session, &entry) {
+            Some(state) => {
+                self.admit(accepted.socket, entry, Some(Resumption { input: saved.input, state }));
+            }
+            None => entry.record_refusal(
+                "not_resumed",
+                "closed after a restart, because its rights have changed, or this release can't read its state",
+            ),
+        }
+    }
+
+    async fn accept_loop(self, listener: PortListener) {
+        let mut marks = interval(MARK_INTERVAL);
+        marks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            // Every arm is cancel-safe.
+            tokio::select! {
+                biased;
+                () = self.ports.0.closing.cancelled() => break,
+                _ = marks.tick() => listener.mark_served(),
+                accepted = listener.accept() => match accepted {
+                    Ok(accepted) => self.admit_new(accepted),
+                    Err(error) => {
+                        self.log_accept_error(&error);
+                        sleep(ACCEPT_BACKOFF).await;
+                    }
+                },
+            }
+        }
+        listener.mark_served();
+        // A client in the backlog may have sent its message and exited. It would never notice a connection reset.
+        for accepted in std::iter::from_fn(|| listener.accept_now()).take(BACKLOG_ACCEPTS_MAX) {
+            self.admit_new(accepted);
+        }
+    }
+
+    fn log_accept_error(&self, error: &io::Error) {
+        let protocol = self.protocol.name();
+        if let Some(count) = lock(&self.ports.0.log_throttle).record(protocol) {
+            tracing::warn!(%protocol, count, %error, "port.accept_failed");
+        }
+    }
+
+    /// Registers a connection whose socket had no reader for `unserved`.
+    fn register(&self, accepted: &AcceptedConnection, unserved: Duration) -> ConnectionEntry {
+        let mut entry =
+            ConnectionEntry::register(&self.ports, self.protocol, accepted.address.clone());
+        if accepted.has_input() {
+            entry.ready_wait = unserved;
+        }
+        entry
+    }
+
+    fn admit_new(&self, AcceptedConnection { socket, address }: AcceptedConnection) {
+        self.admit(socket, ConnectionEntry::register(&self.ports, self.protocol, address), None);
+    }
+
+    fn admit(
+        &self,
+        socket: Box<dyn PortSocket>,
+        entry: ConnectionEntry,
+        resumption: Option<Resumption<S::Resumed>>,
+    ) {
+        let Self { ports, tls, service, tasks, .. } = self;
         if let Some(reason) = self.rejection(&entry) {
             // Before its handshake, a TLS client can't read a reply.
             let reply = if tls.is_some() { &[] } else { service.rejection_reply(reason) };
@@ -90,7 +172,7 @@ impl<S: PortService> Acceptor<S> {
         let task = async move {
             let state = entry.state.clone();
             // Pinned here, or the outer futures would reserve space for it again.
-            let connection = pin!(serve_connection(socket, entry, tls, service));
+            let connection = pin!(serve_connection(socket, entry, tls, service, resumption));
             let login_deadline = async {
                 sleep(LOGIN_TIMEOUT).await;
                 if lock(&ports.0.pending_logins).remove(&state.id) {
@@ -129,6 +211,7 @@ async fn serve_connection<S: PortService>(
     mut entry: ConnectionEntry,
     tls: Option<Arc<PortTls>>,
     service: Arc<S>,
+    resumption: Option<Resumption<S::Resumed>>,
 ) -> Result<(), ConnectionError> {
     let ports = entry.ports.clone();
     let _tls_memory = tls.as_ref().map(|_| ports.0.memory.charge_clients(SESSION_BYTES));
@@ -139,15 +222,29 @@ async fn serve_connection<S: PortService>(
         socket = encrypted;
     }
     if !ports.0.opened.is_cancelled() {
+        let mut waiting_since = entry.state.connected_at;
+        // An idle client would take a rejection for the reply to its next request, however much later that comes.
+        if resumption.is_some() {
+            tokio::select! {
+                () = poll_fn(|cx| socket.poll_readable(cx)) => {}
+                () = ports.0.opened.cancelled() => {}
+                () = ports.0.closing.cancelled() => return Ok(()),
+            }
+            waiting_since = Instant::now();
+        }
         let opened = ports.0.closing.run_until_cancelled(ports.0.opened.cancelled());
         if !matches!(timeout(S::READY_TIMEOUT, opened).await, Ok(Some(()))) {
             let reason = RejectReason::NotReady;
             reject(socket, &entry, reason, service.rejection_reply(reason));
             return Ok(());
         }
-        entry.ready_wait = entry.state.connected_at.elapsed();
+        entry.ready_wait += waiting_since.elapsed();
     }
-    service.serve(PortConnection { socket: BufferedSocket::new(socket, &entry), entry }).await
+    let Resumption { input, state } = resumption.unwrap_or_default();
+    let mut socket = BufferedSocket::new(socket, &entry);
+    socket.input.extend_from_slice(&input);
+    drop(input);
+    service.serve(PortConnection { socket, entry }, state).await
 }
 
 /// Returns `None` if the client has disconnected, as a TCP health check does, or if the port is closing.

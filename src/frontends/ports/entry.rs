@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::connection_state::ConnectionState;
+use super::connection_state::{ClientIdentity, ConnectionState};
+use super::handover::SavedConnection;
 use super::{ConnectionInfo, PortProtocol, PortRights, Ports};
 use orbweb_config::ApiKey;
 use orbweb_runtime::memory::MemoryTracker;
@@ -25,7 +26,7 @@ const NAME_BYTES_MAX: usize = 128;
 pub struct ConnectionEntry {
     pub(super) ports: Ports,
     pub(super) state: Arc<ConnectionState>,
-    /// How long the connection waited for the node to become ready.
+    /// How long the connection's first request may have waited for the node to start and become ready.
     pub ready_wait: Duration,
     _memory: MemoryTracker,
 }
@@ -101,6 +102,31 @@ impl ConnectionEntry {
     /// Whether the current settings require a password on this port.
     pub fn needs_password(&self) -> bool {
         self.ports.0.settings.load().for_protocol(self.state.protocol).passwords.is_some()
+    }
+
+    /// Restores the names and the login of a suspended connection. Returns `false` if its password is no longer valid.
+    pub(super) fn restore(&self, saved: &SavedConnection) -> bool {
+        let settings = self.ports.0.settings.load();
+        let passwords = settings.for_protocol(self.state.protocol).passwords.as_deref();
+        let mut key = None;
+        if let Some((passwords, hash)) = passwords.zip(saved.key_hash.as_deref()) {
+            key = passwords.iter().find(|key| key.hash == hash).cloned();
+            if key.is_none() {
+                return false;
+            }
+            lock(&self.ports.0.pending_logins).remove(&self.state.id);
+        }
+        *lock(&self.state.identity) =
+            ClientIdentity { name: saved.name.clone(), library: saved.library.clone(), key };
+        true
+    }
+
+    /// The rights of the connection. `None` while it needs a password and hasn't logged in.
+    pub fn rights(&self) -> Option<PortRights> {
+        match self.needs_password() {
+            true => lock(&self.state.identity).key.as_ref().map(PortRights::from_key),
+            false => Some(PortRights::ALL),
+        }
     }
 
     /// Returns the rights that a password grants. Returns `None` for a wrong password, and keeps any earlier

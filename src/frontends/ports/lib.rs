@@ -4,6 +4,7 @@
 //! in the connection list.
 //!
 //! - `listener.rs` binds an address, and `admission.rs` accepts or rejects connections.
+//! - [`Handover`] passes listeners and connections to the node's next process.
 //! - `tls.rs` performs TLS handshakes, and `time_slice.rs` keeps a busy connection from occupying its thread.
 //! - `registry.rs` has the connection list, and `connection_state.rs` the items of that list.
 //! - `settings.rs` has the reloadable settings, and `metrics.rs` the metrics.
@@ -17,6 +18,7 @@ mod admission;
 mod connection_state;
 mod entry;
 mod error;
+mod handover;
 mod listener;
 mod metrics;
 mod registry;
@@ -32,6 +34,7 @@ mod tls;
 pub use connection_state::ConnectionInfo;
 pub use entry::ConnectionEntry;
 pub use error::ConnectionError;
+pub use handover::{Handover, SavedSession};
 pub use listener::PortListener;
 pub use orbweb_config::PortProtocol;
 pub use registry::Ports;

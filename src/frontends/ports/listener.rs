@@ -1,18 +1,21 @@
 //! A listener on a TCP address or a Unix socket. Accepted connections have one type for both.
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::task::{Context, Poll};
+use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, Timespec, Timestamps, UTIME_NOW, access, futimens};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::{PortProtocol, PortTls};
+use super::{Handover, PortProtocol, PortTls};
 use orbweb_config::PortAddress;
 
 /// Maximum number of connections waiting to be accepted.
@@ -32,13 +35,28 @@ pub(super) trait PortSocket:
     fn read_now(&mut self, buffer: &mut [u8]) -> usize;
     /// Sends the last bytes of the connection, if the socket accepts them immediately.
     fn close_now(&mut self, last_bytes: &[u8]);
+    /// The kernel's socket, unless the connection has TLS.
+    fn plain(&self) -> Option<SockRef<'_>>;
+    /// Completes when the client has sent something, or has disconnected.
+    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
 /// A socket without TLS. It bypasses tokio, which doesn't know yet whether a new socket is ready.
-trait PlainSocket: AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sync + std::fmt::Debug {}
+trait PlainSocket: AsyncRead + AsyncWrite + AsFd + Unpin + Send + Sync + std::fmt::Debug {
+    fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+}
 
-impl PlainSocket for TcpStream {}
-impl PlainSocket for tokio::net::UnixStream {}
+impl PlainSocket for TcpStream {
+    fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Self::poll_read_ready(self, cx)
+    }
+}
+
+impl PlainSocket for UnixStream {
+    fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Self::poll_read_ready(self, cx)
+    }
+}
 
 impl<S: PlainSocket> PortSocket for S {
     fn read_now(&mut self, buffer: &mut [u8]) -> usize {
@@ -50,6 +68,14 @@ impl<S: PlainSocket> PortSocket for S {
             let _ignored = SockRef::from(&*self).send(last_bytes);
         }
     }
+
+    fn plain(&self) -> Option<SockRef<'_>> {
+        Some(self.into())
+    }
+
+    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_read_ready(cx).map(drop)
+    }
 }
 
 /// A newly accepted connection.
@@ -58,7 +84,7 @@ pub(super) struct AcceptedConnection {
     pub(super) address: String,
 }
 
-/// A bound socket. Dropping it removes the file of a Unix socket.
+/// A bound socket. Dropping it removes the file of a Unix socket, unless the next process takes the socket over.
 #[derive(Debug)]
 pub struct PortListener {
     /// The protocol that it serves.
@@ -68,6 +94,7 @@ pub struct PortListener {
     /// If set, the port accepts only TLS.
     pub tls: Option<Arc<PortTls>>,
     socket: ListeningSocket,
+    handover: Handover,
 }
 
 #[derive(Debug)]
@@ -77,31 +104,19 @@ enum ListeningSocket {
 }
 
 impl PortListener {
-    /// Binds an address. Must be called within a tokio runtime.
-    pub fn bind(protocol: PortProtocol, address: &PortAddress) -> io::Result<Self> {
-        match address {
-            PortAddress::Tcp(address) => {
-                let socket = Socket::new(Domain::for_address(*address), Type::STREAM, None)?;
-                socket.set_reuse_address(true)?;
-                socket.bind(&(*address).into())?;
-                let socket = TcpListener::from_std(start_listening(socket)?.into())?;
-                let address = PortAddress::Tcp(socket.local_addr()?);
-                Ok(Self { protocol, address, tls: None, socket: ListeningSocket::Tcp(socket) })
-            }
-            PortAddress::Unix(path) => {
-                remove_stale_socket(path)?;
-                let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-                socket.bind(&SockAddr::unix(path)?)?;
-                fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
-                let socket = UnixListener::from_std(start_listening(socket)?.into())?;
-                Ok(Self {
-                    protocol,
-                    address: address.clone(),
-                    tls: None,
-                    socket: ListeningSocket::Unix(socket),
-                })
-            }
-        }
+    /// Binds an address, unless `handover` has its socket. Must be called within a tokio runtime.
+    pub fn bind(
+        protocol: PortProtocol,
+        address: &PortAddress,
+        handover: &Handover,
+    ) -> io::Result<Self> {
+        let socket = handover.listen(address)?;
+        let address = local_address(&socket)?;
+        let socket = match address {
+            PortAddress::Tcp(_) => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
+            PortAddress::Unix(_) => ListeningSocket::Unix(UnixListener::from_std(socket.into())?),
+        };
+        Ok(Self { protocol, address, tls: None, socket, handover: handover.clone() })
     }
 
     /// Checks, without side effects, that a Unix socket can be bound at `path`. An existing socket is not an error:
@@ -120,45 +135,129 @@ impl PortListener {
 
     /// Accepts a connection. Cancel-safe.
     pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
-        match &self.socket {
+        Ok(match &self.socket {
             ListeningSocket::Tcp(listener) => {
                 let (socket, peer_address) = listener.accept().await?;
-                let keepalive =
-                    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
-                // These calls fail if the client has already disconnected. The data that it sent must still be read.
-                let _ignored = socket.set_nodelay(true);
-                let _ignored = SockRef::from(&socket).set_tcp_keepalive(&keepalive);
-                Ok(AcceptedConnection {
-                    socket: Box::new(socket),
-                    address: peer_address.to_string(),
-                })
+                AcceptedConnection::tcp(socket, peer_address)
             }
-            ListeningSocket::Unix(listener) => {
-                let (socket, _) = listener.accept().await?;
-                Ok(AcceptedConnection { socket: Box::new(socket), address: "unix".to_owned() })
+            ListeningSocket::Unix(listener) => AcceptedConnection::unix(listener.accept().await?.0),
+        })
+    }
+
+    /// Accepts a connection that is in the backlog now. It bypasses tokio, which may not know of it yet.
+    pub(super) fn accept_now(&self) -> Option<AcceptedConnection> {
+        let (socket, peer_address) = self.raw().accept().ok()?;
+        socket.set_nonblocking(true).ok()?;
+        Some(match peer_address.as_socket() {
+            Some(address) => {
+                AcceptedConnection::tcp(TcpStream::from_std(socket.into()).ok()?, address)
             }
+            None => AcceptedConnection::unix(UnixStream::from_std(socket.into()).ok()?),
+        })
+    }
+
+    /// Records that this process accepts connections now. The record is the modification time of the socket itself, so
+    /// the next process finds it even after a crash.
+    pub(super) fn mark_served(&self) {
+        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+        // If this fails, the next process assumes a long wait.
+        let _ignored =
+            futimens(&*self.raw(), &Timestamps { last_access: now, last_modification: now });
+    }
+
+    /// The longest time that a request in an inherited socket can have waited. `None` if the socket isn't inherited.
+    pub fn time_unserved(&self) -> Option<Duration> {
+        self.handover.is_inherited(&self.address).then(|| {
+            let file = self.raw().as_fd().try_clone_to_owned().map(File::from);
+            let marked = file.and_then(|file| file.metadata()?.modified()).unwrap_or(UNIX_EPOCH);
+            marked.elapsed().unwrap_or_default()
+        })
+    }
+
+    fn raw(&self) -> SockRef<'_> {
+        match &self.socket {
+            ListeningSocket::Tcp(listener) => listener.into(),
+            ListeningSocket::Unix(listener) => listener.into(),
         }
     }
 }
 
 impl Drop for PortListener {
     fn drop(&mut self) {
-        if let PortAddress::Unix(path) = &self.address {
+        if let PortAddress::Unix(path) = &self.address
+            && !self.handover.outlives_process(&self.address)
+        {
             // If this fails, the next start removes the file.
             let _ignored = fs::remove_file(path);
         }
     }
 }
 
-fn start_listening(socket: Socket) -> io::Result<Socket> {
+impl AcceptedConnection {
+    fn tcp(socket: TcpStream, peer_address: SocketAddr) -> Self {
+        let keepalive =
+            TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
+        // These calls fail if the client has already disconnected. The data that it sent must still be read.
+        let _ignored = socket.set_nodelay(true);
+        let _ignored = SockRef::from(&socket).set_tcp_keepalive(&keepalive);
+        Self { socket: Box::new(socket), address: peer_address.to_string() }
+    }
+
+    fn unix(socket: UnixStream) -> Self {
+        Self { socket: Box::new(socket), address: "unix".to_owned() }
+    }
+
+    /// Registers a connection of the previous process with tokio.
+    pub(super) fn inherited(socket: Socket, address: String) -> io::Result<Self> {
+        let socket: Box<dyn PortSocket> = match socket.local_addr()?.is_unix() {
+            true => Box::new(UnixStream::from_std(socket.into())?),
+            false => Box::new(TcpStream::from_std(socket.into())?),
+        };
+        Ok(Self { socket, address })
+    }
+
+    /// Whether the client has sent bytes that the node hasn't read.
+    pub(super) fn has_input(&self) -> bool {
+        self.socket.plain().is_some_and(|it| matches!(it.peek(&mut [MaybeUninit::uninit()]), Ok(1)))
+    }
+}
+
+/// Returns a new socket that listens on the address.
+pub(super) fn bind_socket(address: &PortAddress) -> io::Result<Socket> {
+    let socket = match address {
+        PortAddress::Tcp(address) => {
+            let socket = Socket::new(Domain::for_address(*address), Type::STREAM, None)?;
+            socket.set_reuse_address(true)?;
+            socket.bind(&(*address).into())?;
+            socket
+        }
+        PortAddress::Unix(path) => {
+            remove_stale_socket(path)?;
+            let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+            socket.bind(&SockAddr::unix(path)?)?;
+            fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
+            socket
+        }
+    };
     socket.set_nonblocking(true)?;
     socket.listen(BACKLOG)?;
     Ok(socket)
 }
 
+pub(super) fn local_address(socket: &Socket) -> io::Result<PortAddress> {
+    let address = socket.local_addr()?;
+    let path = || address.as_pathname().map(|path| PortAddress::Unix(path.to_owned()));
+    let address = address.as_socket().map(PortAddress::Tcp).or_else(path);
+    address.ok_or_else(|| io::Error::other("the socket has neither an IP address nor a path"))
+}
+
+pub(super) fn is_socket_file(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket())
+}
+
 /// Removes a socket left behind by a killed node. Keeps other files, and sockets that have a listener.
 fn remove_stale_socket(path: &Path) -> io::Result<()> {
-    if !fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
+    if !is_socket_file(path) {
         return Ok(());
     }
     let probe = Socket::new(Domain::UNIX, Type::STREAM, None)?;

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection_state::ConnectionState;
-use super::{ConnectionError, ConnectionInfo, PortProtocol, PortSettings};
+use super::{ConnectionError, ConnectionInfo, Handover, PortProtocol, PortSettings};
 use orbweb_runtime::log::{LogThrottle, span};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks::lock;
@@ -22,6 +22,7 @@ pub struct Ports(pub(super) Arc<Inner>);
 pub(super) struct Inner {
     pub(super) settings: ArcSwap<PortSettings>,
     pub(super) memory: MemoryBudget,
+    pub(super) handover: Handover,
     pub(super) connections: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     /// The ids of the connections that need a password and have never logged in.
     pub(super) pending_logins: Mutex<BTreeSet<u64>>,
@@ -39,13 +40,15 @@ pub(super) struct Inner {
     pub(super) closing: CancellationToken,
     /// Cancelled when the grace period for closing has expired.
     pub(super) stopped: CancellationToken,
-    /// The listener and connection tasks.
+    /// The tasks that accept connections.
+    pub(super) listeners: TaskTracker,
+    /// The connection tasks.
     pub(super) tasks: TaskTracker,
 }
 
 impl Ports {
     /// Creates the ports. Connections wait until [`Ports::open`] is called.
-    pub fn new(settings: PortSettings, memory: MemoryBudget) -> Self {
+    pub fn new(settings: PortSettings, memory: MemoryBudget, handover: Handover) -> Self {
         Self(Arc::new(Inner {
             unread_bytes_max: PortProtocol::ALL
                 .map(|it| Arc::new(settings.for_protocol(it).unread_bytes_max.into())),
@@ -53,6 +56,7 @@ impl Ports {
             reloaded: Notify::new(),
             settings: ArcSwap::from_pointee(settings),
             memory,
+            handover,
             connections: Mutex::default(),
             last_id: AtomicU64::new(0),
             metrics: Default::default(),
@@ -61,6 +65,7 @@ impl Ports {
             leaving: CancellationToken::new(),
             closing: CancellationToken::new(),
             stopped: CancellationToken::new(),
+            listeners: TaskTracker::new(),
             tasks: TaskTracker::new(),
         }))
     }
@@ -103,9 +108,12 @@ impl Ports {
         self.0.leaving.cancel();
     }
 
-    /// Stops listening, asks all connections to finish their work, and waits until they have closed.
+    /// Stops listening, asks all connections to finish their work, and waits until they are closed or suspended.
     pub async fn drain(&self) {
         self.0.closing.cancel();
+        // A client that reconnects at once must reach the next process, not this one again.
+        self.0.listeners.close();
+        self.0.listeners.wait().await;
         for state in lock(&self.0.connections).values() {
             state.request_close();
         }

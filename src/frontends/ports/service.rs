@@ -4,17 +4,24 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{BufferedSocket, ConnectionEntry, ConnectionError};
+use super::{BufferedSocket, ConnectionEntry, ConnectionError, SavedSession};
 
 /// The server side of one protocol.
 pub trait PortService: Send + Sync + 'static {
     /// How long a connection may wait for a starting node to become ready.
     const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
+    /// The state with which a connection of the node's previous process continues. A new connection has the default.
+    type Resumed: Default + Send;
+
+    /// Restores the state that the protocol passed to [`BufferedSocket::suspend`]. `None` closes the connection.
+    fn resume(&self, saved: &SavedSession, entry: &ConnectionEntry) -> Option<Self::Resumed>;
+
     /// Serves one connection, which is closed when this returns. The caller counts and logs an error.
     fn serve(
         self: Arc<Self>,
         connection: PortConnection,
+        resumed: Self::Resumed,
     ) -> impl Future<Output = Result<(), ConnectionError>> + Send;
 
     /// Returns the bytes to send to a rejected connection before it is closed.

@@ -1,4 +1,6 @@
 //! The reloadable settings of the ports: limits and passwords.
+use serde::{Deserialize, Serialize};
+
 use super::PortProtocol;
 use orbweb_config::{ApiKey, ApiRight, Config, PortLimits};
 
@@ -6,7 +8,7 @@ use orbweb_config::{ApiKey, ApiRight, Config, PortLimits};
 const WORKERMAN_UNREAD_BYTES_MAX: usize = 64 << 20;
 
 /// The access rights of a connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PortRights {
     /// May publish messages.
     pub publish: bool,

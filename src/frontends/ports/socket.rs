@@ -1,20 +1,23 @@
 //! Buffered I/O for one connection. Both buffers are charged to the node's memory budget.
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
+use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::connection_state::ConnectionState;
+use super::connection_state::{ClientIdentity, ConnectionState};
 use super::entry::BUFFER_BYTES;
+use super::handover::{SavedConnection, SavedSession, SuspendedConnection};
 use super::listener::PortSocket;
 use super::{ConnectionEntry, ConnectionError, Ports};
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
+use orbweb_runtime::tasks::lock;
 
 /// Capacity to reserve after a read that filled the buffer.
 const LARGE_READ_BYTES: usize = 64 << 10;
@@ -22,6 +25,8 @@ const LARGE_READ_BYTES: usize = 64 << 10;
 const HIGH_WATERMARK_BYTES: usize = 256 << 10;
 /// How long a closing connection may make no progress on its remaining output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same timeout in a restart, during which all other clients wait for the next process.
+const RESTART_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a large request waits for memory that other requests or replies use.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often it checks for memory meanwhile.
@@ -131,7 +136,15 @@ impl BufferedSocket {
 
     /// Writes all of `output`. Fails if the client reads nothing within the flush timeout.
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
+        let ports = self.ports.clone();
         while self.has_unwritten() {
+            let restart_timeout = async {
+                ports.0.closing.cancelled().await;
+                match ports.0.handover.has_successor() {
+                    true => sleep(RESTART_FLUSH_TIMEOUT).await,
+                    false => pending().await,
+                }
+            };
             let written = poll_fn(|cx| {
                 self.state.poll_aborted(cx)?;
                 match self.poll_write_some(cx) {
@@ -139,7 +152,11 @@ impl BufferedSocket {
                     Poll::Pending => self.check_output_limits(cx).map(|()| Poll::Pending)?,
                 }
             });
-            timeout(FLUSH_TIMEOUT, written).await.map_err(|_| ConnectionError::SlowConsumer)??;
+            tokio::select! {
+                biased;
+                result = written => result?,
+                _ = Box::pin(timeout(FLUSH_TIMEOUT, restart_timeout)) => return Err(ConnectionError::SlowConsumer),
+            }
         }
         Ok(())
     }
@@ -175,6 +192,31 @@ impl BufferedSocket {
             total += read;
         }
         self.is_eof = true;
+    }
+
+    /// Passes the connection to the node's next process, with the protocol's state and what is left in `input`. The
+    /// protocol calls this last, between two requests. It has no effect unless the node restarts, all output is
+    /// written, and the connection has no TLS.
+    pub fn suspend(&mut self, session: &impl Serialize) {
+        let handover = &self.ports.0.handover;
+        let is_healthy = self.is_flushed() && self.check_aborted().is_ok();
+        if !(self.closing_reported && is_healthy && handover.has_successor()) {
+            return;
+        }
+        let socket = self.inner.plain().and_then(|socket| socket.try_clone().ok());
+        if let Some((socket, session)) = socket.zip(SavedSession::encode(session)) {
+            let ClientIdentity { name, library, key } = &*lock(&self.state.identity);
+            let saved = SavedConnection {
+                protocol: self.state.protocol.name().to_owned(),
+                address: self.state.address.clone(),
+                name: name.clone(),
+                library: library.clone(),
+                key_hash: key.as_ref().map(|key| Bytes::copy_from_slice(&key.hash)),
+                input: self.input.split().freeze(),
+                session,
+            };
+            handover.suspend(SuspendedConnection { socket, saved });
+        }
     }
 
     fn has_unwritten(&self) -> bool {

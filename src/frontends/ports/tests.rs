@@ -14,7 +14,11 @@ use orbweb_runtime::tasks::Spawner;
 impl Ports {
     /// Ports with the default settings.
     pub(crate) fn for_tests() -> Self {
-        Self::new(PortSettings::from_config(&Config::default()), MemoryBudget::default())
+        Self::new(
+            PortSettings::from_config(&Config::default()),
+            MemoryBudget::default(),
+            Handover::default(),
+        )
     }
 
     /// Returns a connection and the client's side of its socket.
@@ -30,7 +34,17 @@ struct Echo;
 impl PortService for Echo {
     const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+    type Resumed = ();
+
+    fn resume(&self, _: &SavedSession, _: &ConnectionEntry) -> Option<()> {
+        None
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        connection: PortConnection,
+        (): (),
+    ) -> Result<(), ConnectionError> {
         let PortConnection { mut socket, entry: _entry } = connection;
         loop {
             match socket.next_event(!socket.is_congested()).await? {
@@ -50,7 +64,7 @@ impl PortService for Echo {
     }
 }
 
-fn settings_with(change: impl FnOnce(&mut Config)) -> PortSettings {
+pub(crate) fn settings_with(change: impl FnOnce(&mut Config)) -> PortSettings {
     let mut config = Config::default();
     change(&mut config);
     PortSettings::from_config(&config)
@@ -58,7 +72,8 @@ fn settings_with(change: impl FnOnce(&mut Config)) -> PortSettings {
 
 fn start_echo_server(ports: &Ports) -> std::net::SocketAddr {
     let any_port = PortAddress::Tcp(([127, 0, 0, 1], 0).into());
-    let listener = PortListener::bind(PortProtocol::Redis, &any_port).expect("a free port");
+    let listener = PortListener::bind(PortProtocol::Redis, &any_port, &Handover::default())
+        .expect("a free port");
     let PortAddress::Tcp(address) = listener.address else { panic!("not TCP") };
     ports.serve(listener, Arc::new(Echo), &Spawner::default());
     address
@@ -82,6 +97,7 @@ async fn connections_over_the_limit_are_rejected_and_the_others_drain_gracefully
     let ports = Ports::new(
         settings_with(|it| it.ports.redis.limits.connections_max = 1),
         MemoryBudget::default(),
+        Handover::default(),
     );
     let address = start_echo_server(&ports);
     ports.open();
@@ -125,7 +141,13 @@ async fn a_connection_waits_for_readiness_until_the_timeout() {
 async fn a_unix_socket_replaces_only_a_stale_one_and_is_removed_on_drop() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("port");
-    let bind = || PortListener::bind(PortProtocol::Channel, &PortAddress::Unix(path.clone()));
+    let bind = || {
+        PortListener::bind(
+            PortProtocol::Channel,
+            &PortAddress::Unix(path.clone()),
+            &Handover::default(),
+        )
+    };
     std::fs::write(&path, "precious").expect("a file");
     assert!(bind().is_err());
     std::fs::remove_file(&path).expect("it is still there");
@@ -144,7 +166,7 @@ async fn a_unix_socket_replaces_only_a_stale_one_and_is_removed_on_drop() {
 async fn changing_the_password_closes_connections_that_use_the_old_one() {
     let password =
         |text| settings_with(|it| it.ports.redis.password = Some(SecretString::new(text)));
-    let ports = Ports::new(password("old"), MemoryBudget::default());
+    let ports = Ports::new(password("old"), MemoryBudget::default(), Handover::default());
     let (PortConnection { mut socket, entry }, mut client) = ports.connect(PortProtocol::Redis);
     assert!(
         entry.needs_password() && !ports.connect(PortProtocol::Channel).0.entry.needs_password()
@@ -166,7 +188,7 @@ async fn connections_that_never_log_in_lose_their_place() {
         it.ports.redis.password = Some(SecretString::new("password"));
         it.ports.redis.limits.connections_max = 1;
     });
-    let ports = Ports::new(settings, MemoryBudget::default());
+    let ports = Ports::new(settings, MemoryBudget::default(), Handover::default());
     let address = start_echo_server(&ports);
     ports.open();
     let (evicted, timed_out) = (connect_and_echo(address).await, connect_and_echo(address).await);
@@ -179,7 +201,7 @@ async fn connections_that_never_log_in_lose_their_place() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_is_disconnected() {
     let settings = settings_with(|it| it.ports.redis.limits.unread_max = ByteSize(1 << 20));
-    let ports = Ports::new(settings, MemoryBudget::default());
+    let ports = Ports::new(settings, MemoryBudget::default(), Handover::default());
     let (PortConnection { mut socket, entry }, _client) = ports.connect(PortProtocol::Redis);
     socket.output.resize(8 << 20, 0);
     assert_eq!(socket.next_event(true).await, Err(ConnectionError::SlowConsumer));
@@ -189,7 +211,7 @@ async fn a_client_that_does_not_read_is_disconnected() {
 #[tokio::test(start_paused = true)]
 async fn large_commands_are_charged_to_memory_until_they_are_consumed() {
     let memory = MemoryBudget::new(8 << 20);
-    let ports = Ports::new(settings_with(|_| {}), memory.clone());
+    let ports = Ports::new(settings_with(|_| {}), memory.clone(), Handover::default());
     let (PortConnection { mut socket, entry: _entry }, mut client) =
         ports.connect(PortProtocol::Redis);
     tokio::spawn(async move { client.write_all(&vec![0; 8 << 20]).await });

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
@@ -60,6 +61,14 @@ impl PortSocket for TlsStream<Box<dyn PortSocket>> {
         let _ignored =
             Pin::new(self).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer);
         buffer.filled().len()
+    }
+
+    fn plain(&self) -> Option<SockRef<'_>> {
+        None
+    }
+
+    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.get_ref().0.poll_readable(cx)
     }
 
     fn close_now(&mut self, last_bytes: &[u8]) {

@@ -9,10 +9,11 @@ use super::blocking::BlockedPop;
 use super::errors::NO_MEMORY_FOR_REPLY;
 use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
+use super::session::suspend::SavedRedisSession;
 use super::session::{RedisSession, RequestOutcome};
 use orbweb_ports::{
-    BufferedSocket, ConnectionError, PortConnection, PortService, RejectReason, SocketEvent,
-    yield_if_due,
+    BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, RejectReason,
+    SavedSession, SocketEvent, yield_if_due,
 };
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 
@@ -27,8 +28,22 @@ const FREE_ARGS_MAX: usize = 64;
 const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
 
 impl PortService for RedisService {
-    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+    type Resumed = Option<Box<SavedRedisSession>>;
+
+    fn resume(&self, saved: &SavedSession, entry: &ConnectionEntry) -> Option<Self::Resumed> {
+        let saved: Box<SavedRedisSession> = saved.decode()?;
+        saved.has_same_rights(entry).then_some(Some(saved))
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        connection: PortConnection,
+        resumed: Self::Resumed,
+    ) -> Result<(), ConnectionError> {
         let mut connection = RedisConnection::new(self, connection);
+        if let Some(saved) = resumed {
+            connection.session.restore(*saved);
+        }
         let result = connection.serve().await;
         connection.session.subscriptions.clear().await;
         result
@@ -94,7 +109,8 @@ impl RedisConnection {
                 _ if self.socket.is_congested() => self.wait_for_client_to_read().await?,
                 StopReason::OutputCongested => {}
                 StopReason::NeedsInput if !self.is_eof => self.wait_for_event().await?,
-                StopReason::NeedsInput | StopReason::Quit => return self.socket.flush().await,
+                StopReason::NeedsInput => return self.close_or_suspend().await,
+                StopReason::Quit => return self.socket.flush().await,
                 StopReason::BusFull => {
                     self.socket.try_flush().await;
                     self.session.service.context.bus.wait_for_capacity().await;
@@ -257,6 +273,15 @@ impl RedisConnection {
             _ => {}
         }
         self.is_eof |= matches!(event, SocketEvent::Eof | SocketEvent::Closing);
+        Ok(())
+    }
+
+    /// Ends a connection whose requests are all answered. If the node restarts, its next process continues it.
+    async fn close_or_suspend(&mut self) -> Result<(), ConnectionError> {
+        self.socket.flush().await?;
+        if let Some(saved) = self.session.save().filter(|_| !self.reader.is_skipping()) {
+            self.socket.suspend(&saved);
+        }
         Ok(())
     }
 

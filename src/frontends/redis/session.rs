@@ -4,6 +4,7 @@ pub(super) mod client;
 pub(super) mod connection_commands;
 pub(super) mod info;
 pub(super) mod sentinel;
+pub(super) mod suspend;
 pub(super) mod transaction;
 
 use std::sync::Arc;

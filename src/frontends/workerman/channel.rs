@@ -13,13 +13,13 @@ use super::body::FrameBody;
 use super::frame::{self, FrameReader};
 use super::labels::name_for_log;
 use super::producer::JobProducer;
-use super::worker::QueueWorker;
-use orbweb_client::bus::{Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic};
+use super::worker::{QueueWorker, SavedQueues};
+use orbweb_client::bus::{Bus, BusDelivery, BusSpace, BusSubscriber, BusTopic, TopicKind};
 use orbweb_client::store::Store;
 use orbweb_php::PhpValue;
 use orbweb_ports::{
-    BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, SocketEvent,
-    yield_if_due,
+    BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, SavedSession,
+    SocketEvent, yield_if_due,
 };
 use orbweb_protocol::value::QueueName;
 use orbweb_runtime::memory::MemoryBudget;
@@ -46,7 +46,17 @@ impl PortService for ChannelService {
     /// Long, because a rejected PHP script would never notice. Other clients don't block while they wait.
     const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+    type Resumed = SavedQueues;
+
+    fn resume(&self, saved: &SavedSession, _: &ConnectionEntry) -> Option<SavedQueues> {
+        saved.decode()
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        connection: PortConnection,
+        queues: SavedQueues,
+    ) -> Result<(), ConnectionError> {
         let PortConnection { socket, entry } = connection;
         let mut client = ChannelClient {
             bus: &self.bus,
@@ -61,6 +71,8 @@ impl PortService for ChannelService {
             worker: QueueWorker::new(&self.store, &entry, &self.memory),
             drain_deadline: None,
         };
+        let refusal = |detail| ConnectionError::Refused { reason: "not_resumed", detail };
+        client.worker.restore(queues).map_err(refusal)?;
         client.run().await;
         client.finish().await
     }
@@ -148,6 +160,9 @@ impl ChannelClient<'_> {
         if self.drain_deadline.is_some() {
             let _disconnected = self.forward_events();
             let _ignored = timeout(DRAIN_TIMEOUT / 5, self.socket.flush()).await;
+            if outcome.is_ok() {
+                self.suspend();
+            }
         }
         self.worker.ack_or_requeue_jobs(self.drain_deadline.is_some() && self.socket.is_flushed());
         let Self { subscriber, mut producer, mut worker, drain_deadline, .. } = self;
@@ -167,6 +182,15 @@ impl ChannelClient<'_> {
         });
         let (_timed_out, ()) = tokio::join!(flush_worker, flush_producer);
         outcome
+    }
+
+    /// Passes the connection to the next process if the node restarts: after a reconnect, the PHP client wouldn't watch
+    /// its queues again. But a subscriber misses events during the restart, and only a closed connection shows that.
+    fn suspend(&mut self) {
+        let count = |it: &BusSubscriber| it.count(BusSpace::Workerman, TopicKind::Name);
+        if self.subscriber.as_ref().map_or(0, count) == 0 && !self.frames.is_skipping() {
+            self.socket.suspend(&self.worker.save());
+        }
     }
 
     async fn ack_written_jobs(&mut self) {

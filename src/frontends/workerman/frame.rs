@@ -50,6 +50,11 @@ impl FrameReader {
         Ok(body)
     }
 
+    /// Whether the rest of a discarded frame is still to come.
+    pub(super) fn is_skipping(&self) -> bool {
+        self.skipped_bytes_left > 0
+    }
+
     /// Discards the incomplete frame at the start of the input.
     pub(super) fn skip(&mut self, socket: &BufferedSocket) {
         self.skipped_bytes_left = first_length(&socket.input);

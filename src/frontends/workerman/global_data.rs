@@ -16,7 +16,8 @@ use super::variables::SharedVariable;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_php::{FALSE, PhpNumber, PhpValue, PhpWriter, TRUE};
 use orbweb_ports::{
-    BufferedSocket, ConnectionError, PortConnection, PortService, SocketEvent, yield_if_due,
+    BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, SavedSession,
+    SocketEvent, yield_if_due,
 };
 use orbweb_protocol::value::{KeySpace, ValueKey};
 
@@ -89,7 +90,17 @@ impl GlobalDataService {
 }
 
 impl PortService for GlobalDataService {
-    async fn serve(self: Arc<Self>, connection: PortConnection) -> Result<(), ConnectionError> {
+    type Resumed = ();
+
+    fn resume(&self, _: &SavedSession, _: &ConnectionEntry) -> Option<()> {
+        Some(())
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        connection: PortConnection,
+        (): (),
+    ) -> Result<(), ConnectionError> {
         let PortConnection { mut socket, entry } = connection;
         // The client's timeout was already running while its first command waited for the node to become ready.
         let mut waited = entry.ready_wait;
@@ -126,7 +137,9 @@ impl PortService for GlobalDataService {
                 }
             }
             if is_closing {
-                return socket.flush().await;
+                socket.flush().await?;
+                socket.suspend(&());
+                return Ok(());
             }
         }
     }

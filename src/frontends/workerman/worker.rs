@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -43,6 +44,14 @@ struct WatchedQueue {
     /// The worker's position among the workers that wait for this queue. Cancelling the token gives it up.
     reservation: Option<CancellationToken>,
     _memory: MemoryTracker,
+}
+
+/// The queues of a worker that continues in the node's next process. The next release must be able to read them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SavedQueues {
+    /// The queues for whose next job the worker waits.
+    reserved: Vec<QueueName>,
+    unreserved: Vec<QueueName>,
 }
 
 struct FetchedJob {
@@ -94,6 +103,19 @@ impl<'a> QueueWorker<'a> {
             let reservation = watched.reservation.insert(self.active.child_token()).clone();
             self.pending.push(fetch(self.store, self.entry, queue.clone(), reservation).boxed());
         }
+    }
+
+    pub(super) fn save(&self) -> SavedQueues {
+        let is_reserved = |queue: &QueueName| self.watched[queue].reservation.is_some();
+        let (reserved, unreserved) = self.watched.keys().cloned().partition(is_reserved);
+        SavedQueues { reserved, unreserved }
+    }
+
+    /// The error says which limit was reached.
+    pub(super) fn restore(&mut self, saved: SavedQueues) -> Result<(), String> {
+        saved.reserved.into_iter().try_for_each(|queue| self.watch(queue))?;
+        self.reserve();
+        saved.unreserved.into_iter().try_for_each(|queue| self.watch(queue))
     }
 
     /// Whether [`QueueWorker::next_job`] has anything to wait for.

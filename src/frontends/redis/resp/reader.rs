@@ -121,6 +121,11 @@ impl RequestReader {
         self.is_skipping
     }
 
+    /// Whether a request is being skipped. The input then doesn't begin with a request.
+    pub fn is_skipping(&self) -> bool {
+        self.is_skipping
+    }
+
     /// Makes the next call return the last request again.
     pub fn put_back(&mut self) {
         self.replay = true;

@@ -1,6 +1,8 @@
 //! `CLIENT` and its subcommands: connection names, and the list of this node's connections.
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::RedisSession;
 use crate::errors::{SYNTAX, quoted};
 use crate::resp::{Resp, parse_integer};
@@ -10,7 +12,7 @@ use orbweb_ports::{ConnectionInfo, PortProtocol};
 const NAME_BYTES_MAX: usize = 1 << 10;
 
 /// The names that a client has reported.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ClientNames {
     client: String,
     library: String,

@@ -1,13 +1,16 @@
 //! `MULTI`, `EXEC` and `WATCH`: holds the queued commands and watched keys of a transaction. `exec.rs` runs it.
 mod exec;
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
 use super::RedisSession;
 use crate::cluster_wide::ClusterWideCommand;
-use crate::commands::{CommandKind, RedisCommand};
+use crate::commands::{self, CommandKind, RedisCommand};
 use crate::errors::OOM;
 use crate::resp::{Args, Resp};
 use crate::values::{WatchedKeys, read_keys, reserve_for_keys};
-use orbweb_protocol::value::ValueKey;
+use orbweb_protocol::value::{ValueKey, ValueVersion};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
 /// Maximum total size of a connection's queued commands and watched keys.
@@ -40,6 +43,15 @@ pub(super) struct RedisTransaction {
     watched: WatchedKeys,
     /// Tracks the memory of the commands and keys.
     memory_tracker: Option<MemoryTracker>,
+}
+
+/// A transaction that continues in the node's next process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedTransaction {
+    /// The arguments of each command.
+    queued: Option<Vec<Vec<Bytes>>>,
+    is_aborted: bool,
+    watched: Vec<(ValueKey, ValueVersion)>,
 }
 
 #[derive(Debug)]
@@ -110,6 +122,33 @@ impl RedisTransaction {
             )));
         }
         memory_tracker.try_add(bytes).then_some(()).ok_or(OOM)
+    }
+
+    pub(super) fn save(&self) -> SavedTransaction {
+        let args = |it: &QueuedCommand| it.args.iter().map(|arg| arg.clone().into()).collect();
+        SavedTransaction {
+            queued: self.queued.as_ref().map(|queued| queued.iter().map(args).collect()),
+            is_aborted: self.is_aborted,
+            watched: self.watched.clone().into_iter().collect(),
+        }
+    }
+
+    /// If this process lacks a queued command or the memory, the transaction fails at `EXEC`.
+    pub(super) fn restore(saved: SavedTransaction, memory: &MemoryBudget) -> Self {
+        let mut transaction =
+            Self { queued: saved.queued.as_ref().map(|_| Vec::new()), ..Self::default() };
+        let names: Vec<_> = saved.watched.iter().map(|(key, _)| key.name()).collect();
+        let has_memory = names.is_empty() || transaction.reserve_memory(&names, memory).is_ok();
+        transaction.is_aborted = saved.is_aborted || !has_memory;
+        transaction.watched = saved.watched.into_iter().collect();
+        for args in saved.queued.unwrap_or_default() {
+            let args: Args<'_> = args.iter().map(|arg| &**arg).collect();
+            match commands::lookup(&args) {
+                Ok(command) => drop(transaction.queue(command, &args, memory)),
+                Err(_) => transaction.abort(),
+            }
+        }
+        transaction
     }
 
     /// Makes the open transaction fail at `EXEC`, because a command was rejected.

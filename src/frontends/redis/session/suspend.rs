@@ -1,0 +1,46 @@
+//! Saves a session for the node's next process, and restores it there.
+use serde::{Deserialize, Serialize};
+
+use super::RedisSession;
+use super::client::ClientNames;
+use super::transaction::{RedisTransaction, SavedTransaction};
+use crate::resp::RespVersion;
+use orbweb_ports::{ConnectionEntry, PortRights};
+
+/// The state of a connection between two requests. The next release must be able to read it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SavedRedisSession {
+    is_resp3: bool,
+    database: u8,
+    rights: Option<PortRights>,
+    names: ClientNames,
+    transaction: SavedTransaction,
+}
+
+impl SavedRedisSession {
+    /// Whether the connection still has the rights with which its commands were queued.
+    pub(crate) fn has_same_rights(&self, entry: &ConnectionEntry) -> bool {
+        // After `RESET`, the entry still knows the password, but the client must log in again.
+        self.rights == entry.rights() || (self.rights.is_none() && entry.needs_password())
+    }
+}
+
+impl RedisSession {
+    /// Returns `None` for a subscriber. It misses messages during the restart, and only a closed connection shows that.
+    pub(crate) fn save(&self) -> Option<SavedRedisSession> {
+        self.subscriptions.subscriber().is_none().then(|| SavedRedisSession {
+            is_resp3: self.version == RespVersion::Three,
+            database: self.database,
+            rights: self.rights,
+            names: self.names.clone(),
+            transaction: self.transaction.save(),
+        })
+    }
+
+    pub(crate) fn restore(&mut self, saved: SavedRedisSession) {
+        self.version = if saved.is_resp3 { RespVersion::Three } else { RespVersion::Two };
+        (self.database, self.rights, self.names) = (saved.database, saved.rights, saved.names);
+        self.transaction =
+            RedisTransaction::restore(saved.transaction, &self.service.context.memory);
+    }
+}
