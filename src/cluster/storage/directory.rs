@@ -1,6 +1,8 @@
-//! The data directory on disk: its lock, and the segment files of the write-ahead log.
+//! The data directory on disk: its lock, and the segment files of the write-ahead log. Other files may have names like
+//! theirs, such as a backup that is named by its time. These are never changed or deleted.
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -8,6 +10,7 @@ use rustix::fs::statvfs;
 use rustix::io::Errno;
 
 use super::{DataDirError, LogFiles};
+use orbweb_protocol::disk::{SIGNATURE_BYTES, has_signature};
 use orbweb_runtime::files::open_file;
 
 /// The name of the lock file, which keeps a second node out.
@@ -23,7 +26,8 @@ pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    active_file: Option<File>,
+    /// The file that this node has created last, and its number.
+    active_file: Option<(u64, File)>,
     /// Whether the directory entry of the open file has not been synced yet.
     needs_dir_sync: bool,
     /// Whether the file system supports fsync on directories.
@@ -31,6 +35,13 @@ pub struct DataDir {
     /// While this is open, no other node can use the directory. `None` if the directory is only read, or can't be
     /// written.
     lock: Option<File>,
+}
+
+/// The numbers of the files that are named like segments, in ascending order.
+#[derive(Default)]
+struct NumberedFiles {
+    segments: Vec<u64>,
+    unknown: Vec<u64>,
 }
 
 impl DataDir {
@@ -50,7 +61,13 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let mut dir = Self::read_only(path);
         match dir.create_dir().and_then(|()| dir.lock()) {
-            Ok(()) => Ok(dir),
+            Ok(()) => {
+                for number in dir.scan().map(|files| files.unknown).unwrap_or_default() {
+                    let file = segment_path(path, number);
+                    tracing::warn!(file = %file.display(), "data.unknown_file");
+                }
+                Ok(dir)
+            }
             Err(cause) if cause.kind() == ErrorKind::WouldBlock => {
                 Err(DataDirError::Locked(path.to_owned()))
             }
@@ -106,6 +123,56 @@ impl DataDir {
         }
     }
 
+    /// Sorts the files that are named like segments. One without the signature counts as a damaged segment if its
+    /// number is at most the next one of the log.
+    fn scan(&self) -> io::Result<NumberedFiles> {
+        let mut signatures = BTreeMap::new();
+        for entry in fs::read_dir(&self.path)? {
+            let path = entry?.path();
+            let number = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok());
+            if let Some(number) = number.filter(|it| segment_path(&self.path, *it) == path) {
+                signatures.insert(number, self.has_signature(number).ok());
+            }
+        }
+        let last_with = |wanted| signatures.iter().rfind(|(_, it)| **it == wanted);
+        // Unreadable files may be the log of another user.
+        let mut last = last_with(Some(true)).or(last_with(None)).map_or(0, |(number, _)| *number);
+        let mut files = NumberedFiles::default();
+        for number in signatures.into_keys() {
+            if number <= last.saturating_add(1) {
+                last = last.max(number);
+                files.segments.push(number);
+            } else {
+                files.unknown.push(number);
+            }
+        }
+        Ok(files)
+    }
+
+    fn open_segment(&self, number: u64) -> io::Result<File> {
+        open_file(File::options().read(true), &segment_path(&self.path, number))
+    }
+
+    fn has_signature(&self, number: u64) -> io::Result<bool> {
+        let mut start = Vec::new();
+        self.open_segment(number)?.take(SIGNATURE_BYTES as u64).read_to_end(&mut start)?;
+        Ok(has_signature(&start))
+    }
+
+    /// Whether a file is a segment, or has nothing but zeros, like a new segment after a power loss.
+    fn may_delete(&self, number: u64) -> io::Result<bool> {
+        let is_active = self.active_file.as_ref().is_some_and(|(active, _)| *active == number);
+        if is_active || self.has_signature(number)? {
+            return Ok(true);
+        }
+        let mut bytes = BufReader::new(self.open_segment(number)?).bytes();
+        Ok(bytes.find(|byte| !matches!(byte, Ok(0))).transpose()?.is_none())
+    }
+
+    fn active_file(&self) -> io::Result<&File> {
+        Ok(&self.active_file.as_ref().ok_or(ErrorKind::NotFound)?.1)
+    }
+
     /// Syncs a directory, which makes new entries and deletions durable. Some file systems don't support that, such as
     /// directories that a virtual machine shares with its host.
     fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
@@ -127,22 +194,12 @@ impl DataDir {
 
 impl LogFiles for DataDir {
     fn list(&self) -> io::Result<Vec<u64>> {
-        let mut numbers = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|it| it == EXTENSION) {
-                numbers
-                    .extend(path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok()));
-            }
-        }
-        numbers.sort_unstable();
-        Ok(numbers)
+        Ok(self.scan()?.segments)
     }
 
     fn read(&self, number: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        let path = segment_path(&self.path, number);
-        open_file(File::options().read(true), &path)?.read_to_end(&mut bytes)?;
+        self.open_segment(number)?.read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -151,23 +208,18 @@ impl LogFiles for DataDir {
             self.lock()?;
         }
         let mut options = OpenOptions::new();
-        self.active_file = Some(
-            options
-                .append(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(segment_path(&self.path, number))?,
-        );
+        options.append(true).create_new(true).mode(0o600);
+        self.active_file = Some((number, options.open(segment_path(&self.path, number))?));
         self.needs_dir_sync = true;
         Ok(())
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.active_file.as_mut().ok_or(io::ErrorKind::NotFound)?.write_all(bytes)
+        self.active_file()?.write_all(bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.active_file.as_ref().ok_or(io::ErrorKind::NotFound)?.sync_data()?;
+        self.active_file()?.sync_data()?;
         if self.needs_dir_sync {
             let dir = self.path.clone();
             self.sync_dir(&dir)?;
@@ -181,11 +233,15 @@ impl LogFiles for DataDir {
     }
 
     fn sync_file(&mut self, number: u64) -> io::Result<()> {
-        open_file(File::options().read(true), &segment_path(&self.path, number))?.sync_all()
+        self.open_segment(number)?.sync_all()
     }
 
     fn delete(&mut self, number: u64) -> io::Result<()> {
-        match fs::remove_file(segment_path(&self.path, number)) {
+        let deleted = self.may_delete(number).and_then(|may_delete| match may_delete {
+            true => fs::remove_file(segment_path(&self.path, number)),
+            false => Err(io::Error::other("it doesn't start like a file that a node has written")),
+        });
+        match deleted {
             // It was already deleted.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             deleted => deleted,

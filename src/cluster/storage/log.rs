@@ -115,7 +115,10 @@ impl<F: LogFiles> DiskLog<F> {
         let slots = records.iter().filter_map(slot_of).map(|(slot, _)| slot);
         let mut slots: Vec<Slot> = slots.collect();
         self.try_write(records, cluster_time_ms, members).map_err(|cause| {
-            if self.abandon_file().is_err() {
+            // Another program has a file with the next number. The next start reads that as a corrupt segment.
+            let is_taken = cause.kind() == ErrorKind::AlreadyExists;
+            self.next_number += u64::from(is_taken);
+            if self.abandon_file().is_err() || is_taken {
                 // Start a new run, because nothing may continue a file that is possibly corrupt.
                 self.header.first_file_of_run = self.next_number;
                 slots.extend(self.slots());

@@ -119,12 +119,39 @@ fn a_failed_write_loses_no_synced_data() {
     let error = log
         .write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], 2, &no_members())
         .expect_err("it can't be created");
-    assert_eq!(error.slots, [1, 2].map(Slot));
+    assert!([1, 2].map(Slot).iter().all(|slot| error.slots.contains(slot)));
     assert_eq!(fs::read(temp_dir.path().join("0000000001.orbweb")).expect("it is there"), before);
-    fs::remove_file(temp_dir.path().join("0000000002.orbweb")).expect("it is there");
     log.write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], 3, &no_members())
-        .expect("enough free space again");
-    assert_eq!(files(temp_dir.path()), [2]);
+        .expect("the next number is free");
+    assert_eq!(files(temp_dir.path()), [2, 3]);
+    drop(log);
+    assert_eq!(open(temp_dir.path()).0.slots(), [1, 2].map(Slot));
+}
+
+#[test]
+fn only_segments_and_blank_files_are_deleted() {
+    let temp_dir = tempdir().expect("a temporary directory");
+    let write = |expected: &[u64]| {
+        let (mut log, _) = open(temp_dir.path());
+        log.write(vec![snapshot_record(1, 5)], 1, &no_members()).expect("enough free space");
+        assert_eq!(files(temp_dir.path()), expected);
+    };
+    write(&[1]);
+    let backup = include_bytes!("../../../tests/fixtures/backup-1.orbweb");
+    let others: [(&str, &[u8]); 4] = [
+        ("0000000002.orbweb", backup),
+        ("1767000000.orbweb", backup),
+        ("1767000001.orbweb", b""),
+        ("20260101.orbweb", backup),
+    ];
+    for (name, bytes) in others.into_iter().chain([("0000000003.orbweb", &[0; 100][..])]) {
+        fs::write(temp_dir.path().join(name), bytes).expect("enough free space");
+    }
+    write(&[2, 4]);
+    write(&[2, 5]);
+    for (name, bytes) in others {
+        assert_eq!(fs::read(temp_dir.path().join(name)).expect("it is there"), bytes);
+    }
 }
 
 #[test]

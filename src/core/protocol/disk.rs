@@ -22,7 +22,7 @@ use thiserror::Error;
 
 use crate::ids::{Epoch, NodeName, Slot};
 use crate::peer::{Change, SlotSnapshot};
-pub use segment::{SegmentReader, append};
+pub use segment::{SIGNATURE_BYTES, SegmentReader, append, has_signature};
 
 /// The format that this version writes. Format 2 adds the version vector of values to format 1.
 pub const FORMAT: u8 = 2;

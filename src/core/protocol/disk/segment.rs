@@ -6,6 +6,15 @@ use crate::msgpack;
 
 const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
+/// How the encoding of a [`Record::Header`] starts, in all formats.
+const HEADER_START: &[u8] = b"\x81\xa4Head";
+/// How many bytes of a file [`has_signature`] needs.
+pub const SIGNATURE_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES + HEADER_START.len();
+
+/// Whether a file that starts with these bytes is a segment. It may still be damaged.
+pub fn has_signature(start: &[u8]) -> bool {
+    start.get(LENGTH_BYTES + CHECKSUM_BYTES..SIGNATURE_BYTES) == Some(HEADER_START)
+}
 
 /// Appends a record to the bytes of a segment.
 pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
