@@ -82,7 +82,7 @@ enum CliCommand {
     Forget(forget::ForgetFlags),
     /// Let slots that wait for missing replicas resume without their latest values
     GiveUpValues(give_up_values::GiveUpFlags),
-    /// Write the streams, users, values and jobs of a running cluster into a file
+    /// Write the streams, users, values and jobs of a running cluster into a file or a pipe
     Backup(backup::BackupFlags),
     /// Load a backup into a running cluster, or verify the file
     Restore(restore::RestoreFlags),

@@ -1,22 +1,24 @@
-//! `orbweb backup`: writes the data of a running cluster into a file. The file gets its name only when it is complete and
-//! has been read back. The submodules are shared with `orbweb restore`.
+//! `orbweb backup`: writes the data of a running cluster into a file or a pipe. A file gets its name only when it is
+//! complete and has been read back. The submodules are shared with `orbweb restore`.
 pub(super) mod cluster;
 pub(super) mod contents;
 mod partial_file;
+pub(super) mod pipe;
 pub(super) mod progress;
 
 use std::collections::BTreeSet;
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 
 use crate::cli::CommandResult;
-use cluster::{Cluster, ClusterFlags};
-use contents::{Contents, plural};
+use cluster::{Cluster, ClusterFlags, print_sanitized};
+use contents::{Contents, Counts, plural};
 use orbweb_config::ProcessEnv;
+use orbweb_protocol::backup::Entry;
 use orbweb_protocol::backup::api::BackupRequest;
 use orbweb_protocol::backup::file::{Block, Header, Writer};
 use orbweb_protocol::time::wall_time;
@@ -28,60 +30,106 @@ const EXIT_INCOMPLETE: u8 = 3;
 
 #[derive(Args, Debug)]
 pub(super) struct BackupFlags {
-    /// The file to write; it must not exist
+    /// The file to write; it must not exist, unless it is a pipe. `-` is standard output
     #[arg(id = "backup_file", value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
 
-pub(super) fn backup(flags: &BackupFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
-    let name = flags.file.display();
-    let failed = || format!("{name} was not written");
-    let file = PartialFile::create(&flags.file).with_context(failed)?;
-    let cluster = flags.cluster.connect(env).with_context(failed)?;
-    let changed_slots = copy_entries(&cluster, file.handle()).with_context(failed)?;
-    let data_loss = cluster.possible_data_loss(0).with_context(failed)?;
-    let contents = Contents::verify(file.handle()).with_context(failed)?;
-    file.persist().with_context(failed)?;
-    writeln!(out, "wrote {name}, {} bytes: {}", contents.file_bytes, contents.counts)?;
-    if changed_slots > 0 {
-        let slots = plural(changed_slots as u64, "large slot");
-        writeln!(
-            out,
-            "note: the values of {slots} changed between two reads, so the file may have only a part of a transaction"
-        )?;
-    }
-    let Some(cause) = data_loss else { return Ok(ExitCode::SUCCESS) };
-    writeln!(out, "warning: the file may be incomplete, so keep the previous backup: {cause}")?;
-    Ok(ExitCode::from(EXIT_INCOMPLETE))
+/// The result of a backup.
+struct Written {
+    bytes: u64,
+    counts: Counts,
+    /// The number of slots whose values changed between two pages.
+    changed_slots: usize,
+    /// Why the cluster may have lost data.
+    data_loss: Option<String>,
 }
 
-/// Writes the whole backup. Returns the number of slots whose values changed between two pages.
-fn copy_entries(cluster: &Cluster, file: impl Write) -> anyhow::Result<usize> {
+pub(super) fn backup(flags: &BackupFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let name = pipe::display(&flags.file, "standard output");
+    let failed = || format!("{name} was not written");
+    let Some(pipe) = pipe::open_output(&flags.file).with_context(failed)? else {
+        let written = write_file(flags, env).with_context(failed)?;
+        writeln!(out, "{}", written.summary(&name))?;
+        return Ok(written.exit_code());
+    };
+    let cluster = flags.cluster.connect(env).with_context(failed)?;
+    let written = copy_entries(&cluster, pipe)
+        .with_context(|| format!("the backup in {name} is incomplete, and can't be restored"))?;
+    print_sanitized(&written.summary(&format!("to {name}")));
+    Ok(written.exit_code())
+}
+
+fn write_file(flags: &BackupFlags, env: &ProcessEnv) -> anyhow::Result<Written> {
+    let file = PartialFile::create(&flags.file)?;
+    let written = copy_entries(&flags.cluster.connect(env)?, file.handle())?;
+    Contents::verify(file.handle())?;
+    file.persist()?;
+    Ok(written)
+}
+
+/// Writes the whole backup. The end mark comes last, so the output of a failed command is never taken for a backup.
+fn copy_entries(cluster: &Cluster, file: impl Write) -> anyhow::Result<Written> {
+    // No `io::Error`: for other commands a closed pipe is a success.
+    let write_error = |error: io::Error| anyhow!("can't write: {error}");
     let started_at_ms = now_ms();
     let id = u128::from(started_at_ms) << 64 | u128::from(rand::random::<u64>());
     let header = Header { id, started_at_ms, version: env!("CARGO_PKG_VERSION").to_owned() };
-    let mut writer = Writer::new(BufWriter::new(file), header)?;
+    let mut writer = Writer::new(BufWriter::new(file), header).map_err(write_error)?;
     let (mut progress, mut changed_slots) = (Progress::new("backup"), BTreeSet::new());
     let (mut next, mut slots, mut entries) = (Some(BackupRequest::default()), None, 0);
+    let (mut counts, mut last_name) = (Counts::default(), None);
     while let Some(request) = next {
-        let response = cluster.export(&request)?;
+        let response = cluster.export(&request).map_err(|error| match &last_name {
+            Some(name) => error.context(format!("in or after {name}")),
+            None => error,
+        })?;
         ensure!(
             *slots.get_or_insert(response.slots) == response.slots,
             "the number of slots has changed: the address leads to more than one cluster"
         );
+        for entry in &response.entries {
+            entry.check()?;
+            counts.add(entry);
+        }
         entries += response.entries.len() as u64;
-        if !response.entries.is_empty() {
-            writer.write(Block { read_at_ms: now_ms(), entries: response.entries })?;
+        if let Some(name) = response.entries.last().map(Entry::name) {
+            last_name = Some(name);
+            let block = Block { read_at_ms: now_ms(), entries: response.entries };
+            writer.write(block).map_err(write_error)?;
         }
         changed_slots.extend(response.changed_slots);
         next = response.next;
         let done = next.as_ref().map_or(response.slots, |next| next.slot);
-        progress.update(done.into(), response.slots.into(), entries);
+        progress.update(done.into(), Some(response.slots.into()), entries);
     }
-    writer.finish()?;
-    Ok(changed_slots.len())
+    let data_loss = cluster.possible_data_loss(0)?;
+    let bytes = writer.finish().map_err(write_error)?;
+    Ok(Written { bytes, counts, changed_slots: changed_slots.len(), data_loss })
+}
+
+impl Written {
+    fn summary(&self, destination: &str) -> String {
+        let mut lines = vec![format!("wrote {destination}, {} bytes: {}", self.bytes, self.counts)];
+        if self.changed_slots > 0 {
+            let slots = plural(self.changed_slots as u64, "large slot");
+            lines.push(format!(
+                "note: the values of {slots} changed between two reads, so the file may have only a part of a transaction"
+            ));
+        }
+        if let Some(cause) = &self.data_loss {
+            lines.push(format!(
+                "warning: the file may be incomplete, so keep the previous backup: {cause}"
+            ));
+        }
+        lines.join("\n")
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        if self.data_loss.is_some() { EXIT_INCOMPLETE.into() } else { ExitCode::SUCCESS }
+    }
 }
 
 /// The wall-clock time in Unix milliseconds.

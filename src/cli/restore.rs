@@ -1,10 +1,11 @@
-//! `orbweb restore`: loads a backup file into a running cluster. Everything that can be checked is checked before the
-//! first write.
+//! `orbweb restore`: loads a backup into a running cluster. A file is verified before the first write. A pipe can be read
+//! only once, so each of its blocks is verified before it is written.
+mod batches;
 mod marker;
 mod plan;
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{BufReader, Seek as _, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -14,14 +15,16 @@ use clap::Args;
 use humantime_serde::re::humantime::format_rfc3339_seconds;
 
 use super::backup::cluster::{Cluster, ClusterFlags};
-use super::backup::contents::{Contents, Counts, read_from_start};
-use super::backup::now_ms;
+use super::backup::contents::{Contents, Counts, FileReader, read_from_start};
 use super::backup::progress::Progress;
+use super::backup::{now_ms, pipe};
 use crate::cli::CommandResult;
+use batches::{Batches, StoredEntry};
 use marker::Marker;
 use orbweb_config::ProcessEnv;
 use orbweb_protocol::backup::Entry;
-use orbweb_protocol::backup::api::{BATCH_BYTES, BackupRequest, RestoreRequest, WRITES_MAX};
+use orbweb_protocol::backup::api::{BackupRequest, RestoreRequest};
+use orbweb_protocol::backup::file::{Header, Reader};
 use orbweb_protocol::value::KeySpace;
 use orbweb_runtime::files::open_file;
 use plan::Plan;
@@ -31,7 +34,7 @@ const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
 #[derive(Args, Debug)]
 pub(super) struct RestoreFlags {
-    /// A file that `orbweb backup` has written
+    /// A file that `orbweb backup` has written, or a pipe. `-` is standard input
     #[arg(id = "backup_file", value_name = "FILE")]
     file: PathBuf,
     /// Only verify the file and show what it contains; needs no cluster
@@ -56,42 +59,55 @@ struct Restored {
     skipped: u64,
 }
 
+/// A backup whose header has been read.
+struct Source<'a> {
+    reader: FileReader<'a>,
+    header: Header,
+    /// The size of a file that was verified; `None` for a pipe.
+    file_bytes: Option<u64>,
+}
+
 pub(super) fn restore(
     flags: &RestoreFlags,
     env: &ProcessEnv,
     out: &mut dyn Write,
 ) -> CommandResult {
-    let name = flags.file.display();
+    let name = pipe::display(&flags.file, "standard input");
     let refused = || match flags.check {
-        true => name.to_string(),
+        true => name.clone(),
         false => format!("nothing was restored from {name}"),
     };
     let clock = if flags.pause_ttl { || 0 } else { now_ms };
-    let file = open_file(File::options().read(true), &flags.file).with_context(refused)?;
-    let (mut plan, mut live_bytes) = (Plan::new(clock()), 0);
-    let contents = Contents::verify_with(&file, |entry, read_at_ms| {
-        let write = plan.write(entry, read_at_ms, 0);
-        live_bytes += write.map_or(0, |write| write.entry.size_bytes() as u64);
-    });
-    let contents = contents.with_context(refused)?;
-    let header = &contents.header;
-    let time = UNIX_EPOCH + Duration::from_millis(header.started_at_ms.min(TIME_MS_MAX));
-    let (time, version) = (format_rfc3339_seconds(time), &header.version);
-    writeln!(out, "{name} is intact, written by {version} at {time}: {}", contents.counts)?;
-    if flags.check {
-        return Ok(ExitCode::SUCCESS);
-    }
+    let (file, is_seekable) = open(flags).with_context(refused)?;
+    let (reader, header) = Reader::open(BufReader::new(&file)).with_context(refused)?;
+    let mut live_bytes = 0;
+    let source = if flags.check || is_seekable {
+        let mut plan = Plan::new(header.id, clock());
+        let contents = Contents::read(reader, header, |entry, read_at_ms| {
+            let write = plan.write(StoredEntry { entry, read_at_ms, is_continued: false }, 0);
+            live_bytes += write.map_or(0, |write| write.entry.size_bytes() as u64);
+        });
+        let contents = contents.with_context(refused)?;
+        writeln!(out, "{name} is intact, {}: {}", origin(&contents.header), contents.counts)?;
+        if flags.check {
+            return Ok(ExitCode::SUCCESS);
+        }
+        Source::reread(&file, &contents).with_context(refused)?
+    } else {
+        writeln!(out, "{name} has a backup, {}", origin(&header))?;
+        Source { reader, header, file_bytes: None }
+    };
 
     let cluster = flags.cluster.connect(env).with_context(refused)?;
-    let marker = Marker::new(&cluster, header.id);
+    let marker = Marker::new(&cluster, source.header.id);
     let is_repeated =
         check_cluster(&cluster, &marker, flags.merge, live_bytes).with_context(refused)?;
     if is_repeated {
         writeln!(out, "continuing an interrupted restore of this file")?;
     }
     let restored = marker.set_if_absent(clock()).and_then(|first_attempt_ms| {
-        let restored =
-            copy_entries(&file, &contents, Plan::new(first_attempt_ms), clock, &cluster)?;
+        let plan = Plan::new(source.header.id, first_attempt_ms);
+        let restored = copy_entries(source, plan, clock, &cluster)?;
         if let Some(cause) = cluster.possible_data_loss(cluster.abandoned_at_start())? {
             bail!(cause);
         }
@@ -103,8 +119,31 @@ pub(super) fn restore(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails unless the cluster can take the backup, whose unexpired entries have `live_bytes`. Returns whether an earlier
-/// attempt was interrupted.
+/// Also returns whether the input can be read twice, as standard input can if it is redirected from a file.
+fn open(flags: &RestoreFlags) -> anyhow::Result<(File, bool)> {
+    let mut file = match pipe::open_input(&flags.file)? {
+        Some(pipe) => pipe,
+        None => open_file(File::options().read(true), &flags.file)?,
+    };
+    let is_seekable = file.metadata()?.is_file() && file.stream_position()? == 0;
+    Ok((file, is_seekable))
+}
+
+fn origin(header: &Header) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(header.started_at_ms.min(TIME_MS_MAX));
+    format!("written by {} at {}", header.version, format_rfc3339_seconds(time))
+}
+
+impl<'a> Source<'a> {
+    fn reread(file: &'a File, verified: &Contents) -> anyhow::Result<Self> {
+        let (reader, header) = read_from_start(file)?;
+        ensure!(header == verified.header, "the file has changed since it was verified");
+        Ok(Self { reader, header, file_bytes: Some(verified.file_bytes) })
+    }
+}
+
+/// Fails unless the cluster can take the backup, whose unexpired entries have at least `live_bytes`. Returns whether an
+/// earlier attempt was interrupted.
 fn check_cluster(
     cluster: &Cluster,
     marker: &Marker<'_>,
@@ -150,34 +189,23 @@ fn is_internal(entry: &Entry) -> bool {
 
 /// Sends the entries in batches. A batch is committed before the next one is sent.
 fn copy_entries(
-    file: &File,
-    contents: &Contents,
+    Source { reader, header, file_bytes }: Source<'_>,
     mut plan: Plan,
     clock: fn() -> u64,
     cluster: &Cluster,
 ) -> anyhow::Result<Restored> {
-    let (mut reader, header) = read_from_start(file)?;
-    ensure!(header == contents.header, "the file has changed since it was verified");
     let (mut restored, mut progress, mut sent) = (Restored::default(), Progress::new("restore"), 0);
-    while let Some(block) = reader.next_block()? {
-        let mut entries = block.entries.into_iter();
-        while entries.len() > 0 {
-            let (mut writes, mut bytes, now_ms) = (Vec::new(), 0, clock());
-            while writes.len() < WRITES_MAX && bytes < BATCH_BYTES {
-                let Some(entry) = entries.next() else { break };
-                let write = plan.write(entry, block.read_at_ms, now_ms);
-                restored.expired += u64::from(write.is_none());
-                if let Some(write) = &write {
-                    restored.counts.add(&write.entry);
-                }
-                bytes += write.as_ref().map_or(0, |write| write.entry.size_bytes());
-                writes.extend(write);
-            }
-            sent += writes.len() as u64;
-            restored.skipped +=
-                cluster.restore(&RestoreRequest { backup: header.id, writes })?.skipped;
+    let mut batches = Batches::new(reader);
+    while let Some(batch) = batches.next_batch()? {
+        let (read, now_ms) = (batch.len(), clock());
+        let writes: Vec<_> = batch.into_iter().filter_map(|it| plan.write(it, now_ms)).collect();
+        for write in &writes {
+            restored.counts.add(&write.entry);
         }
-        progress.update(reader.offset(), contents.file_bytes, sent);
+        restored.expired += (read - writes.len()) as u64;
+        sent += writes.len() as u64;
+        restored.skipped += cluster.restore(&RestoreRequest { backup: header.id, writes })?.skipped;
+        progress.update(batches.offset(), file_bytes, sent);
     }
     Ok(restored)
 }

@@ -1,5 +1,5 @@
-"""Measures the time and size of a backup of three nodes, and the time to restore it into three nodes with another
-number of slots; run by `tests/bench/measure backup`.
+"""Measures the size of a backup of three nodes, and the time and the peak memory of the commands that write it and
+restore it into three nodes with another number of slots; run by `tests/bench/measure backup`.
 
 Nine entries in ten are values. The others are publications, 100 in each stream.
 """
@@ -7,12 +7,15 @@ Nine entries in ten are values. The others are publications, 100 in each stream.
 import asyncio
 import contextlib
 import pathlib
+import re
+import subprocess
 import tempfile
 import time
 from typing import Any
 
-from harness import Node, backup
+from harness import API_KEY, Node
 from harness.benchmark import add_int_options, machine, parser, print_results
+from harness.node import BINARY, clean_environment
 from harness.redis import RedisClient, redis_cluster
 
 BATCH = 1_000
@@ -35,10 +38,18 @@ async def fill(node: Node, entries: int, size: int) -> None:
         await node.post("batch", commands=commands, parallel=True)
 
 
-async def timed(command: str, file: pathlib.Path, node: Node) -> tuple[float, str]:
-    started = time.monotonic()
-    output = await backup.run(command, file, node)
-    return time.monotonic() - started, output
+def timed(command: str, file: pathlib.Path, node: Node) -> tuple[float, float, str]:
+    """Returns the seconds, the peak of resident memory in MB, and the output."""
+    started, arguments = time.monotonic(), [BINARY, command, file, "--node", node.http, "--api-key", API_KEY]
+    with subprocess.Popen(arguments, stdout=subprocess.PIPE, env=clean_environment(), text=True) as process:
+        peak_kib, status = 0, pathlib.Path(f"/proc/{process.pid}/status")
+        # `wait4` would include the memory of this process before `exec`.
+        while found := re.search(r"VmHWM:\s*(\d+)", status.read_text()):
+            peak_kib = int(found[1])
+            time.sleep(0.005)
+        output, _ = process.communicate()
+    assert process.returncode == 0, output
+    return time.monotonic() - started, peak_kib * 1024 / 1e6, output
 
 
 async def measure(entries: int, size: int) -> dict[str, Any]:
@@ -46,13 +57,15 @@ async def measure(entries: int, size: int) -> dict[str, Any]:
         file = pathlib.Path(directory) / "backup.orbweb"
         async with redis_cluster(3, one_thread=False, args=SETTINGS) as old:
             await fill(old[0], entries, size)
-            backup_s, output = await timed("backup", file, old[0])
+            backup_s, backup_mb, output = timed("backup", file, old[0])
         async with redis_cluster(3, one_thread=False, args=(*SETTINGS, "--set", "slots=4096")) as new:
-            restore_s, _ = await timed("restore", file, new[0])
+            restore_s, restore_mb, _ = timed("restore", file, new[0])
         contents = output.rsplit("bytes: ", 1)[1].splitlines()[0]
         return {
             "backup_s": backup_s,
             "restore_s": restore_s,
+            "backup_mb": backup_mb,
+            "restore_mb": restore_mb,
             "bytes": file.stat().st_size,
             "contents": contents,
         }
@@ -68,7 +81,8 @@ def main() -> None:
     options = arguments.parse_args()
     found: dict[str, Any] = {"machine": machine()}
     found["cases"] = {entries: asyncio.run(measure(entries, options.size)) for entries in options.entries}
-    line = "{megabytes:.1f} MB, backup {backup_s:.1f} s, restore {restore_s:.1f} s ({contents})"
+    line = "{megabytes:.1f} MB, backup {backup_s:.1f} s and {backup_mb:.0f} MB, "
+    line += "restore {restore_s:.1f} s and {restore_mb:.0f} MB ({contents})"
     rows = [
         (f"{n:,} entries", line.format(megabytes=it["bytes"] / 1e6, **it)) for n, it in found["cases"].items()
     ]

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import os
 import pathlib
+from asyncio.subprocess import PIPE
 
 import pytest
 from harness import Node, cluster, eventually
@@ -121,6 +123,72 @@ async def test_only_an_intact_file_is_restored_and_only_with_all_permissions(tmp
         assert FIXTURE_COUNTS in await run("backup", tmp_path / "copy", node)
         assert (await node.call("value_get", key="greeting"))["value"] == "hello"
         assert await history(node, "chat:lobby") == [1, {"text": "hi"}]
+
+
+async def test_a_broken_pipe_fails_on_both_sides_and_the_restore_can_be_continued(tmp_path: pathlib.Path) -> None:
+    file = tmp_path / "backup.orbweb"
+    async with redis_cluster(1, mesh=False, args=slots(16)) as (node,):
+        await fill(node)
+        read_end, write_end = os.pipe()
+        os.close(read_end)
+        backup = await start("backup", "-", node, stdout=write_end)
+        os.close(write_end)
+        assert "is incomplete" in await finish(backup, 1)
+        await run("backup", file, node)
+
+    async with redis_cluster(1, mesh=False, args=slots(16)) as (node,):
+        whole = file.read_bytes()
+        for content, code, expected in ((whole[: len(whole) // 2], 1, b"truncated"), (whole, 0, b"continuing")):
+            restore = await start("restore", "-", node, stdin=PIPE)
+            output, _ = await restore.communicate(content)
+            assert restore.returncode == code and expected in output, output
+        await assert_filled(node)
+
+
+async def test_a_list_that_clients_use_during_a_restore_gets_all_its_elements(tmp_path: pathlib.Path) -> None:
+    file, jobs = tmp_path / "backup.orbweb", [b"%03d" % n * 10_000 for n in range(300)]
+    async with redis_cluster(1, mesh=False, args=slots(16)) as (node,):
+        await send(node, *(("RPUSH", "queues:mail", job) for job in jobs))
+        await run("backup", file, node)
+
+    whole = file.read_bytes()
+    async with redis_cluster(1, mesh=False, args=slots(16)) as (node,):
+        restore = await start("restore", "-", node, stdin=PIPE)
+        await restore.communicate(whole[: len(whole) // 2])
+        (taken,) = await send(node, ("LPOP", "queues:mail", 10))
+        (length,) = await send(node, ("RPUSH", "queues:mail", "new"))
+        assert taken == jobs[:10] and 1 < length < 200
+        await run("restore", file, node)
+        assert await send(node, ("LRANGE", "queues:mail", 0, -1)) == [[*jobs[10:], b"new"]]
+        await run("restore", file, node, "--merge")
+        assert await send(node, ("LLEN", "queues:mail"), ("DBSIZE",)) == [291, 1]
+
+
+async def test_a_merge_restores_a_whole_history_into_a_stream_that_has_become_empty(tmp_path: pathlib.Path) -> None:
+    # Several requests of the restore.
+    file, published = tmp_path / "backup.orbweb", [f"{n:02}" * 15_000 for n in range(50)]
+    async with cluster(1, mesh=False, args=slots(16)) as (node,):
+        for data in published:
+            await node.call("publish", channel="long:a", data=data)
+        await run("backup", file, node)
+
+    async with cluster(1, mesh=False, args=slots(16)) as (node,):
+        for data in range(20):
+            await node.call("publish", channel="long:a", data=data)
+        await node.call("history_remove", channel="long:a")
+        for _ in range(2):
+            await run("restore", file, node, "--merge")
+            assert await history(node, "long:a") == published
+
+
+async def test_a_cache_does_not_evict_the_marker_of_a_restore() -> None:
+    cache = ("--set", 'values.caches=["0"]', "--set", "values.memory_max=16MiB")
+    async with redis_cluster(1, mesh=False, args=(*slots(16), *cache)) as (node,):
+        keys = ["orbweb:restore:1", "old"]
+        await send(node, *(("SET", key, 1) for key in keys))
+        for n in range(600):
+            await send(node, ("SET", n, b"x" * 100_000))
+        assert await send(node, ("MGET", *keys)) == [[b"1", None]]
 
 
 @pytest.mark.timing

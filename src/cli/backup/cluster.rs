@@ -122,7 +122,7 @@ impl Cluster {
 
     fn call_binary<T: DeserializeOwned>(&self, method: &str, body: Vec<u8>) -> anyhow::Result<T> {
         let url = self.client.url();
-        api::decode(&self.send(method, api::CONTENT_TYPE, body)?).with_context(|| {
+        api::decode_response(&self.send(method, api::CONTENT_TYPE, body)?).with_context(|| {
             format!("{url} sent an unknown response: use the `orbweb` of the cluster's version")
         })
     }
@@ -191,8 +191,8 @@ impl Cluster {
     }
 }
 
-/// The line may contain text from the network.
-fn print_sanitized(line: &str) {
+/// Prints to standard error. The line may contain text from the network.
+pub(super) fn print_sanitized(line: &str) {
     let mut text = Vec::new();
     std::io::Write::write_all(&mut SanitizingWriter::new(&mut text), line.as_bytes())
         .expect("writing to memory never fails");

@@ -33,25 +33,30 @@ struct Adjacent {
     last: Option<Channel>,
 }
 
+/// Reads a file or a pipe from where it is.
+pub(in crate::cli) type FileReader<'a> = Reader<BufReader<&'a File>>;
+
 /// Starts to read a file from its beginning.
 pub(in crate::cli) fn read_from_start(
     mut file: &File,
-) -> Result<(Reader<BufReader<&File>>, Header), FileError> {
+) -> Result<(FileReader<'_>, Header), FileError> {
     file.rewind()?;
     Reader::open(BufReader::new(file))
 }
 
 impl Contents {
     pub(in crate::cli) fn verify(file: &File) -> Result<Self, FileError> {
-        Self::verify_with(file, |_, _| {})
+        let (reader, header) = read_from_start(file)?;
+        Self::read(reader, header, |_, _| {})
     }
 
-    /// Also passes each entry to `inspect`, with the time at which it was read from its cluster.
-    pub(in crate::cli) fn verify_with(
-        file: &File,
+    /// Reads to the end. Passes each entry to `inspect`, with the time at which it was read from its cluster.
+    pub(in crate::cli) fn read(
+        mut reader: FileReader<'_>,
+        header: Header,
         mut inspect: impl FnMut(Entry, u64),
     ) -> Result<Self, FileError> {
-        let ((mut reader, header), mut counts) = (read_from_start(file)?, Counts::default());
+        let mut counts = Counts::default();
         while let Some(block) = reader.next_block()? {
             for entry in block.entries {
                 counts.add(&entry);

@@ -21,7 +21,6 @@ pub(super) struct PartialFile {
 impl PartialFile {
     /// Creates the file, or reuses one that a killed command has left.
     pub(super) fn create(path: &Path) -> anyhow::Result<Self> {
-        ensure!(path != Path::new("-"), "a backup can't go to standard output: name a file");
         ensure_absent(path)?;
         let partial_path = path.with_added_extension("partial");
         let mut options = File::options();

@@ -19,13 +19,14 @@ impl Progress {
         Self { activity, started_at: Instant::now(), printed_at: None }
     }
 
-    /// Records that `done` of `total` units are finished, which contained this many entries.
-    pub(in crate::cli) fn update(&mut self, done: u64, total: u64, entries: u64) {
+    /// Records that `done` of `total` units are finished, which contained this many entries. A pipe has no total.
+    pub(in crate::cli) fn update(&mut self, done: u64, total: Option<u64>, entries: u64) {
         let interval = (self.started_at.elapsed() / 10).clamp(INTERVAL_MIN, INTERVAL_MAX);
         if self.printed_at.is_none_or(|at| at.elapsed() >= interval) {
             self.printed_at = Some(Instant::now());
-            let percent = 100 * done / total.max(1);
-            print_stderr(&format!("{}: {percent} %, entries: {entries}", self.activity));
+            let percent = total.map(|total| format!("{} %, ", 100 * done / total.max(1)));
+            let (activity, percent) = (self.activity, percent.unwrap_or_default());
+            print_stderr(&format!("{activity}: {percent}entries: {entries}"));
         }
     }
 }

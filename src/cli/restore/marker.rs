@@ -4,6 +4,7 @@ use anyhow::Context as _;
 use serde_json::json;
 
 use crate::cli::backup::cluster::Cluster;
+use orbweb_protocol::backup::RESTORE_MARKER_PREFIX;
 
 pub(super) struct Marker<'a> {
     cluster: &'a Cluster,
@@ -12,7 +13,7 @@ pub(super) struct Marker<'a> {
 
 impl<'a> Marker<'a> {
     pub(super) fn new(cluster: &'a Cluster, backup: u128) -> Self {
-        Self { cluster, key: format!("orbweb:restore:{backup:032x}") }
+        Self { cluster, key: format!("{RESTORE_MARKER_PREFIX}{backup:032x}") }
     }
 
     pub(super) fn exists(&self) -> anyhow::Result<bool> {

@@ -1,31 +1,43 @@
 //! Decides which entries of a backup are restored, with which TTL, and in which place.
+use super::batches::StoredEntry;
 use orbweb_protocol::backup::api::Write;
 use orbweb_protocol::backup::{Content, Entry, element_fingerprint, fingerprint};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::collection::CollectionKind;
+use orbweb_protocol::collection::{CollectionKind, Pair, position_in_parts};
 use orbweb_protocol::value::ValueKey;
 
 /// The state of one pass over a backup. Times are Unix milliseconds; at time 0, no TTL has started to run.
 pub(super) struct Plan {
+    /// The `id` of the backup.
+    backup: u128,
     /// When the first attempt to restore this backup started.
     first_attempt_ms: u64,
     jobs: u64,
     /// The channel, offset and fingerprint of the last publication.
     last: Option<(Channel, u64, u64)>,
-    /// The key and number of the last part of a list, and the fingerprint of its last element.
-    last_list: Option<(ValueKey, u64, u64)>,
+    /// The list that the next entry continues.
+    long_list: Option<LongList>,
+}
+
+/// A list of several parts.
+struct LongList {
+    key: ValueKey,
+    parts: u64,
+    elements: u64,
+    first_part_len: u64,
+    /// The fingerprint of the last element so far.
+    last: u64,
 }
 
 impl Plan {
-    pub(super) fn new(first_attempt_ms: u64) -> Self {
-        Self { first_attempt_ms, jobs: 0, last: None, last_list: None }
+    pub(super) fn new(backup: u128, first_attempt_ms: u64) -> Self {
+        Self { backup, first_attempt_ms, jobs: 0, last: None, long_list: None }
     }
 
-    /// The write for the next entry, which was read from its cluster at `read_at_ms`; `None` if it has expired.
+    /// The write for the next entry; `None` if it has expired.
     pub(super) fn write(
         &mut self,
-        mut entry: Entry,
-        read_at_ms: u64,
+        StoredEntry { mut entry, read_at_ms, is_continued }: StoredEntry,
         now_ms: u64,
     ) -> Option<Write> {
         // Each attempt must select the same publications, or their offsets would differ.
@@ -39,30 +51,48 @@ impl Plan {
             }
             *ttl_ms = ttl_ms.saturating_sub(now_ms.saturating_sub(read_at_ms)).max(1);
         }
-        let (number, previous) = match &entry {
+        let (number, previous) = match &mut entry {
             Entry::Job { .. } => {
                 self.jobs += 1;
                 (self.jobs, 0)
             }
             Entry::Publication { channel, message, .. } => {
-                let last = self.last.take().filter(|(last, ..)| last == channel);
+                let last = self.last.take().filter(|(last, ..)| *last == *channel);
                 let (offset, previous) = last.map_or((1, 0), |(_, offset, it)| (offset + 1, it));
                 self.last = Some((channel.clone(), offset, fingerprint(message)));
                 (offset, previous)
             }
             Entry::Value {
                 key, content: Content::Members(CollectionKind::List, elements), ..
-            } => {
-                let last = self.last_list.take().filter(|(last, ..)| last == key);
-                let (part, previous) = last.map_or((1, 0), |(_, part, it)| (part + 1, it));
-                self.last_list = elements.last().map(|(position, value)| {
-                    (key.clone(), part, element_fingerprint(position, value))
-                });
-                (part, previous)
-            }
+            } => self.place_list_part(key, elements, is_continued),
             _ => (0, 0),
         };
         Some(Write { entry, number, previous })
+    }
+
+    /// Returns the number of the part, and the fingerprint of the element before it. The elements of a long list get new
+    /// positions, so that clients can use the list while it is restored.
+    fn place_list_part(
+        &mut self,
+        key: &ValueKey,
+        elements: &mut [Pair],
+        is_continued: bool,
+    ) -> (u64, u64) {
+        let first_part_len = elements.len() as u64;
+        let mut list = match self.long_list.take().filter(|list| list.key == *key) {
+            Some(list) => list,
+            None if !is_continued => return (0, 0),
+            None => LongList { key: key.clone(), parts: 0, elements: 0, first_part_len, last: 0 },
+        };
+        for (position, _) in elements.iter_mut() {
+            *position = position_in_parts(list.elements, list.first_part_len, self.backup as u32);
+            list.elements += 1;
+        }
+        let last = elements.last().map(|(position, value)| element_fingerprint(position, value));
+        let place = (list.parts + 1, list.last);
+        (list.parts, list.last) = (list.parts + 1, last.unwrap_or(list.last));
+        self.long_list = Some(list);
+        place
     }
 }
 
@@ -78,8 +108,9 @@ mod tests {
 
     /// The number and the TTL of each entry that is restored.
     fn planned(entries: &[Entry], first_attempt_ms: u64, now_ms: u64) -> Vec<(u64, Option<u64>)> {
-        let mut plan = Plan::new(first_attempt_ms);
-        let writes = entries.iter().filter_map(|it| plan.write(it.clone(), READ_AT_MS, now_ms));
+        let mut plan = Plan::new(7, first_attempt_ms);
+        let stored = |entry| StoredEntry { entry, read_at_ms: READ_AT_MS, is_continued: false };
+        let writes = entries.iter().filter_map(|it| plan.write(stored(it.clone()), now_ms));
         writes.map(|mut write| (write.number, write.entry.ttl_ms_mut().copied())).collect()
     }
 

@@ -18,3 +18,6 @@ pub use owner::{
     Cursor, ExportPage, ExportQuery, PAGE_BYTES, Restore, SMALL_SLOT_BYTES, element_fingerprint,
     fingerprint,
 };
+
+/// The prefix of the key in database 0 that exists while a restore is incomplete. No cache evicts it.
+pub const RESTORE_MARKER_PREFIX: &str = "orbweb:restore:";

@@ -11,10 +11,12 @@
 //! replica applies them. Each member has the stamp of its last change, so two collections can be merged.
 //!
 //! - `hash.rs`, `set.rs`, `list.rs` and `sorted_set.rs` have the operations of each type, `members.rs` the shared ones.
-//! - `editor.rs` collects the changes of one operation, and `merge.rs` merges two collections.
+//! - `editor.rs` collects the changes of one operation, `merge.rs` merges two collections, and `insertion.rs`
+//!   rebuilds one.
 //! - `packed_map.rs` stores the members. A clone shares its memory, so it is a snapshot at almost no cost.
 mod editor;
 mod hash;
+mod insertion;
 mod list;
 mod member;
 mod members;
@@ -39,7 +41,8 @@ use crate::named_enum;
 use crate::value::TRANSACTION_BYTES_MAX;
 pub use editor::Edits;
 pub use hash::HashOp;
-pub use list::{End, ListOp, Search};
+pub use insertion::Insertion;
+pub use list::{End, ListOp, Search, position_in_parts};
 pub use member::{Member, MemberStamp};
 pub use members::{MemberOp, Parts, RangeRead};
 pub use op::{

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 
 use super::error::ApiError;
-use super::{Api, BODY_BYTES_MAX, auth};
+use super::{Api, auth};
 use orbweb_config::ApiRight::{self, Manage, Publish, Read};
-use orbweb_protocol::backup::api::{CONTENT_TYPE, REQUEST_BYTES_MAX, decode, encode};
+use orbweb_protocol::backup::api::{CONTENT_TYPE, REQUEST_BYTES_MAX, decode_request, encode};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_runtime::request_body;
 
@@ -40,7 +40,7 @@ pub(super) async fn backup(
     State(api): State<Arc<Api>>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let route = Route { name: "backup", rights: &[Read, Manage], body_bytes_max: BODY_BYTES_MAX };
+    let route = Route { name: "backup", rights: &[Read, Manage] };
     route.serve(&api, request, |body| api.export(body)).await
 }
 
@@ -49,15 +49,13 @@ pub(super) async fn restore(
     State(api): State<Arc<Api>>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let rights = &[Read, Manage, Publish];
-    let route = Route { name: "restore", rights, body_bytes_max: REQUEST_BYTES_MAX };
+    let route = Route { name: "restore", rights: &[Read, Manage, Publish] };
     route.serve(&api, request, |body| api.restore(body)).await
 }
 
 struct Route {
     name: &'static str,
     rights: &'static [ApiRight],
-    body_bytes_max: usize,
 }
 
 impl Route {
@@ -77,8 +75,8 @@ impl Route {
                 return Err(ApiError::Busy);
             }
             let tracker = api.memory.unsent_tracker();
-            let body = request_body::read(request.into_body(), self.body_bytes_max, tracker);
-            let body = decode(&body.await?).map_err(|error| {
+            let body = request_body::read(request.into_body(), REQUEST_BYTES_MAX, tracker);
+            let body = decode_request(&body.await?).map_err(|error| {
                 let name = self.name;
                 ApiError::Malformed(format!(
                     "not what `orbweb {name}` of this version sends: {error}"

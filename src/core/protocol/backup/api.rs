@@ -3,9 +3,10 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::file::RECORD_ELEMENTS_MAX;
 use super::{Cursor, Entry};
 use crate::msgpack;
-use crate::value::VALUE_BYTES_MAX;
+use crate::value::{TRANSACTION_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 
 /// The content type of these bodies. Errors are JSON, as everywhere in the server API.
 pub const CONTENT_TYPE: &str = "application/vnd.msgpack";
@@ -13,8 +14,12 @@ pub const CONTENT_TYPE: &str = "application/vnd.msgpack";
 pub const WRITES_MAX: usize = 2_048;
 /// A [`RestoreRequest`] ends with the write that makes it reach this size.
 pub const BATCH_BYTES: usize = 512 << 10;
-/// The maximum size of an encoded [`RestoreRequest`].
-pub const REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 2 * BATCH_BYTES;
+/// The maximum size of an encoded request. Both kinds can have the largest member that the store holds: a
+/// [`RestoreRequest`] after a batch of other writes, and a [`BackupRequest`] in its cursor.
+pub const REQUEST_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + VALUE_KEY_BYTES_MAX + 2 * BATCH_BYTES;
+/// The maximum number of MessagePack elements in a request: several times as many as in a batch and a page of the
+/// smallest members.
+const REQUEST_ELEMENTS_MAX: usize = BATCH_BYTES;
 
 /// Requests the entries from a place on. The default is the start of the first slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -53,7 +58,7 @@ pub struct Write {
     /// An entry of the backup file.
     pub entry: Entry,
     /// The number of a job within the backup or of a part within its list, or the new offset of a publication. All
-    /// start at 1.
+    /// start at 1. A list in one part has 0.
     pub number: u64,
     /// For a publication, the [`fingerprint`](super::fingerprint) of its predecessor. For a part of a list, the
     /// [`element_fingerprint`](super::element_fingerprint) of the element before it.
@@ -72,7 +77,12 @@ pub fn encode(body: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(body).expect("these types can be encoded")
 }
 
-/// Decodes an untrusted body, with a limit on nesting.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
-    msgpack::decode(bytes)
+/// Decodes an untrusted request, within a bounded amount of memory.
+pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
+    msgpack::decode_bounded(bytes, REQUEST_ELEMENTS_MAX)
+}
+
+/// Decodes an untrusted response, which may be as large as a record of the file.
+pub fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
+    msgpack::decode_bounded(bytes, RECORD_ELEMENTS_MAX)
 }

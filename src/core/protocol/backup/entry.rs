@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use thiserror::Error;
 
 use crate::channel::Channel;
-use crate::collection::{CollectionKind, Pair};
+use crate::collection::{CollectionKind, Insertion, Pair};
 use crate::message::Message;
 use crate::user::{TOKEN_ID_BYTES_MAX, TokenRevocation, UserChange};
 use crate::value::{KeySpace, QueueName, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueKey};
@@ -19,6 +19,8 @@ use crate::value::{KeySpace, QueueName, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, Value
 const HISTORY_TTL_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
 /// The size that is counted for each entry in addition to its names and its payload.
 const OVERHEAD_BYTES: usize = 64;
+/// An error quotes at most this many bytes of a name.
+const QUOTED_BYTES_MAX: usize = 200;
 
 /// One piece of a cluster's data. A TTL is the time that remained when the entry was read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -100,9 +102,12 @@ impl Content {
 }
 
 /// An entry that no cluster can have produced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[error("{0}")]
-pub struct InvalidEntry(&'static str);
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[error("{name}: {problem}")]
+pub struct InvalidEntry {
+    name: String,
+    problem: &'static str,
+}
 
 impl Entry {
     /// The approximate size in bytes.
@@ -132,8 +137,33 @@ impl Entry {
         }
     }
 
-    /// Checks an untrusted entry against the limits that all data in a cluster meets.
+    /// The key, queue, channel or user of the entry, for error messages.
+    pub fn name(&self) -> String {
+        let quote = |kind: &str, name: &[u8]| {
+            let ellipsis = if name.len() > QUOTED_BYTES_MAX { "…" } else { "" };
+            let start = name[..name.len().min(QUOTED_BYTES_MAX)].escape_ascii();
+            format!("the {kind} \"{start}\"{ellipsis}")
+        };
+        match self {
+            Self::Value { key, .. } => match key.space() {
+                KeySpace::Database(number) => quote("key", key.name()) + &format!(" in db{number}"),
+                KeySpace::Variables | KeySpace::Jobs => quote("variable", key.name()),
+            },
+            Self::Job { queue, .. } => quote("queue", queue.name()),
+            Self::Publication { channel, .. } => quote("channel", channel.as_str().as_bytes()),
+            Self::Attribute { user, .. }
+            | Self::Subscription { user, .. }
+            | Self::Revocation { user, .. } => quote("inbox", user.as_str().as_bytes()),
+        }
+    }
+
+    /// Checks an untrusted entry against the limits that all data in a cluster meets. An entry that passes can be
+    /// restored.
     pub fn check(&self) -> Result<(), InvalidEntry> {
+        self.check_limits().map_err(|problem| InvalidEntry { name: self.name(), problem })
+    }
+
+    fn check_limits(&self) -> Result<(), &'static str> {
         match self {
             Self::Value { key, content, ttl_ms } => {
                 ensure(key.space() != KeySpace::Jobs, "a value has the key of a job")?;
@@ -141,6 +171,7 @@ impl Entry {
                     Content::String(bytes) => bytes.len() <= VALUE_BYTES_MAX,
                     Content::Members(kind, members) => {
                         members.iter().all(|(name, value)| kind.accepts(name, value))
+                            && Insertion::of(*kind, members).is_some()
                     }
                 };
                 ensure(is_valid, "a value is too large, or has a malformed member")?;
@@ -173,7 +204,7 @@ impl Entry {
     }
 }
 
-fn check_user(user: &Channel) -> Result<(), InvalidEntry> {
+fn check_user(user: &Channel) -> Result<(), &'static str> {
     ensure(user.inbox_user().is_some(), "a user's record belongs to no inbox")
 }
 
@@ -181,6 +212,6 @@ fn is_json(bytes: &[u8]) -> bool {
     serde_json::from_slice::<&RawValue>(bytes).is_ok()
 }
 
-fn ensure(condition: bool, problem: &'static str) -> Result<(), InvalidEntry> {
-    if condition { Ok(()) } else { Err(InvalidEntry(problem)) }
+fn ensure(condition: bool, problem: &'static str) -> Result<(), &'static str> {
+    if condition { Ok(()) } else { Err(problem) }
 }

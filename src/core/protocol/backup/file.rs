@@ -16,6 +16,8 @@ use crate::msgpack;
 pub const FORMAT: u32 = 1;
 /// The maximum size of a record. Blocks are much smaller.
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
+/// The maximum number of MessagePack elements in a record. A block of the smallest entries has less than half as many.
+pub const RECORD_ELEMENTS_MAX: usize = 4 << 20;
 /// As in PNG, the last bytes reveal a transfer that has converted line endings or encodings.
 const SIGNATURE: &[u8; 16] = b"orbweb backup\r\n\n";
 /// The part of the signature that such a transfer leaves intact.
@@ -104,6 +106,7 @@ pub enum FileError {
 pub struct Writer<W> {
     out: W,
     checksum: u64,
+    offset: u64,
 }
 
 impl<W: Write> Writer<W> {
@@ -111,7 +114,8 @@ impl<W: Write> Writer<W> {
     pub fn new(mut out: W, header: Header) -> io::Result<Self> {
         out.write_all(SIGNATURE)?;
         out.write_all(&FORMAT.to_le_bytes())?;
-        let mut writer = Self { out, checksum: FORMAT.into() };
+        let offset = (SIGNATURE.len() + size_of_val(&FORMAT)) as u64;
+        let mut writer = Self { out, checksum: FORMAT.into(), offset };
         writer.write_record(&Record::Header(header))?;
         Ok(writer)
     }
@@ -121,10 +125,10 @@ impl<W: Write> Writer<W> {
         self.write_record(&Record::Block(block))
     }
 
-    /// Writes the end mark, without which the file is invalid.
-    pub fn finish(mut self) -> io::Result<()> {
+    /// Writes the end mark, without which the file is invalid. Returns the size of the file in bytes.
+    pub fn finish(mut self) -> io::Result<u64> {
         self.write_record(&Record::End)?;
-        self.out.flush()
+        self.out.flush().map(|()| self.offset)
     }
 
     fn write_record(&mut self, record: &Record) -> io::Result<()> {
@@ -133,9 +137,11 @@ impl<W: Write> Writer<W> {
             return Err(io::Error::other(format!("a block exceeds {RECORD_BYTES_MAX} bytes")));
         }
         self.checksum = xxh3_64_with_seed(&body, self.checksum);
-        self.out.write_all(&(body.len() as u32).to_le_bytes())?;
-        self.out.write_all(&self.checksum.to_le_bytes())?;
-        self.out.write_all(&body)
+        for part in [&(body.len() as u32).to_le_bytes()[..], &self.checksum.to_le_bytes(), &body] {
+            self.out.write_all(part)?;
+            self.offset += part.len() as u64;
+        }
+        Ok(())
     }
 }
 
@@ -182,7 +188,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// The number of bytes that were read.
+    /// The number of bytes that were read, from the start of the file.
     pub fn offset(&self) -> u64 {
         self.offset
     }
@@ -202,7 +208,8 @@ impl<R: Read> Reader<R> {
         if self.checksum != expected {
             return Err(FileError::Damaged(offset));
         }
-        msgpack::decode(&body).map_err(|error| FileError::UnknownRecord(offset, error))
+        let record = msgpack::decode_bounded(&body, RECORD_ELEMENTS_MAX);
+        record.map_err(|error| FileError::UnknownRecord(offset, error))
     }
 
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], FileError> {

@@ -166,6 +166,17 @@ pub(super) fn is_position(name: &[u8]) -> bool {
     (1..=POSITION_BYTES_MAX).contains(&name.len()) && name.len().is_multiple_of(DIGIT_BYTES)
 }
 
+/// The position of the element with this index, in a list that is written in parts while clients use it. The later parts
+/// share the first digit of the first part's last element. So an element that a client pushes follows all parts, even
+/// those that aren't written yet.
+pub fn position_in_parts(index: u64, first_part_len: u64, writer: u32) -> Bytes {
+    let digit = |index: u64| {
+        ((1 << 63) + index * SPACING).to_be_bytes().into_iter().chain(writer.to_be_bytes())
+    };
+    let prefix = (index >= first_part_len).then(|| digit(first_part_len.saturating_sub(1)));
+    prefix.into_iter().flatten().chain(digit(index)).collect()
+}
+
 /// A new position between two others. An empty one is no bound.
 fn position_between(before: &[u8], after: &[u8], writer: u32) -> Result<Bytes, OpError> {
     let number = |digit: &[u8]| digit.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));

@@ -9,8 +9,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::editor::Editor;
 use super::op::{OpError, OpResult, chunks, measure};
 use super::{
-    Collection, CollectionKind, CollectionOp, End, MEMBERS_PER_STEP, Member, PAGE_BYTES,
-    PREFIX_BYTES, Pair, Returned, Selection,
+    Collection, CollectionKind, End, MEMBERS_PER_STEP, Member, PAGE_BYTES, PREFIX_BYTES, Pair,
+    Returned, Selection,
 };
 use crate::value::STEP_OVERHEAD_BYTES;
 
@@ -304,17 +304,6 @@ fn remove_range(
 }
 
 impl Collection {
-    /// Operations of about [`PAGE_BYTES`] each that add all members to a collection of this type.
-    pub fn insertions(&self) -> impl Iterator<Item = CollectionOp> {
-        let mut members = self.after(None).peekable();
-        std::iter::from_fn(move || {
-            let mut page = Self::next_page(&mut members, PAGE_BYTES);
-            self.sort_by_insertion(&mut page);
-            let insert = MemberOp::Insert(page.iter().map(Member::pair).collect());
-            (!page.is_empty()).then_some(CollectionOp::Any(self.kind, insert))
-        })
-    }
-
     /// Takes members up to this size, and at least one if there is any.
     pub fn next_page<'a>(
         members: &mut Peekable<impl Iterator<Item = Member<'a>>>,

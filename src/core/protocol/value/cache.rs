@@ -2,6 +2,7 @@
 use bytes::Bytes;
 
 use super::{KeySpace, ValueKey};
+use crate::backup::RESTORE_MARKER_PREFIX;
 
 /// Declares the keys of a database that start with a prefix to be a cache.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,7 +16,9 @@ pub struct CacheRule {
 impl CacheRule {
     /// Whether a key belongs to this cache.
     pub fn matches(&self, key: &ValueKey) -> bool {
-        key.space() == KeySpace::Database(self.database) && key.name().starts_with(&self.prefix)
+        key.space() == KeySpace::Database(self.database)
+            && key.name().starts_with(&self.prefix)
+            && !key.name().starts_with(RESTORE_MARKER_PREFIX.as_bytes())
     }
 }
 

@@ -52,7 +52,7 @@ impl KeySpace {
     /// The number of databases that clients can select. Frontends keep their own data in higher ones.
     pub const DATABASES: u8 = 16;
 
-    /// Large collections on their way to another key. Backups omit them.
+    /// Large collections on their way to another key, and the progress of restores. Backups omit them.
     pub const UPLOADS: Self = Self::Database(252);
     /// A marker for each key group whose keys are all in its slot. Backups omit them.
     pub const GROUP_MARKERS: Self = Self::Database(253);

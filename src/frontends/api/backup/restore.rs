@@ -1,4 +1,5 @@
 //! Turns the entries of a backup into operations. The owners log and replicate them like the writes of clients.
+mod history;
 mod members;
 
 use bytes::Bytes;
@@ -18,6 +19,9 @@ use orbweb_protocol::value::{Condition, Ttl, ValueEdit, ValueKey, ValueStep};
 
 /// How many operations are pending at once. They are sent in order, so a stream keeps its order.
 const OPERATIONS_AT_ONCE: usize = 256;
+/// The TTL of the values that record how far a list or a history is restored. An interrupted restore must be
+/// continued within this time.
+const PROGRESS_TTL: Ttl = Ttl::Ms(7 * 24 * 3_600_000);
 
 impl Api {
     pub(super) async fn restore(
@@ -29,33 +33,48 @@ impl Api {
         }
         let checked = writes.iter().try_for_each(|write| write.entry.check());
         checked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
-        let continues_list =
-            |write: &Write| matches!(write.entry, Entry::Value { .. }) && write.number > 1;
-        let (later_parts, writes): (Vec<_>, Vec<_>) = writes.into_iter().partition(continues_list);
-        let results = iter(writes).map(|write| self.add_entry(backup, write));
-        let mut added: Vec<bool> = results.buffered(OPERATIONS_AT_ONCE).try_collect().await?;
-        for write in later_parts {
-            added.push(self.add_entry(backup, write).await?);
+        let total = writes.len();
+        let (publications, writes): (Vec<_>, Vec<_>) =
+            writes.into_iter().partition(|it| matches!(it.entry, Entry::Publication { .. }));
+        let (list_parts, writes): (Vec<_>, Vec<_>) = writes
+            .into_iter()
+            .partition(|it| matches!(it.entry, Entry::Value { .. }) && it.number > 0);
+        let mut added = self.add_entries(backup, writes).await?;
+        added += self.add_publications(backup, publications).await?;
+        for write in list_parts {
+            added += usize::from(self.add_entry(backup, write).await?);
         }
-        Ok(RestoreResponse { skipped: added.iter().filter(|is_added| !**is_added).count() as u64 })
+        Ok(RestoreResponse { skipped: (total - added) as u64 })
+    }
+
+    /// Adds entries concurrently, and counts those that weren't skipped.
+    async fn add_entries(&self, backup: u128, writes: Vec<Write>) -> Result<usize, ApiError> {
+        let results = iter(writes).map(|write| self.add_entry(backup, write));
+        let added: Vec<bool> = results.buffered(OPERATIONS_AT_ONCE).try_collect().await?;
+        Ok(added.into_iter().filter(|is_added| *is_added).count())
     }
 
     /// Returns false if the cluster has data in the entry's place.
     async fn add_entry(&self, backup: u128, write: Write) -> Result<bool, ApiError> {
+        let entry = write.entry.clone();
+        self.try_add_entry(backup, write).await.map_err(|error| match error {
+            ApiError::LimitExceeded(limit) => {
+                ApiError::LimitExceeded(format!("{}: {limit}", entry.name()))
+            }
+            error => error,
+        })
+    }
+
+    async fn try_add_entry(&self, backup: u128, write: Write) -> Result<bool, ApiError> {
         let Write { entry, number, previous } = write;
         let (user, change) = match entry {
             Entry::Value { key, content: Content::String(bytes), ttl_ms } => {
                 return self.add_value(key, bytes, ttl_ms.map_or(Ttl::Infinite, Ttl::Ms)).await;
             }
             Entry::Value { key, content: Content::Members(kind, members), ttl_ms } => {
-                let (store, previous) = (&self.values.0, (number > 1).then_some(previous));
-                let part = CollectionPart {
-                    key: store.groups().place(key),
-                    kind,
-                    members,
-                    ttl_ms,
-                    previous,
-                };
+                let store = &self.values.0;
+                let key = store.groups().place(key);
+                let part = CollectionPart { backup, key, kind, members, ttl_ms, number, previous };
                 return Ok(part.add_to(store).await?);
             }
             Entry::Job { queue, bytes } => {
