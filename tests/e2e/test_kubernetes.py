@@ -17,7 +17,7 @@ from harness.hosts import hosts
 from harness.node import Node
 from harness.pods import MANIFESTS, kubernetes, only
 from harness.programs import program
-from harness.skips import NO_HELM
+from harness.skips import NO_CONDA
 
 CHART = MANIFESTS.with_name("chart")
 # The oldest and the newest Kubernetes version to validate against.
@@ -59,7 +59,7 @@ HEAD = """\
 # Names from other charts, a typo, a name in the wrong case, and a string instead of a number.
 WRONG = ("replicaCount=5", "enabled=false", "storage.enable=true", "adminport=9000", "replicas=two")
 HELM = program("helm")
-needs_helm = pytest.mark.skipif(HELM is None, reason=NO_HELM)
+needs_helm = pytest.mark.skipif(HELM is None, reason=NO_CONDA)
 
 
 def helm(*args: str, values: dict[str, Any] | None = None) -> str:
