@@ -10,6 +10,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::BytesMut;
 use percent_encoding::percent_decode_str;
 use rustls::{ClientConnection, StreamOwned};
+use thiserror::Error;
 use url::Url;
 
 use orbweb_redis::resp::{Resp, RespVersion};
@@ -27,6 +28,11 @@ const DEPTH_MAX: usize = 2;
 const NOT_REDIS: &str = "the server doesn't speak the Redis protocol";
 const URL_FORMAT_ERROR: &str = "the URL must be redis://[[USER]:PASSWORD@]HOST[:PORT], rediss://… or unix:///PATH; \
     encode characters such as / # ? in a password as %2F %23 %3F";
+
+/// The replies to a pipeline are larger than a connection reads. Fewer of them may fit.
+#[derive(Debug, Error)]
+#[error("the replies exceed {REPLY_BYTES_MAX} bytes")]
+pub(super) struct RepliesTooLarge;
 
 trait ReadWrite: Read + Write {}
 impl<T: Read + Write> ReadWrite for T {}
@@ -108,7 +114,7 @@ impl RedisConnection {
     fn read_reply(&mut self, depth: usize, bytes_left: &mut u64) -> anyhow::Result<Resp> {
         let mut charge = |bytes: u64| {
             let left = bytes_left.checked_sub(bytes).map(|left| *bytes_left = left);
-            left.with_context(|| format!("the replies exceed {REPLY_BYTES_MAX} bytes"))
+            left.ok_or(RepliesTooLarge)
         };
         let mut line = Vec::new();
         let read = self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);

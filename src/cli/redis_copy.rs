@@ -1,8 +1,11 @@
 //! `orbweb redis-copy`: copies the keys of a running Redis, with their TTLs, to the Redis port of a node. It changes
 //! nothing on the source.
 mod collections;
+mod members;
 mod report;
 mod server;
+mod small_collections;
+mod source;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -13,8 +16,8 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::cli::CommandResult;
-use crate::cli::redis_connection::database_in_url;
 use collections::{CollectionCopy, Copied};
+use members::SourceCollection;
 use orbweb_config::ProcessEnv;
 use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::value::{VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
@@ -23,6 +26,7 @@ use orbweb_redis::values::DATABASES;
 use orbweb_runtime::sanitize::single_line;
 use report::Report;
 use server::{Command, PAGE_KEYS, Server, command};
+use source::{Features, check_source, selected_database};
 
 /// The exit code if keys were left out.
 const EXIT_LEFT_OUT: u8 = 3;
@@ -64,7 +68,8 @@ pub(super) fn redis_copy(
     let to = flags.to.as_ref().or_else(|| env.environment.get("TARGET_REDIS_URL"));
     let to =
         to.context("specify a node, as in `--to redis://127.0.0.1:6380`, or set TARGET_REDIS_URL")?;
-    let source = Server::connect("the source", from, flags.retry_for)?;
+    let (from_database, to_database) = (selected_database(from)?, selected_database(to)?);
+    let mut source = Server::connect("the source", from, flags.retry_for)?;
     let target = Server::connect("the target", to, flags.retry_for)?;
     // Swapped URLs would overwrite the live data.
     ensure!(
@@ -75,13 +80,18 @@ pub(super) fn redis_copy(
         !source.info.is_orbweb(),
         "the source is an Orbweb node: --from takes your existing Redis"
     );
-    let databases =
-        database_pairs(&source, database_in_url(from)?, database_in_url(to)?, flags.delete)?;
-    let mut copy = RedisCopy { flags, source, target, report: Report::new(out) };
-    let copied = databases.into_iter().try_for_each(|(from, to)| copy.database(from, to));
+    check_source(&source.info, flags.delete)?;
+    let databases = database_pairs(&source, from_database, to_database, flags.delete)?;
+    let features = Features::probe(&mut source)?;
+    let mut copy = RedisCopy { flags, source, features, target, report: Report::new(out) };
+    let copied = databases.iter().try_for_each(|(from, to)| copy.database(*from, *to));
+    let copied = copied.and_then(|()| check_source(&copy.source.current_info()?, false));
     let reported = copy.report.summary();
     copied.context("the copy is incomplete, and can be repeated")?;
     reported?;
+    if flags.delete && from_database.is_none() {
+        copy.name_skipped_databases(&databases)?;
+    }
     copy.notes()?;
     Ok(if copy.report.has_left_out() { EXIT_LEFT_OUT.into() } else { ExitCode::SUCCESS })
 }
@@ -134,6 +144,7 @@ impl Entry<'_> {
 struct RedisCopy<'a> {
     flags: &'a RedisCopyFlags,
     source: Server,
+    features: Features,
     target: Server,
     report: Report<'a>,
 }
@@ -167,17 +178,23 @@ impl RedisCopy<'_> {
 
     /// Asks for types and sizes first, so that no value is read that can't be copied.
     fn page(&mut self, keys: &[Bytes]) -> anyhow::Result<()> {
-        let mut strings = Vec::new();
-        for (key, reply) in keys.iter().zip(self.source.run(keys, |key| command("TYPE", key))?) {
-            match reply {
-                Resp::Status(name) if name == "none" => {}
-                _ if key.len() > VALUE_KEY_BYTES_MAX => {
-                    self.report.leave_out(key, "key too long")?
-                }
-                Resp::Status(name) if name != "string" => self.collection(key, &name)?,
-                _ => strings.push(key),
+        let (keys, too_long): (Vec<_>, Vec<_>) =
+            keys.iter().partition(|key| key.len() <= VALUE_KEY_BYTES_MAX);
+        too_long.into_iter().try_for_each(|key| self.report.leave_out(key, "key too long"))?;
+        let (mut strings, mut collections) = (Vec::new(), Vec::new());
+        for (key, reply) in keys.iter().zip(self.source.run(&keys, |key| command("TYPE", key))?) {
+            let Resp::Status(name) = reply else {
+                bail!("the source sent an invalid reply to TYPE")
+            };
+            match CollectionKind::ALL.into_iter().find(|kind| kind.name() == name) {
+                Some(kind) => collections.push((*key, kind)),
+                None if name == "string" => strings.push(*key),
+                None if name == "none" => {}
+                None => self.report.leave_out(key, &single_line(&name))?,
             }
         }
+        let collections = members::measure(&mut self.source, self.features, &collections)?;
+        self.collections(&collections)?;
         let sizes = self.source.run(&strings, |key| command("STRLEN", key))?;
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for (key, size) in strings.into_iter().zip(sizes) {
@@ -196,14 +213,26 @@ impl RedisCopy<'_> {
         self.batch(&batch)
     }
 
-    fn collection(&mut self, key: &Bytes, type_name: &str) -> anyhow::Result<()> {
-        let Some(kind) = CollectionKind::ALL.into_iter().find(|kind| kind.name() == type_name)
-        else {
-            return self.report.leave_out(key, &single_line(type_name));
+    /// Copies small collections in batches, and large ones page by page.
+    fn collections(&mut self, collections: &[SourceCollection<'_>]) -> anyhow::Result<()> {
+        let (small, large): (Vec<_>, Vec<_>) =
+            collections.iter().copied().partition(|it| it.bytes <= BATCH_BYTES / 2);
+        for batch in members::batches(&small, |it| it.bytes) {
+            self.small_collections(batch)?;
+        }
+        large.into_iter().try_for_each(|collection| self.large_collection(collection))
+    }
+
+    fn large_collection(&mut self, collection: SourceCollection<'_>) -> anyhow::Result<()> {
+        let copy = CollectionCopy {
+            source: &mut self.source,
+            features: self.features,
+            target: &mut self.target,
+            collection,
+            keep_existing: self.flags.keep_existing,
         };
-        let (source, target, keep_existing) =
-            (&mut self.source, &mut self.target, self.flags.keep_existing);
-        match (CollectionCopy { source, target, key, kind, keep_existing }).run()? {
+        let key = collection.key;
+        match copy.run().with_context(|| format!("the key {}", report::quote(key)))? {
             Copied::Yes => self.report.copied += 1,
             Copied::Kept => self.report.kept += 1,
             Copied::Gone => {}
@@ -253,6 +282,9 @@ impl RedisCopy<'_> {
                 let found = keys.iter().zip(self.source.run(keys, |key| command("EXISTS", key))?);
                 let absent: Vec<_> =
                     found.filter(|(_, count)| *count == Resp::Integer(0)).collect();
+                if !absent.is_empty() {
+                    check_source(&self.source.current_info()?, true)?;
+                }
                 self.report.deleted +=
                     self.target.run(&absent, |(key, _)| command("DEL", key))?.len();
             }
@@ -261,6 +293,18 @@ impl RedisCopy<'_> {
                 return Ok(());
             }
         }
+    }
+
+    /// `--delete` doesn't cover a database in which only the target has keys: another application may use it.
+    fn name_skipped_databases(&mut self, copied: &[(u32, u32)]) -> anyhow::Result<()> {
+        for (number, keys) in self.target.info.databases() {
+            if copied.iter().all(|(_, to)| *to != number) {
+                self.report.line(&format!(
+                    "db{number} has {keys} keys in the target and none in the source. To delete them, add /{number} to --from."
+                ))?;
+            }
+        }
+        Ok(())
     }
 
     /// Names what the source has besides the keys that were scanned.

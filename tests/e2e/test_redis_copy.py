@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import pathlib
 import subprocess
 from collections.abc import AsyncIterator
 
+import pytest
 import redis
-from harness import DEADLINE_S
-from harness.node import orbweb
-from harness.redis import redis_cluster, redis_server
+from harness import DEADLINE_S, eventually
+from harness.node import free_port, orbweb
+from harness.programs import program
+from harness.redis import NEW_REDIS, redis_cluster, redis_server
+from harness.skips import NO_CONDA
 
 
 def url(port: int, database: object = "") -> str:
@@ -89,6 +93,81 @@ async def test_collections_are_copied_whole_and_replace_those_of_the_target() ->
             assert done.returncode == 0 and summary in done.stdout, done
             assert contents(new) == contents(old) and new.dbsize() == 4
             assert 1300 < new.ttl("ranking") <= 1440 and new.ttl("queues:default") == -1
+
+
+@pytest.mark.parametrize("flags", [(), ("--keep-existing",)], ids=["replace", "keep"])
+async def test_small_collections_are_copied_in_batches(flags: tuple[str, ...]) -> None:
+    async with redis_cluster(2) as c, redis_server() as server:
+        old, new = client(server.port), client(c[1].redis_port)
+        with old.pipeline(transaction=False) as commands:
+            for n in range(100):
+                commands.hset(f"h{n}", mapping={"b": n, "a": 1}).expire(f"h{n}", 1440)
+                commands.sadd(f"s}}{n}", n).rpush(f"queues:{n}", n, n).zadd(f"z{n}", {"a": n / 7})
+            commands.config_resetstat().execute()
+        new.set("s}1", "another type")
+        done = await copy(url(server.port), url(c[0].redis_port), *flags)
+        assert done.stdout == ("Copied 399 keys, kept 1 that the target had.\n" if flags else "Copied 400 keys.\n")
+        assert old.info("stats")["total_reads_processed"] < 100
+        assert list(new.hgetall("h7").items()) == [(b"b", b"7"), (b"a", b"1")] and 1300 < new.ttl("h7") <= 1440
+        assert (new.smembers("s}7"), new.lrange("queues:7", 0, -1)) == ({b"7"}, [b"7", b"7"])
+        assert (new.zscore("z3", "a"), new.ttl("z3"), new.dbsize()) == (3 / 7, -1, 400)
+        assert new.type("s}1") == (b"string" if flags else b"set")
+
+
+async def test_large_members_are_copied_from_a_server_that_does_not_report_memory() -> None:
+    """One page of them exceeds what the command reads at once, and no other name is in the slot of the key."""
+    key, jobs = "}mail", [b"%03d" % n * 200_000 for n in range(120)]
+    async with redis_cluster(1, mesh=False) as (node,), redis_server("--rename-command", "MEMORY", "") as server:
+        for job in jobs:
+            client(server.port).rpush(key, job)
+        client(server.port).rpush("huge", "small", b"x" * ((10 << 20) + 1))
+        done = await copy(url(server.port), url(node.redis_port))
+        assert done.returncode == 3 and '"huge" (member too large)' in done.stdout, done
+        new = client(node.redis_port)
+        assert new.lrange(key, 0, -1) == jobs and new.dbsize() == 1 and new.ttl(key) == -1
+
+
+@pytest.mark.skipif(program(NEW_REDIS) is None, reason=NO_CONDA)
+async def test_a_hash_with_expiring_fields_is_left_out() -> None:
+    async with redis_cluster(1, mesh=False) as (node,), redis_server(name=NEW_REDIS) as server:
+        old = client(server.port)
+        for key, fields in (("small", 2), ("large", 9_000), ("plain", 2)):
+            old.hset(key, mapping={f"f{n}": n for n in range(fields)})
+        for key in ("small", "large"):
+            old.hexpire(key, 3600, "f1")
+        done = await copy(url(server.port), url(node.redis_port))
+        assert done.returncode == 3 and "left out 2 (hash with expiring fields)" in done.stdout, done
+        assert client(node.redis_port).keys() == [b"plain"]
+
+
+async def test_a_source_without_its_data_changes_nothing(tmp_path: pathlib.Path) -> None:
+    (tmp_path / "sentinel.conf").touch()
+    slow_load = ("--key-load-delay", 100_000, "--loading-process-events-interval-bytes", 1024)
+    async with redis_cluster(1, mesh=False) as (node,), redis_server("--dir", tmp_path) as primary:
+        old, new, target = client(primary.port, 2), client(node.redis_port), url(node.redis_port)
+        new.set("session", 1)
+        done = await copy(url(primary.port), target, "--delete")
+        assert done.returncode == 1 and "the source has no keys" in done.stderr, done
+        old.config_set("rdbcompression", "no")
+        old.mset({f"k{n}": "x" * 2000 for n in range(3000)})
+        old.save()
+        for options, error in [
+            (("--replicaof", "127.0.0.1", free_port()), "replica without a link"),
+            (("--dir", tmp_path, *slow_load), "still loading"),
+            ((tmp_path / "sentinel.conf", "--sentinel"), "is a Sentinel"),
+        ]:
+            async with redis_server(*options) as server:
+                done = await copy(url(server.port), target, "--delete")
+                assert done.returncode == 1 and error in done.stderr and new.dbsize() == 1, done
+
+        client(primary.port, 1).set("one", 1)
+        old.config_set("repl-diskless-sync-delay", 0)
+        async with redis_server("--replicaof", "127.0.0.1", primary.port) as replica:
+            await eventually(lambda: client(replica.port).info()["master_link_status"] == "up")
+            done = await copy(url(replica.port, "?db=1"), url(node.redis_port, "?database=5"))
+            assert done.stdout == "Copied 1 keys.\n" and client(node.redis_port, 5).get("one") == b"1", done
+        done = await copy(url(primary.port), target, "--delete", "--match", "one")
+        assert "db5 has 1 keys in the target and none in the source" in done.stdout, done
 
 
 @contextlib.asynccontextmanager

@@ -1,20 +1,24 @@
-//! Copies one hash, set, list or sorted set, page by page. The pages go to a temporary key, which then replaces the
-//! target's value. So applications never see a part of a collection.
+//! Copies one large hash, set, list or sorted set, page by page. The pages go to a temporary key, which then replaces
+//! the target's value. So applications never see a part of a collection.
 use std::time::Duration;
 
 use anyhow::bail;
 use bytes::Bytes;
 
-use super::server::{Command, Server, command};
+use super::BATCH_BYTES;
+use super::members::{self, FIELD_TTLS, MEMBER_TOO_LARGE, SourceCollection, TYPE_CHANGED, expire};
+use super::server::{Refusal, Server, command, unless_too_large};
+use super::source::Features;
 use orbweb_protocol::collection::CollectionKind;
-use orbweb_protocol::value::{KeyGroups, KeySpace, VALUE_BYTES_MAX, ValueKey};
 use orbweb_redis::resp::Resp;
 
-/// How many members are requested at once.
-const PAGE_MEMBERS: usize = 500;
+/// The maximum number of members that are requested at once.
+const PAGE_MEMBERS_MAX: usize = 4_096;
+/// The same for the first page, whose members may be much larger than the estimate.
+const FIRST_PAGE_MEMBERS_MAX: usize = 128;
 /// The temporary key of an interrupted copy expires after this time.
 const TEMPORARY_TTL: Duration = Duration::from_secs(600);
-/// How often a list is copied again after a push with an unknown outcome.
+/// How often a collection is copied from its start.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The result of copying a collection.
@@ -27,135 +31,209 @@ pub(super) enum Copied {
     LeftOut(&'static str),
 }
 
+/// Why an attempt has ended early.
+enum Stop {
+    LeftOut(&'static str),
+    /// Elements were added or removed before the next page, so that their indexes have changed.
+    ListShifted,
+    /// The target has evicted the pages so far, or a repeated push has added elements twice.
+    UploadDamaged,
+}
+
+/// The state of one pass over a collection.
+struct Pages {
+    /// `None` after the last page.
+    cursor: Option<Bytes>,
+    /// How many members the next page should have.
+    page_members: usize,
+    /// The number of items so far, and the last one.
+    count: usize,
+    last: Option<Bytes>,
+}
+
 pub(super) struct CollectionCopy<'a> {
     pub(super) source: &'a mut Server,
+    pub(super) features: Features,
     pub(super) target: &'a mut Server,
-    pub(super) key: &'a Bytes,
-    pub(super) kind: CollectionKind,
+    pub(super) collection: SourceCollection<'a>,
     pub(super) keep_existing: bool,
 }
 
 impl CollectionCopy<'_> {
     pub(super) fn run(mut self) -> anyhow::Result<Copied> {
-        let temporary = temporary_key(self.key);
+        let key = self.collection.key;
+        let temporary = members::temporary_key(key);
         let outcome = self.copy_through(&temporary);
-        self.target.call(command("DEL", &temporary))?;
-        outcome
+        let deleted = self.target.call(command("DEL", &temporary));
+        if let Some(outcome) = outcome? {
+            return deleted.map(|_| outcome);
+        } else if self.keep_existing {
+            return Ok(Copied::LeftOut("too large to be added in one step"));
+        }
+        // No other name is in the key's slot, and the collection is too large to be moved between slots. So the
+        // pages go to the key itself.
+        let outcome = self.copy_through(key);
+        if !matches!(outcome, Ok(Some(Copied::Yes))) {
+            self.target.call(command("DEL", key))?;
+        }
+        Ok(outcome?.unwrap_or(Copied::Gone))
     }
 
-    fn copy_through(&mut self, temporary: &Bytes) -> anyhow::Result<Copied> {
+    /// Returns `None` if the target refuses to copy the upload to the key.
+    fn copy_through(&mut self, upload: &Bytes) -> anyhow::Result<Option<Copied>> {
+        if self.keep_existing
+            && self.target.call(command("EXISTS", self.collection.key))? == Resp::Integer(1)
+        {
+            return Ok(Some(Copied::Kept));
+        }
+        let mut stop = Stop::UploadDamaged;
         for _ in 0..ATTEMPTS_MAX {
-            if self.keep_existing
-                && self.target.call(command("EXISTS", self.key))? == Resp::Integer(1)
-            {
-                return Ok(Copied::Kept);
-            }
-            match self.upload(temporary)? {
-                Some(Copied::Yes) => return self.publish(temporary),
-                Some(outcome) => return Ok(outcome),
-                None => self.target.call(command("DEL", temporary))?,
+            self.target.call(command("DEL", upload))?;
+            stop = match self.upload(upload)? {
+                Ok(0) => return Ok(Some(Copied::Gone)),
+                Ok(_) => match self.publish(upload) {
+                    Ok(None) => Stop::UploadDamaged,
+                    Err(error) if error.is::<Refusal>() && upload != self.collection.key => {
+                        return Ok(None);
+                    }
+                    published => return published,
+                },
+                Err(Stop::LeftOut(reason)) => return Ok(Some(Copied::LeftOut(reason))),
+                Err(stop) => stop,
             };
         }
-        bail!("the target keeps failing while a list is copied")
+        match stop {
+            Stop::ListShifted => Ok(Some(Copied::LeftOut("list keeps changing"))),
+            _ => bail!("the target keeps failing, or evicts the key while it is copied"),
+        }
     }
 
-    /// Returns `None` if a repeated push has added elements twice.
-    fn upload(&mut self, temporary: &Bytes) -> anyhow::Result<Option<Copied>> {
-        let (mut cursor, mut count) = (Some(Bytes::from("0")), 0);
-        while let Some(from) = cursor.take() {
-            let Some((next, items)) = self.read_page(from, count)? else {
-                return Ok(Some(Copied::LeftOut("type changed during the copy")));
+    /// Returns the number of items.
+    fn upload(&mut self, upload: &Bytes) -> anyhow::Result<Result<usize, Stop>> {
+        let SourceCollection { key, kind, len, bytes } = self.collection;
+        let page_members = (len * BATCH_BYTES / bytes.max(1)).clamp(1, FIRST_PAGE_MEMBERS_MAX);
+        let mut pages = Pages { cursor: Some("0".into()), page_members, count: 0, last: None };
+        while let Some(cursor) = pages.cursor.clone() {
+            let items = match self.read_page(cursor, &mut pages)? {
+                Ok(items) if items.is_empty() => continue,
+                Ok(items) => items,
+                Err(stop) => return Ok(Err(stop)),
             };
-            if items.iter().any(|item| item.len() > VALUE_BYTES_MAX / 2) {
-                return Ok(Some(Copied::LeftOut("member too large")));
+            if members::has_too_large_member(kind, &items) {
+                return Ok(Err(Stop::LeftOut(MEMBER_TOO_LARGE)));
+            } else if self.features.has_field_ttls && kind == CollectionKind::Hash {
+                let ttls = self.source.call(members::field_ttls_command(key, &items))?;
+                if members::has_field_ttl(&ttls) {
+                    return Ok(Err(Stop::LeftOut(FIELD_TTLS)));
+                }
             }
-            (cursor, count) = (next, count + items.len());
-            if !items.is_empty() {
-                let added = self.target.call(self.add_command(temporary, items))?;
-                self.target.call(expire(temporary, TEMPORARY_TTL.as_millis()))?;
-                if self.kind == CollectionKind::List && added != Resp::count(count) {
-                    return Ok(None);
+            let page: Vec<_> = members::members(kind, &items).collect();
+            for batch in members::batches(&page, |member| members::size_bytes(kind, member)) {
+                if !self.append(upload, &batch.concat(), &mut pages.count)? {
+                    return Ok(Err(Stop::UploadDamaged));
                 }
             }
         }
-        Ok(Some(if count > 0 { Copied::Yes } else { Copied::Gone }))
+        Ok(Ok(pages.count))
     }
 
-    /// Returns the next cursor, and the items as a scan has them. `count` items were read before.
+    /// Returns the next items, which may be none, and chooses the size of the page after them.
     fn read_page(
         &mut self,
         cursor: Bytes,
-        count: usize,
-    ) -> anyhow::Result<Option<(Option<Bytes>, Vec<Bytes>)>> {
+        pages: &mut Pages,
+    ) -> anyhow::Result<Result<Vec<Bytes>, Stop>> {
+        let SourceCollection { key, kind, .. } = self.collection;
         let number = |number: usize| Bytes::from(number.to_string());
         let scan = |name| {
-            [command(name, self.key), vec![cursor.clone(), "COUNT".into(), number(PAGE_MEMBERS)]]
+            vec![name, key.clone(), cursor.clone(), "COUNT".into(), number(pages.page_members)]
         };
-        let request = match self.kind {
-            CollectionKind::Hash => scan("HSCAN"),
-            CollectionKind::Set => scan("SSCAN"),
-            CollectionKind::SortedSet => scan("ZSCAN"),
+        let request = match kind {
+            CollectionKind::Hash => scan("HSCAN".into()),
+            CollectionKind::Set => scan("SSCAN".into()),
+            CollectionKind::SortedSet => scan("ZSCAN".into()),
+            // A page starts with the last element of the previous one.
             CollectionKind::List => {
-                [command("LRANGE", self.key), vec![number(count), number(count + PAGE_MEMBERS - 1)]]
+                let range = [pages.count.saturating_sub(1), pages.count + pages.page_members - 1];
+                [command("LRANGE", key), range.map(number).into()].concat()
             }
         };
-        let Resp::Array(reply) = self.source.call(request.concat())? else { return Ok(None) };
-        let (next, items) = match &reply[..] {
-            [Resp::Bulk(next), Resp::Array(items)] => {
-                (Some(next.clone()).filter(|it| it != "0"), items)
+        let items = match unless_too_large(self.source.call(request))? {
+            None if pages.page_members == 1 => return Ok(Err(Stop::LeftOut(MEMBER_TOO_LARGE))),
+            None => {
+                pages.page_members = 1;
+                return Ok(Ok(Vec::new()));
             }
-            _ => (Some(cursor).filter(|_| reply.len() == PAGE_MEMBERS), &reply),
+            Some(reply) if kind == CollectionKind::List => pages.take_elements(reply),
+            Some(reply) => pages.take_scanned(reply),
         };
-        let bytes =
-            |item: &Resp| if let Resp::Bulk(bytes) = item { Some(bytes.clone()) } else { None };
-        Ok(Some((next, items.iter().filter_map(bytes).collect())))
+        if let Ok(items) = &items {
+            let fitting =
+                pages.page_members * BATCH_BYTES / members::size_bytes(kind, items).max(1);
+            pages.page_members = fitting.clamp(1, PAGE_MEMBERS_MAX.min(2 * pages.page_members));
+        }
+        Ok(items)
     }
 
-    fn add_command(&self, key: &Bytes, mut items: Vec<Bytes>) -> Command {
-        let name = match self.kind {
-            CollectionKind::Hash => "HSET",
-            CollectionKind::Set => "SADD",
-            CollectionKind::List => "RPUSH",
-            CollectionKind::SortedSet => {
-                for pair in items.chunks_mut(2) {
-                    pair.reverse();
-                }
-                "ZADD"
-            }
-        };
-        [command(name, key), items].concat()
-    }
-
-    /// `COPY` carries the TTL, and can be repeated.
-    fn publish(&mut self, temporary: &Bytes) -> anyhow::Result<Copied> {
-        self.target.call(match self.source.call(command("PTTL", self.key))? {
-            Resp::Integer(-1) => command("PERSIST", temporary),
-            Resp::Integer(ttl_ms @ 1..) => expire(temporary, ttl_ms),
-            _ => return Ok(Copied::Gone),
+    /// Adds items to the `count` that the upload has. Returns false if it had others.
+    fn append(
+        &mut self,
+        upload: &Bytes,
+        items: &[Bytes],
+        count: &mut usize,
+    ) -> anyhow::Result<bool> {
+        let (kind, renew) = (self.collection.kind, expire(upload, TEMPORARY_TTL));
+        let replies = self.target.transaction(|| {
+            vec![renew.clone(), members::add_command(kind, upload, items), renew.clone()]
         })?;
-        let mut copy = vec!["COPY".into(), temporary.clone(), self.key.clone()];
-        copy.extend((!self.keep_existing).then(|| "REPLACE".into()));
-        Ok(match self.target.call(copy)? {
-            Resp::Integer(1) => Copied::Yes,
-            _ if self.keep_existing => Copied::Kept,
-            _ => Copied::Gone,
+        let is_first = *count == 0;
+        *count += items.len();
+        Ok(match &replies[..] {
+            [_, length, _] if kind == CollectionKind::List => *length == Resp::count(*count),
+            [existed, ..] => is_first || *existed == Resp::Integer(1),
+            [] => false,
         })
     }
+
+    /// `COPY` carries the TTL, and can be repeated. Returns `None` if the upload has vanished.
+    fn publish(&mut self, upload: &Bytes) -> anyhow::Result<Option<Copied>> {
+        let key = self.collection.key;
+        let set_ttl = match self.source.call(command("PTTL", key))? {
+            Resp::Integer(-1) => command("PERSIST", upload),
+            Resp::Integer(ttl_ms @ 1..) => expire(upload, Duration::from_millis(ttl_ms as u64)),
+            _ => return Ok(Some(Copied::Gone)),
+        };
+        self.target.call(set_ttl)?;
+        let mut copy = vec!["COPY".into(), upload.clone(), key.clone()];
+        copy.extend((!self.keep_existing).then(|| "REPLACE".into()));
+        let publish = if upload == key { command("EXISTS", key) } else { copy };
+        if self.target.call(publish)? == Resp::Integer(1) {
+            return Ok(Some(Copied::Yes));
+        }
+        let is_kept =
+            self.keep_existing && self.target.call(command("EXISTS", key))? == Resp::Integer(1);
+        Ok(is_kept.then_some(Copied::Kept))
+    }
 }
 
-fn expire(key: &Bytes, ttl_ms: impl ToString) -> Command {
-    vec!["PEXPIRE".into(), key.clone(), ttl_ms.to_string().into()]
-}
+impl Pages {
+    fn take_scanned(&mut self, reply: Resp) -> Result<Vec<Bytes>, Stop> {
+        let Resp::Array(reply) = reply else { return Err(Stop::LeftOut(TYPE_CHANGED)) };
+        let Ok([Resp::Bulk(next), items]) = <[Resp; 2]>::try_from(reply) else {
+            return Err(Stop::LeftOut(TYPE_CHANGED));
+        };
+        self.cursor = Some(next).filter(|next| next != "0");
+        members::items(items).ok_or(Stop::LeftOut(TYPE_CHANGED))
+    }
 
-/// A new name in the slot of a key, if there is one. The target then copies the collection without moving it.
-fn temporary_key(key: &[u8]) -> Bytes {
-    let (groups, marker) =
-        (KeyGroups::new(&[]), format!("orbweb-copy-{:x}", rand::random::<u64>()));
-    let tag_of = |name: &[u8]| {
-        let key = groups.place(ValueKey::new(KeySpace::Database(0), name).ok()?);
-        Some((key.group(), key.tag().1.to_vec()))
-    };
-    let names =
-        [[key, b":", marker.as_bytes()].concat(), [b"{", key, b"}:", marker.as_bytes()].concat()];
-    names.into_iter().find(|name| tag_of(name) == tag_of(key)).unwrap_or(marker.into_bytes()).into()
+    fn take_elements(&mut self, reply: Resp) -> Result<Vec<Bytes>, Stop> {
+        let mut elements = members::items(reply).ok_or(Stop::LeftOut(TYPE_CHANGED))?.into_iter();
+        if self.last.is_some() && elements.next() != self.last {
+            return Err(Stop::ListShifted);
+        }
+        let elements: Vec<_> = elements.collect();
+        self.cursor.take_if(|_| elements.len() < self.page_members);
+        self.last = elements.last().cloned();
+        Ok(elements)
+    }
 }

@@ -12,6 +12,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A key is listed with at most this many bytes.
 const NAME_BYTES_MAX: usize = 200;
 
+/// The start of a key, in quotes.
+pub(super) fn quote(key: &[u8]) -> String {
+    let ellipsis = if key.len() > NAME_BYTES_MAX { "…" } else { "" };
+    format!("\"{}\"{ellipsis}", key[..key.len().min(NAME_BYTES_MAX)].escape_ascii())
+}
+
 /// The progress of a copy.
 pub(super) struct Report<'a> {
     out: &'a mut dyn Write,
@@ -33,9 +39,7 @@ impl<'a> Report<'a> {
 
     pub(super) fn leave_out(&mut self, key: &[u8], reason: &str) -> anyhow::Result<()> {
         *self.left_out.entry(reason.to_owned()).or_default() += 1;
-        let name = key[..key.len().min(NAME_BYTES_MAX)].escape_ascii();
-        let ellipsis = if key.len() > NAME_BYTES_MAX { "…" } else { "" };
-        self.line(&format!("left out  db{} \"{name}\"{ellipsis} ({reason})", self.database))
+        self.line(&format!("left out  db{} {} ({reason})", self.database, quote(key)))
     }
 
     pub(super) fn has_left_out(&self) -> bool {

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use thiserror::Error;
 
-use crate::cli::redis_connection::{RedisConnection, ServerInfo};
+use crate::cli::redis_connection::{RedisConnection, RepliesTooLarge, ServerInfo};
 use orbweb_redis::resp::Resp;
 use orbweb_runtime::log::print_stderr;
 use orbweb_runtime::sanitize::single_line;
@@ -23,6 +24,22 @@ pub(super) type Command = Vec<Bytes>;
 
 pub(super) fn command(name: &'static str, argument: &Bytes) -> Command {
     vec![name.into(), argument.clone()]
+}
+
+/// An error reply that won't go away. The connection still works.
+#[derive(Debug, Error)]
+#[error("{role} replied: {text}")]
+pub(super) struct Refusal {
+    role: &'static str,
+    pub(super) text: String,
+}
+
+/// Turns [`RepliesTooLarge`] into `None`.
+pub(super) fn unless_too_large<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    match result {
+        Err(error) if error.is::<RepliesTooLarge>() => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 pub(super) struct Server {
@@ -51,15 +68,28 @@ impl Server {
         (self.database, self.connection) = (database, None);
     }
 
+    pub(super) fn current_info(&mut self) -> anyhow::Result<ServerInfo> {
+        match self.call(vec!["INFO".into()])? {
+            Resp::Bulk(text) => Ok(ServerInfo::parse(&String::from_utf8_lossy(&text))),
+            _ => bail!("{} sent an invalid reply to INFO", self.role),
+        }
+    }
+
     /// Returns the next cursor and a page of keys. The first and the last cursor are `0`.
     pub(super) fn scan(
         &mut self,
         cursor: &Bytes,
         pattern: &str,
     ) -> anyhow::Result<(Bytes, Vec<Bytes>)> {
-        let options = ["MATCH", pattern, "COUNT", &PAGE_KEYS.to_string()].map(str::to_owned);
-        let scan = [command("SCAN", cursor), options.map(Bytes::from).into()].concat();
-        if let [Resp::Array(page)] = &self.run(&[scan], Clone::clone)?[..]
+        let scan = |count: usize| {
+            let options = ["MATCH", pattern, "COUNT", &count.to_string()].map(str::to_owned);
+            [command("SCAN", cursor), options.map(Bytes::from).into()].concat()
+        };
+        let reply = match unless_too_large(self.call(scan(PAGE_KEYS)))? {
+            Some(reply) => reply,
+            None => self.call(scan(1))?,
+        };
+        if let Resp::Array(page) = &reply
             && let [Resp::Bulk(next), Resp::Array(keys)] = &page[..]
         {
             let name =
@@ -82,7 +112,7 @@ impl Server {
         items: &[T],
         build: impl Fn(&T) -> Command,
     ) -> anyhow::Result<Vec<Resp>> {
-        let (mut replies, role) = (vec![Resp::Nil; items.len()], self.role);
+        let mut replies = vec![Resp::Nil; items.len()];
         let (mut pending, mut stalled_since) = (Vec::from_iter(0..items.len()), None);
         while !pending.is_empty() {
             let commands = pending.iter().map(|index| build(&items[*index]));
@@ -93,10 +123,7 @@ impl Server {
                     for (index, reply) in std::mem::take(&mut pending).into_iter().zip(received) {
                         match reply {
                             Resp::Error(text) if !text.starts_with("WRONGTYPE") => {
-                                failure = single_line(&text);
-                                let is_temporary =
-                                    TEMPORARY_ERRORS.iter().any(|it| text.starts_with(it));
-                                ensure!(is_temporary, "{role} replied: {failure}");
+                                failure = self.temporary_failure(&text)?;
                                 pending.push(index);
                             }
                             reply => replies[index] = reply,
@@ -111,6 +138,43 @@ impl Server {
             }
         }
         Ok(replies)
+    }
+
+    /// Runs commands between `MULTI` and `EXEC`, and repeats all of them until none fails. A node runs those of each slot
+    /// atomically, and all slots concurrently.
+    pub(super) fn transaction(
+        &mut self,
+        build: impl Fn() -> Vec<Command>,
+    ) -> anyhow::Result<Vec<Resp>> {
+        let mut stalled_since = None;
+        loop {
+            let [start, end] = ["MULTI", "EXEC"].map(|name| [vec![Bytes::from(name)]]);
+            let failure = match self.send(start.into_iter().chain(build()).chain(end))? {
+                Err(error) => format!("{error:#}"),
+                Ok(mut queued) => {
+                    let replies = match queued.pop() {
+                        Some(Resp::Array(replies)) => replies,
+                        other => vec![other.unwrap_or(Resp::Nil)],
+                    };
+                    let error = queued.iter().chain(&replies).find_map(|reply| match reply {
+                        Resp::Error(text) => Some(text),
+                        _ => None,
+                    });
+                    match error {
+                        Some(text) => self.temporary_failure(text)?,
+                        None => return Ok(replies),
+                    }
+                }
+            };
+            self.pause(&mut stalled_since, &failure)?;
+        }
+    }
+
+    /// Returns the text of an error reply that may go away.
+    fn temporary_failure(&self, reply: &str) -> Result<String, Refusal> {
+        let text = single_line(reply);
+        let is_temporary = TEMPORARY_ERRORS.iter().any(|start| text.starts_with(start));
+        if is_temporary { Ok(text) } else { Err(Refusal { role: self.role, text }) }
     }
 
     /// Waits before the next attempt, or fails if no command has succeeded for too long.
@@ -152,7 +216,10 @@ impl Server {
         };
         let replies = connection.pipeline(commands);
         self.connection = replies.is_ok().then_some(connection);
-        Ok(replies)
+        match replies {
+            Err(error) if error.is::<RepliesTooLarge>() => Err(error.context(self.role)),
+            replies => Ok(replies),
+        }
     }
 
     fn reconnect(&self) -> anyhow::Result<(RedisConnection, ServerInfo)> {

@@ -14,6 +14,8 @@ from .programs import program
 from .waiting import DEADLINE_S, eventually
 
 Arg = bytes | str | int | float
+# Redis 8 from conda-forge, for features that Debian's version lacks.
+NEW_REDIS = "redis-server-8"
 
 
 @dataclass(frozen=True)
@@ -94,12 +96,12 @@ class RedisClient:
         self.writer.close()
 
 
-async def wait_until_serving(port: int) -> None:
-    """Waits until a server serves clients."""
+async def wait_until_serving(port: int, may_load: bool = False) -> None:
+    """Waits until a server serves clients, or with `may_load` until it responds."""
 
     async def serves() -> bool:
         with contextlib.closing(await RedisClient.connect(port)) as client:
-            return await client("PING") in ("PONG", RedisError("NOAUTH Authentication required."))
+            return await client("PING") in ("PONG", RedisError("NOAUTH Authentication required.")) or may_load
 
     await eventually(serves, what=f"port {port} serves")
 
@@ -148,15 +150,15 @@ class RedisServer:
 
 
 @contextlib.asynccontextmanager
-async def redis_server(*options: Arg) -> AsyncIterator[RedisServer]:
-    """Debian's redis-server, without persistence."""
-    path, port = program("redis-server"), free_port()
-    assert path, "there is no redis-server: run .ci/test setup"
+async def redis_server(*options: object, name: str = "redis-server") -> AsyncIterator[RedisServer]:
+    """Debian's redis-server, without persistence. The first option may be a configuration file."""
+    path, port = program(name), free_port()
+    assert path, f"there is no {name}: run .ci/test setup"
     with tempfile.TemporaryDirectory(prefix="orbweb-redis-") as directory:
-        args = [path, "--bind", "127.0.0.1", "--port", port, "--save", "", "--dir", directory, *options]
-        process = await asyncio.create_subprocess_exec(*map(str, args), stdin=DEVNULL, stdout=DEVNULL)
+        args = [path, *options, "--bind", "127.0.0.1", "--port", port, "--save", ""]
+        process = await asyncio.create_subprocess_exec(*map(str, args), stdin=DEVNULL, stdout=DEVNULL, cwd=directory)
         try:
-            await wait_until_serving(port)
+            await wait_until_serving(port, "--key-load-delay" in options)
             yield RedisServer(port, process.pid)
         finally:
             process.kill()
