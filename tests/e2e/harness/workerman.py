@@ -147,3 +147,16 @@ async def frames(node: Node, protocol: str) -> AsyncIterator[Frames]:
         yield Frames(reader, writer)
     finally:
         writer.close()
+
+
+def php_frame(**fields: bytes | list[bytes]) -> bytes:
+    """A frame of Workerman's protocols: an array of strings and lists of strings."""
+
+    def serialize(value: bytes | list[bytes]) -> bytes:
+        if isinstance(value, bytes):
+            return b's:%d:"%s";' % (len(value), value)
+        return b"a:%d:{%s}" % (len(value), b"".join(b"i:%d;%s" % (n, serialize(it)) for n, it in enumerate(value)))
+
+    entries = b"".join(serialize(name.encode()) + serialize(value) for name, value in fields.items())
+    body = b"a:%d:{%s}" % (len(fields), entries)
+    return (len(body) + 4).to_bytes(4) + body
