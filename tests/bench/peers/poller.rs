@@ -4,8 +4,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use anyhow::Result;
-use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 /// How many ready sockets are reported at once.
@@ -60,7 +60,10 @@ impl Poller {
         });
         let mut events = [MaybeUninit::<Event>::uninit(); EVENTS_MAX];
         self.ready.clear();
-        match epoll::wait(&self.epoll, &mut events[..], timeout.as_ref()) {
+        // `epoll` counts milliseconds before Linux 5.11, so `poll` does the waiting.
+        let waited = poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], timeout.as_ref());
+        let no_wait = Timespec::default();
+        match waited.and_then(|_| epoll::wait(&self.epoll, &mut events[..], Some(&no_wait))) {
             Ok((events, _)) => self.ready.extend(events.iter().map(ready)),
             Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),

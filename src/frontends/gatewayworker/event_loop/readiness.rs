@@ -33,6 +33,7 @@ mod system {
     use rustix::buffer::spare_capacity;
     use rustix::event::Timespec;
     use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+    use rustix::io::Errno;
     use tokio::net::TcpStream;
 
     pub(super) struct Poller {
@@ -43,14 +44,20 @@ mod system {
 
     impl Default for Poller {
         fn default() -> Self {
-            Self { epoll: epoll::create(CreateFlags::CLOEXEC).ok(), events: Vec::new() }
+            Self {
+                epoll: epoll::create(CreateFlags::CLOEXEC).inspect_err(warn).ok(),
+                events: Vec::new(),
+            }
         }
     }
 
     impl Poller {
         pub(super) fn add(&mut self, connection: u64, socket: &TcpStream) {
             let Some(epoll) = &self.epoll else { return };
-            if epoll::add(epoll, socket, EventData::new_u64(connection), EventFlags::IN).is_err() {
+            if let Err(error) =
+                epoll::add(epoll, socket, EventData::new_u64(connection), EventFlags::IN)
+            {
+                warn(&error);
                 self.epoll = None;
             }
         }
@@ -67,9 +74,20 @@ mod system {
             self.events.clear();
             self.events.reserve(limit.max(1));
             let no_wait = Timespec::default();
-            epoll::wait(epoll, spare_capacity(&mut self.events), Some(&no_wait)).ok()?;
-            Some(self.events.iter().map(|event| event.data.u64()).collect())
+            match epoll::wait(epoll, spare_capacity(&mut self.events), Some(&no_wait)) {
+                Ok(_) => Some(self.events.iter().map(|event| event.data.u64()).collect()),
+                Err(Errno::INTR) => None,
+                Err(error) => {
+                    warn(&error);
+                    self.epoll = None;
+                    None
+                }
+            }
         }
+    }
+
+    fn warn(error: &Errno) {
+        tracing::warn!(%error, "gatewayworker.poll_failed");
     }
 }
 
