@@ -69,6 +69,7 @@ fn bus_members(snapshot: &Snapshot) -> BusMembers {
     let has_found_cluster = snapshot.members.len() > 1 || !snapshot.has_seeds;
     BusMembers {
         peers: others.map(|member| member.id.incarnation).collect(),
+        exited: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         is_complete: has_found_cluster && !snapshot.is_incomplete(),
     }
 }

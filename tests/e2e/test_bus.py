@@ -23,7 +23,7 @@ async def payloads(client: RedisClient, count: int) -> list[bytes]:
     return [frame.value[-1] for frame in await client.frames(count)]
 
 
-async def test_messages_are_queued_for_a_paused_node_and_its_subscribers_are_not_counted():
+async def test_messages_are_queued_for_a_paused_node_and_its_subscribers_still_count():
     async with redis_cluster(3) as c:
         listener = await subscriber(c[2], "PSUBSCRIBE", "*")
         counted = await subscriber(c[2], "SUBSCRIBE", "quiet")
@@ -32,7 +32,7 @@ async def test_messages_are_queued_for_a_paused_node_and_its_subscribers_are_not
         c[2].pause()
         try:
             await publisher.pipeline([("PUBLISH", "ab"[n % 2], n) for n in range(1, 100)])
-            assert await publisher("PUBSUB", "NUMSUB", "quiet") == [b"quiet", 0]
+            assert await publisher("PUBSUB", "NUMSUB", "quiet") == [b"quiet", 1]
 
             async def is_missed() -> bool:
                 return len(await c[0].members()) == 2

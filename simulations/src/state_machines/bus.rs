@@ -148,8 +148,9 @@ impl BusWorld {
                 }
                 // A round that completed in this step could not query a node that is only now discovered.
                 self.complete_waits(at)?;
-                let is_alive = is_alive && self.nodes.contains_key(&peer);
-                self.node(at).set_peer_alive(peer, is_alive, now);
+                let has_exited = !self.nodes.contains_key(&peer);
+                let is_alive = is_alive && !has_exited;
+                self.node(at).set_peer_alive(peer, is_alive, has_exited, now);
                 let verb = if is_alive { "sees" } else { "no longer sees" };
                 self.log(format_args!("{at:?} {verb} {peer:?}"));
                 Ok(())

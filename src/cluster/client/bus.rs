@@ -167,12 +167,12 @@ impl Bus {
         _ = self.0.synced_round.subscribe().wait_for(|synced_round| *synced_round >= round).await;
     }
 
-    /// The number of subscribers of a name on all responsive nodes, excluding pattern subscribers.
+    /// The number of subscribers of a name on all nodes that haven't failed, excluding pattern subscribers.
     pub fn subscriber_count(&self, space: BusSpace, name: &[u8]) -> u64 {
         self.state().router.subscriber_count(BusTopic::name(space, name))
     }
 
-    /// The sorted names that have subscribers on responsive nodes, optionally filtered by a pattern.
+    /// The sorted names that have subscribers on nodes that haven't failed, optionally filtered by a pattern.
     pub async fn names(&self, space: BusSpace, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let matches = self.state().router.syntax(space).matches;
         let (mut names, mut cursor) = (Vec::new(), None);
@@ -188,7 +188,7 @@ impl Bus {
         }
     }
 
-    /// The number of distinct patterns that have subscribers on responsive nodes.
+    /// The number of distinct patterns that have subscribers on nodes that haven't failed.
     pub fn pattern_count(&self, space: BusSpace) -> u64 {
         self.state().router.pattern_count(space) as u64
     }

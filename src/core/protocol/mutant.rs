@@ -124,6 +124,20 @@ rules! {
     EpochInPosition = "epoch-in-position",
     /// If two nodes know the clients of a dead node, only one of them notifies the workers that these clients are gone.
     OneNodeReportsLostClients = "one-node-reports-lost-clients",
+    /// A GatewayWorker node keeps the queue and the routes of a node that is missing, but may still run.
+    KeepMissingGateway = "keep-missing-gateway",
+    /// Queries of PHP processes include the clients of a missing node until it is declared failed.
+    QuerySuspectedGateway = "query-suspected-gateway",
+    /// Workers get no `onClose` for a client of a failed node if its user is connected elsewhere.
+    SkipReturnedUsers = "skip-returned-users",
+    /// `onClose` for the clients of a failed node waits while new clients are logging in.
+    WaitForLogins = "wait-for-logins",
+    /// By default, `onClose` for a client of a failed node runs only in the worker that served it.
+    CloseInSameWorker = "close-in-same-worker",
+    /// A node that returns closes the clients for which workers got `onClose` in its absence.
+    CloseReportedClients = "close-reported-clients",
+    /// With `partition = "majority"`, a node in the minority sends no `onClose` for the clients of other nodes.
+    MinorityReportsNobody = "minority-reports-nobody",
     /// A reliable channel between two nodes delivers a message only once, however often it arrives.
     ChannelDeliversOnce = "channel-delivers-once",
     /// A reliable channel delivers a message only after all earlier ones have arrived.
@@ -143,8 +157,10 @@ rules! {
     BusReportsGaps = "bus-reports-gaps",
     /// A node that has discarded the subscriptions of a peer requests them again.
     BusResyncsSubscriptions = "bus-resyncs-subscriptions",
-    /// Subscribers on a missing or unresponsive node aren't counted.
+    /// Subscribers on a failed node aren't counted.
     BusCountsLiveNodes = "bus-counts-live-nodes",
+    /// Subscribers on a missing node are counted and served until it is declared failed.
+    BusKeepsSuspected = "bus-keeps-suspected",
     /// Neither publishers nor subscribers wait long for a stalled node.
     BusSkipsStalledNodes = "bus-skips-stalled-nodes",
     /// A removal from a history covers everything that precedes it in the replication log.

@@ -12,6 +12,9 @@ const DISCOVERY_MS: u64 = 500;
 /// Maximum number of nodes at a time.
 const NODES_MAX: usize = 5;
 
+/// Every node learns of a crash within this time.
+pub(super) const EXIT_DETECTION_MS: u64 = 5_000;
+
 impl BusWorld {
     pub(super) fn inject_fault(&mut self) {
         let pair: Vec<Incarnation> =
@@ -48,7 +51,7 @@ impl BusWorld {
         self.nodes.remove(&id);
         self.checker.kill(id, self.now);
         for at in self.node_ids() {
-            let when = self.now + self.rng.random_range(DISCOVERY_MS..5_000);
+            let when = self.now + self.rng.random_range(DISCOVERY_MS..EXIT_DETECTION_MS);
             self.schedule(when, BusEvent::MembershipChange { at, peer: id, is_alive: false });
         }
     }

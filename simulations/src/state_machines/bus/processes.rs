@@ -11,6 +11,7 @@ use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use super::BusWorld;
+use super::faults::EXIT_DETECTION_MS;
 use super::network::CATCH_UP_MS;
 use crate::checkers::bus_messages::{self, CountResult};
 
@@ -47,6 +48,8 @@ pub(super) struct BusNode {
     peers: BTreeSet<Incarnation>,
     /// Nodes that its seeds have announced and that it has not discovered yet.
     expected: BTreeSet<Incarnation>,
+    /// The nodes whose exit its membership has reported.
+    exited: BTreeSet<Incarnation>,
     waits: Vec<RoundWait>,
     /// When a publisher started to wait for capacity.
     blocked_since: Option<u64>,
@@ -59,7 +62,7 @@ impl BusNode {
         let memory = MemoryBudget::new(MEMORY_BYTES);
         let mut router = Router::new(memory.clone(), now);
         router.set_members(
-            &BusMembers { peers: BTreeSet::new(), is_complete: expected.is_empty() },
+            &BusMembers { is_complete: expected.is_empty(), ..BusMembers::default() },
             now,
         );
         let (peers, waits) = (BTreeSet::new(), Vec::new());
@@ -69,20 +72,29 @@ impl BusNode {
             started_at,
             peers,
             expected,
+            exited: BTreeSet::new(),
             waits,
             blocked_since: None,
             flood_remaining: 0,
         }
     }
 
-    pub(super) fn set_peer_alive(&mut self, other: Incarnation, is_alive: bool, now: Instant) {
+    pub(super) fn set_peer_alive(
+        &mut self,
+        other: Incarnation,
+        is_alive: bool,
+        has_exited: bool,
+        now: Instant,
+    ) {
         match is_alive {
             true => self.peers.insert(other),
             false => self.peers.remove(&other),
         };
         self.expected.remove(&other);
+        self.exited.extend(has_exited.then_some(other));
+        let exited = self.exited.clone();
         let members =
-            BusMembers { peers: self.peers.clone(), is_complete: self.expected.is_empty() };
+            BusMembers { peers: self.peers.clone(), exited, is_complete: self.expected.is_empty() };
         self.router.set_members(&members, now);
     }
 }
@@ -143,7 +155,15 @@ impl BusWorld {
             } else {
                 let subscribers = self.nodes[&id].router.subscriber_count(topic);
                 let is_healthy = |other| self.network.is_healthy(id, other, since);
-                let is_exact = self.checker.nodes_since(since).all(is_healthy);
+                // A crashed node's subscribers count until its exit is detected.
+                let is_known = |other| {
+                    self.nodes.contains_key(&other) || self.nodes[&id].exited.contains(&other)
+                };
+                let is_exact = self.checker.nodes_since(since).all(is_healthy)
+                    && self
+                        .checker
+                        .nodes_since(since.saturating_sub(EXIT_DETECTION_MS))
+                        .all(is_known);
                 self.outcome.mark("subscribers counted exactly", u64::from(is_exact));
                 self.checker.check_count(&CountResult {
                     topic,

@@ -168,7 +168,7 @@ impl Router {
         self.broadcast_count(topic);
     }
 
-    /// Sends a message to all subscribers, and returns their number on live nodes.
+    /// Sends a message to all subscribers, and returns their number on nodes that haven't failed.
     pub fn publish(
         &mut self,
         message: &BusMessage,
@@ -195,11 +195,10 @@ impl Router {
         self.route_to_one(message, HOPS_MAX, local)
     }
 
-    /// The number of subscribers of a topic on responsive nodes.
+    /// The number of subscribers of a topic on nodes that haven't failed.
     pub fn subscriber_count(&self, topic: BusTopic<'_>) -> u64 {
         let subscribers = self.table.by_name(topic.space, topic.kind).get(topic.name);
-        subscribers
-            .map_or(0, |subscribers| subscribers.count(|node| is_responsive(&self.peers, node)))
+        subscribers.map_or(0, |subscribers| subscribers.count(|node| is_counted(&self.peers, node)))
     }
 
     /// The local subscribers of a topic.
@@ -211,13 +210,13 @@ impl Router {
         subscribers.into_iter().flat_map(|subscribers| subscribers.local.iter().copied())
     }
 
-    /// The number of distinct patterns that have subscribers on responsive nodes.
+    /// The number of distinct patterns that have subscribers on nodes that haven't failed.
     pub(super) fn pattern_count(&self, space: BusSpace) -> usize {
         let all = self.table.by_name(space, TopicKind::Pattern).values();
-        all.filter(|it| it.count(|node| is_responsive(&self.peers, node)) > 0).count()
+        all.filter(|it| it.count(|node| is_counted(&self.peers, node)) > 0).count()
     }
 
-    /// A page of the sorted names that have subscribers on responsive nodes, and the cursor of the next page.
+    /// A page of the sorted names that have subscribers on nodes that haven't failed, and the cursor of the next page.
     pub(super) fn names_after(
         &self,
         space: BusSpace,
@@ -228,7 +227,7 @@ impl Router {
         let next = all.clone().nth(PAGE_NAMES - 1).map(|(name, _)| name.clone());
         let active = all
             .take(PAGE_NAMES)
-            .filter(|(_, it)| it.count(|node| is_responsive(&self.peers, node)) > 0);
+            .filter(|(_, it)| it.count(|node| is_counted(&self.peers, node)) > 0);
         (active.map(|(name, _)| name.clone()).collect(), next)
     }
 
@@ -251,20 +250,20 @@ impl Router {
         }
     }
 
-    /// Delivers a message to local subscribers, and returns the number of subscribers on all members.
+    /// Delivers a message to local subscribers, and returns the number of subscribers on all nodes that haven't failed.
     fn deliver(&self, message: &BusMessage, local: &mut impl LocalSubscribers) -> u64 {
-        let is_member = |node| self.peers.get(&node).is_some_and(|it| it.missing_since.is_none());
         let mut receivers = 0;
         for (pattern, subscribers) in self.table.matching(message.space(), message.name()) {
             for key in &subscribers.local {
                 local.deliver(*key, message, pattern);
             }
-            receivers += subscribers.count(is_member);
+            receivers += subscribers.count(|node| is_counted(&self.peers, node));
         }
         receivers
     }
 
     /// Weighted round-robin: each node gets one turn per subscriber, and rotates its turns among its subscribers.
+    /// Slow and missing peers get turns only if no other node has a subscriber.
     fn route_to_one(
         &mut self,
         message: &BusMessage,
@@ -273,12 +272,17 @@ impl Router {
     ) -> bool {
         let topic = BusTopic::name(message.space(), message.name());
         let Some(subscribers) = self.table.get_mut(topic) else { return false };
-        let total = subscribers.count(|node| is_responsive(&self.peers, node));
+        let count = |has_turns: fn(&BusPeer) -> bool| {
+            (has_turns, subscribers.count(|node| self.peers.get(&node).is_some_and(has_turns)))
+        };
+        let (has_turns, total) = match count(BusPeer::is_responsive) {
+            (_, 0) => count(BusPeer::is_counted),
+            responsive => responsive,
+        };
         let Some(mut turn) = subscribers.next_turn.checked_rem(total) else { return false };
         subscribers.next_turn = turn + 1;
         for remote in &subscribers.remote {
-            let is_responsive_peer = |peer: &&mut BusPeer| peer.is_responsive();
-            let Some(peer) = self.peers.get_mut(&remote.node).filter(is_responsive_peer) else {
+            let Some(peer) = self.peers.get_mut(&remote.node).filter(|peer| has_turns(peer)) else {
                 continue;
             };
             if turn < u64::from(remote.subscribers) {
@@ -300,7 +304,7 @@ impl Router {
     }
 }
 
-/// Whether a peer is responsive, so that its subscribers are counted.
-fn is_responsive(peers: &BTreeMap<Incarnation, BusPeer>, node: Incarnation) -> bool {
-    peers.get(&node).is_some_and(|it| it.is_responsive() || is_disabled(Rule::BusCountsLiveNodes))
+/// Whether the subscribers of a node count.
+fn is_counted(peers: &BTreeMap<Incarnation, BusPeer>, node: Incarnation) -> bool {
+    peers.get(&node).is_some_and(BusPeer::is_counted)
 }

@@ -43,7 +43,7 @@ impl BusMesh {
         let mesh = Self { buses, partitioned: Arc::default(), packet_count: Arc::default() };
         for (me, bus) in (0..).zip(&mesh.buses) {
             let peers = (0..nodes).filter(|node| *node != me).map(Incarnation).collect();
-            bus.set_members(&BusMembers { peers, is_complete: true });
+            bus.set_members(&BusMembers { peers, is_complete: true, ..BusMembers::default() });
             let (buses, partitioned, packets) =
                 (mesh.buses.clone(), mesh.partitioned.clone(), mesh.packet_count.clone());
             tokio::spawn(bus.clone().send_packets(move |to, packet| {
@@ -194,7 +194,7 @@ async fn a_stalled_peer_blocks_publishers_briefly_and_is_notified_of_the_gap() {
     }
     assert!((2..3).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
     a.sync().await;
-    assert_eq!(a.subscriber_count(SPACE, b"news"), 0, "the subscriber's node is unresponsive");
+    assert_eq!(a.subscriber_count(SPACE, b"news"), 1, "the subscriber's node hasn't failed");
     assert_eq!(a.state().router.backlog_drops, 1);
     lock(&mesh.partitioned).clear();
     assert_eq!(

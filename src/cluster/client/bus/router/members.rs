@@ -1,5 +1,5 @@
 //! Peer lifecycle in the router: adds new peers, buffers messages for missing ones, and expires them. A peer is
-//! *missing* while the membership does not list it as live.
+//! *missing* while the membership does not list it as live. Its subscribers still count until it has *failed*.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use orbweb_protocol::ids::Incarnation;
 
 /// How long a starting node waits to discover all members. Its seeds may be down.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A missing peer whose process isn't known to have exited has failed after this time.
+pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long messages are buffered for a missing peer. It may only be stalled or partitioned.
 const MISSING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of expired peers to remember, so that no message of a returning peer is processed twice.
@@ -21,6 +23,8 @@ const FORMER_PEERS_MAX: usize = 1_024;
 pub struct BusMembers {
     /// The live peers.
     pub peers: BTreeSet<Incarnation>,
+    /// The nodes whose process is known to have exited.
+    pub exited: BTreeSet<Incarnation>,
     /// Whether this node has no reason to expect further members.
     pub is_complete: bool,
 }
@@ -40,7 +44,10 @@ impl Router {
         for (node, peer) in &mut self.peers {
             match members.peers.contains(node) {
                 true => peer.mark_present(now),
-                false => _ = peer.missing_since.get_or_insert(now),
+                false => {
+                    peer.missing_since.get_or_insert(now);
+                    peer.has_failed |= members.exited.contains(node);
+                }
             }
         }
         for node in &members.peers {
@@ -73,6 +80,8 @@ impl Router {
         self.expire_missing_peers(now);
         let mut packets = Vec::new();
         for (node, peer) in &mut self.peers {
+            peer.has_failed |=
+                peer.missing_since.is_some_and(|since| now - since >= FAILURE_TIMEOUT);
             if peer.is_overflowing(|| !self.memory.has_unsent_capacity(0)) {
                 // Log only once while the peer acknowledges nothing.
                 if peer.channel.acked() > 0 {

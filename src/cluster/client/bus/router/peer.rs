@@ -39,6 +39,8 @@ pub(super) struct BusPeer {
     pub(super) is_open: bool,
     /// Since when the peer has not been a member.
     pub(super) missing_since: Option<Instant>,
+    /// Whether it is missing, and has exited or has been missing for long.
+    pub(super) has_failed: bool,
     pub(super) snapshot_state: SnapshotState,
     /// The number of topics with subscribers on the peer, by topic space.
     pub(super) topic_counts: [usize; BusSpace::ALL.len()],
@@ -72,6 +74,7 @@ impl BusPeer {
             channel: ReliableChannel::new(generation),
             is_open: false,
             missing_since: None,
+            has_failed: false,
             snapshot_state: SnapshotState::Pending,
             topic_counts: Default::default(),
             acked_round: 0,
@@ -138,6 +141,7 @@ impl BusPeer {
     /// Marks the peer as a member. If it was missing, its timeouts restart.
     pub(super) fn mark_present(&mut self, now: Instant) {
         if self.missing_since.take().is_some() {
+            self.has_failed = false;
             self.sync_requested_at = self.sync_requested_at.map(|_| now);
             (self.is_unresponsive, self.is_stalled, self.last_progress, self.backoff_exponent) =
                 (false, false, None, 0);
@@ -175,6 +179,14 @@ impl BusPeer {
     /// Whether the peer is a member and acknowledges sync rounds in time.
     pub(super) fn is_responsive(&self) -> bool {
         self.missing_since.is_none() && !self.is_unresponsive
+    }
+
+    /// Whether the peer's subscribers count. A slow or missing peer gets its messages late, so they do until it fails.
+    pub(super) fn is_counted(&self) -> bool {
+        match is_disabled(Rule::BusKeepsSuspected) {
+            true => self.is_responsive(),
+            false => !self.has_failed || is_disabled(Rule::BusCountsLiveNodes),
+        }
     }
 
     /// Whether publishers must wait for the peer.

@@ -1,4 +1,4 @@
-//! Tests of messages that are published before two nodes have exchanged their subscriptions.
+//! Tests of messages that are published before two nodes have exchanged their subscriptions, or while one is missing.
 use std::time::Duration;
 
 use super::*;
@@ -40,7 +40,11 @@ impl Pair {
 
     /// Each node learns that the other one is a member.
     fn discover(&mut self) {
-        let members = |other| BusMembers { peers: [other].into(), is_complete: true };
+        let members = |other| BusMembers {
+            peers: [other].into(),
+            is_complete: true,
+            ..BusMembers::default()
+        };
         self.publisher.set_members(&members(SUBSCRIBER), self.now);
         self.subscriber.set_members(&members(PUBLISHER), self.now);
     }
@@ -80,4 +84,29 @@ fn a_message_of_a_starting_node_reaches_peers_that_it_discovers_later() {
     pair.discover();
     pair.exchange();
     assert_eq!(pair.received.0, ["1"]);
+}
+
+#[test]
+fn the_subscriber_of_a_missing_node_counts_and_is_served_until_the_node_fails() {
+    let mut pair = Pair::new();
+    pair.discover();
+    pair.publish(b"1");
+    pair.exchange();
+    let (topic, memory) = (BusTopic::name(BusSpace::Redis, b"news"), MemoryBudget::default());
+    let message = BusMessage::new(BusSpace::Redis, b"news", b"2", &memory).expect("short");
+    let alone = BusMembers { is_complete: true, ..BusMembers::default() };
+    pair.publisher.set_members(&alone, pair.now);
+    assert_eq!(pair.publisher.subscriber_count(topic), 1);
+    assert_eq!(pair.publisher.publish(&message, pair.now, &mut pair.received), 1);
+    assert!(pair.publisher.publish_to_one(&message, &mut pair.received));
+    pair.now += members::FAILURE_TIMEOUT;
+    pair.publisher.poll_packets(pair.now);
+    assert_eq!(pair.publisher.subscriber_count(topic), 0);
+    assert!(!pair.publisher.publish_to_one(&message, &mut pair.received));
+    pair.discover();
+    pair.exchange();
+    assert_eq!(pair.received.0, ["1", "2", "2"]);
+    assert_eq!(pair.publisher.subscriber_count(topic), 1);
+    pair.publisher.set_members(&BusMembers { exited: [SUBSCRIBER].into(), ..alone }, pair.now);
+    assert_eq!(pair.publisher.subscriber_count(topic), 0, "its process has exited");
 }
