@@ -407,7 +407,13 @@ impl<L: Listener> Node<L> {
                 self.bus.sync().await;
             }
         };
-        let _timed_out = timeout(time_limit, closed).await;
+        let workers_port_closed = async {
+            if let Some(gatewayworker) = &self.gatewayworker {
+                gatewayworker.close_workers_port().await;
+            }
+        };
+        let _timed_out =
+            timeout(time_limit, async { tokio::join!(closed, workers_port_closed) }).await;
     }
 
     async fn close_connections(&self, time_limit: Duration) {

@@ -20,6 +20,7 @@ pub(crate) mod members;
 pub(crate) mod no_duplicates;
 pub(crate) mod on_close;
 pub(crate) mod online_status;
+pub(crate) mod php_application;
 pub(crate) mod positions;
 pub(crate) mod presence;
 pub(crate) mod presence_queries;

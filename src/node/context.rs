@@ -24,6 +24,7 @@ use orbweb_api::{
 use orbweb_client::traces::Tracer;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::GatewayStats;
+use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
@@ -53,6 +54,7 @@ pub(super) struct LocalNodeContext {
     cluster_state: Arc<ArcSwap<ClusterState>>,
     status: Arc<ArcSwap<StateMachineStatus>>,
     gateway_stats: OnceLock<Arc<GatewayStats>>,
+    gatewayworker_stats: Option<Arc<GatewayWorkerStats>>,
     /// The queries to other nodes. Each has a queue for their responses.
     pending_queries: PendingCalls<mpsc::Sender<(Incarnation, Bytes)>>,
     registry: Arc<OnceLock<Arc<Registry>>>,
@@ -88,6 +90,11 @@ impl LocalNodeContext {
             cluster_state: shared.cluster_state.clone(),
             status: shared.status.clone(),
             gateway_stats: OnceLock::new(),
+            gatewayworker_stats: shared
+                .config
+                .gatewayworker
+                .listen
+                .map(|_| shared.gatewayworker_stats.clone()),
             pending_queries: PendingCalls::with_random_ids(PENDING_QUERIES_MAX),
             registry: Arc::default(),
             registry_builder: Mutex::default(),
@@ -322,6 +329,7 @@ impl NodeContext for LocalNodeContext {
         for link in &links {
             *link_versions.entry(link.version).or_default() += 1;
         }
+        let gatewayworker_clients = self.gatewayworker_stats.as_ref().map(|it| it.clients.get());
         NodeReport {
             name: self.id.name.clone(),
             incarnation: self.id.incarnation,
@@ -343,7 +351,9 @@ impl NodeContext for LocalNodeContext {
             changes_uncommitted: status.replication.uncommitted,
             links: links.len() as u32,
             link_versions,
-            connections: gateway.map_or(0, |stats| stats.connections.get()),
+            connections: gateway.map_or(0, |stats| stats.connections.get())
+                + gatewayworker_clients.unwrap_or(0),
+            gatewayworker_clients,
             ports: query_handler.map(|it| it.connections_by_protocol()).unwrap_or_default(),
             users: None,
             subscriptions: None,

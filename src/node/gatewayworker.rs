@@ -1,20 +1,24 @@
 //! Binds the sockets for GatewayWorker applications, and connects the GatewayWorker frontend to the rest of the node.
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use tokio::sync::{mpsc, watch};
 
+use super::certificates::clients::CertificateFiles;
 use super::environment::listen;
 use super::forwarder::Forwarder;
 use super::shards::{Shard, ShardMailboxes};
 use super::shared::SharedHandles;
-use orbweb_config::{self as config, Config, HostPort};
+use orbweb_config::{self as config, Config, HostPort, ListenerConfig, ListenerProtocol};
 use orbweb_gateway::socket::Listener;
+use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gatewayworker::bridge::{BridgeConfig, BridgeContext};
 use orbweb_gatewayworker::{
-    Cluster, Dependencies, GatewayWorker, GatewayWorkerSettings, Pings, ServingNode, Sockets,
+    Cluster, Dependencies, Framing, GatewayWorker, GatewayWorkerSettings, ListenerSettings, Pings,
+    ServingNode, Sockets,
 };
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
@@ -25,13 +29,14 @@ use orbweb_transport::{DirectLink, DirectLinkConfig};
 const PENDING_DIRECT_LINKS_MAX: usize = 64;
 
 /// The bound sockets and the settings of the GatewayWorker frontend.
-#[derive(Debug)]
 pub(super) struct GatewayWorkerSetup {
     sockets: Sockets,
     settings: GatewayWorkerSettings,
     /// The bridge to the state machines, if groups are mapped to channels.
     bridge: Option<BridgeContext>,
     direct_links: DirectLinkChannels,
+    /// The certificates of the listeners with TLS.
+    certificates: Vec<(CertificateFiles, Arc<Certificate>)>,
 }
 
 impl GatewayWorkerSetup {
@@ -43,32 +48,38 @@ impl GatewayWorkerSetup {
         shards: &mut ShardMailboxes,
     ) -> anyhow::Result<Option<(Self, DirectLinkConfig)>> {
         let SharedHandles { config, id, clocks, engine, .. } = shared;
-        let Some(clients) = config.gatewayworker.listen else { return Ok(None) };
+        if config.gatewayworker.listen.is_none() {
+            return Ok(None);
+        }
         let (config, linger, bridge_settings) =
             (&config.gatewayworker, config.linger, bridge_config(config));
         let bind = |key: &str, address| {
-            listen(address)
-                .with_context(|| format!("`gatewayworker.{key}`: cannot listen on {address}"))
+            listen(address).with_context(|| format!("`{key}`: cannot listen on {address}"))
         };
+        let (mut clients, mut certificates) = (Vec::new(), Vec::new());
+        for (table, listener) in config.all_listeners() {
+            let socket = bind(&format!("{table}.listen"), listener.listen)?;
+            let files = CertificateFiles::new(&format!("{table}.tls"), &listener.tls);
+            let certificate = files.as_ref().map(CertificateFiles::load).transpose()?;
+            certificates.extend(files.zip(certificate.clone()));
+            let settings = listener_settings(listener, socket.local_addr()?.port(), certificate);
+            clients.push((socket, settings));
+        }
         let sockets = Sockets {
-            clients: bind("listen", clients)?,
-            workers: bind("workers_listen", config.workers_listen)?,
+            clients,
+            workers: bind("gatewayworker.workers_listen", config.workers_listen)?,
         };
-        let clients = sockets.clients.local_addr()?;
         let settings = GatewayWorkerSettings {
             node_address: advertised_workers_address(config, sockets.workers.local_addr()?, mesh)?,
-            port: clients.port(),
             secret: config.secret.as_ref().map_or("", |secret| secret.expose()).to_owned(),
-            binary: config.binary,
-            pings: Pings {
-                interval: config.ping_interval,
-                unanswered_max: config.pings_unanswered_max,
-                message: config.ping_message.clone(),
-            },
+            node_down_close: config.on_close_if_node_down,
             registers: config.registers.clone(),
             linger,
         };
-        tracing::info!(%clients, workers = %settings.node_address, "gatewayworker.listening");
+        for (socket, _) in &sockets.clients {
+            let clients = socket.local_addr()?;
+            tracing::info!(%clients, workers = %settings.node_address, "gatewayworker.listening");
+        }
         let bridge = bridge_settings.map(|bridge_settings| {
             let Shard { id: shard, mailbox } = shards.add();
             BridgeContext {
@@ -81,7 +92,7 @@ impl GatewayWorkerSetup {
             }
         });
         let (link_requests, direct_links) = direct_link_channels();
-        Ok(Some((Self { sockets, settings, bridge, direct_links }, link_requests)))
+        Ok(Some((Self { sockets, settings, bridge, direct_links, certificates }, link_requests)))
     }
 
     /// The address at which workers reach this node.
@@ -110,12 +121,17 @@ impl GatewayWorkerSetup {
                 watch::Sender::default(),
             ),
         };
+        for (files, certificate) in self.certificates {
+            node.tasks
+                .spawn_critical("gatewayworker certificate", files.watch(certificate, pending));
+        }
         let (admission_control, memory) = (node.gateway.admission_control(), shared.memory.clone());
         let bridge = self.bridge;
         let dependencies = Dependencies {
             local_node,
             admission: admission_control,
             memory,
+            stats: shared.gatewayworker_stats.clone(),
             transport: forwarder,
             cluster,
             gateways,
@@ -125,6 +141,26 @@ impl GatewayWorkerSetup {
         let started = GatewayWorker::start(self.settings, self.sockets, dependencies);
         started.context("cannot serve GatewayWorker applications")
     }
+}
+
+fn listener_settings(
+    config: ListenerConfig,
+    port: u16,
+    certificate: Option<Arc<Certificate>>,
+) -> ListenerSettings {
+    let framing = match config.protocol {
+        ListenerProtocol::WebSocket if config.binary => Framing::WebSocketBinary,
+        ListenerProtocol::WebSocket => Framing::WebSocketText,
+        ListenerProtocol::Tcp => Framing::None,
+        ListenerProtocol::Text => Framing::Lines,
+        ListenerProtocol::Frame => Framing::LengthPrefix,
+    };
+    let pings = Pings {
+        interval: config.ping_interval,
+        unanswered_max: config.pings_unanswered_max,
+        message: config.ping_message,
+    };
+    ListenerSettings { port, framing, pings, certificate }
 }
 
 /// Returns the configuration that maps groups to channels, if the operator has enabled that.
@@ -249,8 +285,11 @@ fn cluster_of(snapshot: &Snapshot) -> Cluster {
     Cluster {
         nodes: snapshot.members.iter().filter_map(node).collect(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
-        gateways: reachable.map(|(_, gateway)| gateway).collect(),
-        joined: is_up || snapshot.members.len() > 1,
+        names: snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone())).collect(),
+        gateways: reachable.map(|(member, gateway)| (gateway, member.id.incarnation)).collect(),
+        in_minority: !snapshot.has_majority,
+        protocol_version: snapshot.lowest_version.version,
+        joined: is_up || (snapshot.members.len() > 1 && !snapshot.is_incomplete()),
     }
 }
 
@@ -283,9 +322,8 @@ mod tests {
             member("b", 2, "10.0.0.1:7401", &["127.0.0.1:2", "10.0.0.1:2"]),
             member("c", 3, "10.0.0.3:7400", &["127.0.0.1:3", "10.0.0.3:3"]),
         ]);
-        let advertised =
-            cluster_of(&snapshot).addresses("10.0.0.1:1236".parse().expect("an address"));
-        let advertised: Vec<String> = advertised.iter().map(ToString::to_string).collect();
+        let advertised = cluster_of(&snapshot).gateways;
+        let advertised: Vec<String> = advertised.keys().map(ToString::to_string).collect();
         assert_eq!(
             advertised,
             ["10.0.0.1:2", "10.0.0.3:3", "127.0.0.1:2"],

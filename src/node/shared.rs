@@ -14,6 +14,7 @@ use orbweb_config::Config;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_engine::{BusyTime, EngineHandle, LinkNotification};
 use orbweb_gateway::Threads;
+use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeId;
 use orbweb_runtime::memory::MemoryBudget;
@@ -33,6 +34,7 @@ pub(super) struct SharedHandles {
     pub(super) engine: EngineSender,
     pub(super) engine_handle: EngineHandle,
     pub(super) engine_busy_time: Arc<BusyTime>,
+    pub(super) gatewayworker_stats: Arc<GatewayWorkerStats>,
     /// Carries messages between backend processes.
     pub(super) bus: Bus,
     /// Receives the link traffic that isn't for the state machines.

@@ -187,6 +187,7 @@ fn create_shared<L>(
         engine,
         engine_handle,
         notifications,
+        gatewayworker_stats: Arc::default(),
         engine_busy_time: Arc::default(),
         status: Arc::default(),
         cluster_state: Arc::default(),
@@ -343,6 +344,7 @@ fn create_context(
         let mut registry = context.registry_mut()?;
         register(&mut registry, shared.bus.clone());
         register(&mut registry, shared.engine_busy_time.clone());
+        register(&mut registry, shared.gatewayworker_stats.clone());
         register(&mut registry, certificate.clone());
     }
     Ok(Arc::new(context))

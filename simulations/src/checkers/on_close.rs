@@ -1,5 +1,5 @@
-//! I13 for GatewayWorker applications: after a node has died, workers get one `onClose` for each of its clients, and
-//! none for a client that is still connected.
+//! I13 for GatewayWorker's backup nodes: after a node has died, one node takes on the `onClose` of each of its clients,
+//! and none that of a client of a live node. [`super::php_application`] checks which of these events workers get.
 //!
 //! Exempt are changes that had not reached the backup node when the node died, and cases in which the backup node is
 //! itself dead or unreachable.
@@ -99,10 +99,10 @@ impl OnCloseChecker {
             "I13: a worker got a close event for client {client}, but its node {:?} is alive",
             record.node
         );
-        let earlier = record
-            .reported_by
-            .iter()
-            .find(|it| self.unreachable.get(it).is_none_or(|until| *until < now));
+        let is_reachable =
+            |it: &Incarnation| self.unreachable.get(it).is_none_or(|until| *until < now);
+        let earlier =
+            record.reported_by.iter().find(|it| is_reachable(it) && is_reachable(&reporter));
         ensure!(
             earlier.is_none(),
             "I13: {reporter:?} sent a close event for client {client}, and {earlier:?} had already sent one"

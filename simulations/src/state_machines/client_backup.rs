@@ -1,12 +1,12 @@
-//! Simulates the client backups of GatewayWorker: the `closings` scenario. Nodes crash, pause, restart and leave while
-//! clients connect and disconnect, and packets between nodes are delayed or lost. The production code decides which
-//! node sends workers the close events for the clients of a dead node.
+//! Simulates GatewayWorker nodes: the `closings` scenario. Nodes crash, pause, are cut off, restart and leave while
+//! clients connect, get messages and disconnect, and packets between nodes are delayed or lost. The production code
+//! routes the messages, and decides which workers get the close events for the clients of a failed node.
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
+use orbweb_config::NodeDownClose;
 use orbweb_gatewayworker::ServingNode;
-use orbweb_gatewayworker::backup::{BackupAction, ClientBackup};
+use orbweb_gatewayworker::backup::BackupAction;
 use orbweb_protocol::ids::Incarnation;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -15,7 +15,9 @@ use tokio::time::Instant;
 use super::outcome::Outcome;
 use super::timeline::Timeline;
 use crate::checkers::on_close::OnCloseChecker;
+use crate::checkers::php_application::ApplicationChecker;
 
+mod application;
 mod faults;
 mod process;
 
@@ -25,8 +27,10 @@ use process::{Message, PendingUpdate, Process};
 const STEP_MS: u64 = 10;
 /// Interval at which a node checks for dead nodes.
 const POLL_INTERVAL_MS: u64 = 200;
+/// Interval at which it advances its roster and its close reports.
+const TIMER_INTERVAL_MS: u64 = 50;
 /// Without faults, the cluster settles within this time. An unreachable node counts as dead after 10 s.
-const SETTLE_MS: u64 = 20_000;
+const SETTLE_MS: u64 = 35_000;
 
 /// Sizes and fault rates of one run.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +39,9 @@ pub(crate) struct BackupConfig {
     fault_phase_ms: u64,
     /// Whether workers reach all nodes at one address.
     shared_address: bool,
+    node_down_close: NodeDownClose,
+    /// Whether `partition` is `majority`.
+    needs_majority: bool,
     latency_ms: u64,
     /// Percentage of lost packets.
     loss_percent: u32,
@@ -42,6 +49,7 @@ pub(crate) struct BackupConfig {
     delay_percent: u32,
     /// Mean interval between two faults.
     fault_interval_ms: u64,
+    /// The longest pause or cut.
     pause_ms_max: u64,
 }
 
@@ -53,11 +61,17 @@ impl BackupConfig {
             false => 0,
         };
         let (loss_percent, delay_percent) = (maybe_draw(0.5, 20), maybe_draw(0.5, 10));
-        let pause_ms_max = if maybe_draw(0.1, 1) > 0 { 15_000 } else { 6_000 };
+        let pause_ms_max = if maybe_draw(0.3, 1) > 0 { 20_000 } else { 6_000 };
         Self {
             nodes: rng.random_range(2..=5),
             fault_phase_ms: rng.random_range(10_000..40_000),
             shared_address: rng.random_bool(0.5),
+            node_down_close: if rng.random_bool(0.5) {
+                NodeDownClose::SameWorker
+            } else {
+                NodeDownClose::AnyWorker
+            },
+            needs_majority: rng.random_bool(0.3),
             latency_ms: rng.random_range(1..40),
             loss_percent,
             delay_percent,
@@ -97,9 +111,21 @@ enum Queue {
 /// A scheduled event.
 #[derive(Debug)]
 enum Event {
-    Packet { from: Incarnation, to: Incarnation, number: u64, message: Message },
-    MembershipChange { at: Incarnation, peer: Incarnation, state: PeerState },
-    Start(SocketAddrV4),
+    Packet {
+        from: Incarnation,
+        to: Incarnation,
+        number: u64,
+        message: Message,
+    },
+    MembershipChange {
+        at: Incarnation,
+        peer: Incarnation,
+        state: PeerState,
+    },
+    /// A node starts on this machine.
+    Start(u8),
+    /// A user whose node has died logs in again.
+    Return(String),
     Exit(Incarnation),
 }
 
@@ -115,7 +141,12 @@ struct BackupWorld {
     /// The time of the last event in each queue.
     last_scheduled: BTreeMap<Queue, u64>,
     last_id: u64,
+    /// The machine of every node that has ever run.
+    machines: BTreeMap<Incarnation, u8>,
+    /// When the last pause or cut so far ends.
+    disturbed_until: u64,
     checker: OnCloseChecker,
+    application: ApplicationChecker,
     outcome: Outcome,
 }
 
@@ -132,21 +163,21 @@ pub(crate) fn run(seed: u64, timeline: Timeline) -> anyhow::Result<Outcome> {
         events: BTreeMap::new(),
         last_scheduled: BTreeMap::new(),
         last_id: 0,
+        machines: BTreeMap::new(),
+        disturbed_until: 0,
         checker: OnCloseChecker::default(),
+        application: ApplicationChecker::default(),
         outcome: Outcome { runs: 1, ..Outcome::default() },
     };
-    for host in 0..config.nodes {
-        let address = match config.shared_address {
-            true => SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1236),
-            false => SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, host as u8), 1236),
-        };
-        world.start(address);
+    for machine in 0..config.nodes {
+        world.start(machine as u8);
     }
     while world.now < config.fault_phase_ms + SETTLE_MS {
         world.now += STEP_MS;
         world.step()?;
     }
     world.checker.check()?;
+    world.application.check()?;
     let BackupWorld { mut outcome, timeline, now, .. } = world;
     (outcome.virtual_ms, outcome.fingerprint) = (now, timeline.fingerprint());
     Ok(outcome)
@@ -162,7 +193,7 @@ impl BackupWorld {
         {
             let key = *entry.key();
             let event = entry.remove();
-            self.handle(event, key);
+            self.handle(event, key)?;
         }
         let ids: Vec<Incarnation> = self.processes.keys().copied().collect();
         for id in ids {
@@ -173,6 +204,10 @@ impl BackupWorld {
 
     fn occurs_every(&mut self, interval_ms: u64) -> bool {
         self.rng.random_range(0..interval_ms) < STEP_MS
+    }
+
+    fn instant(&self) -> Instant {
+        self.started_at + Duration::from_millis(self.now)
     }
 
     fn log(&self, event: std::fmt::Arguments<'_>) {
@@ -187,7 +222,7 @@ impl BackupWorld {
         self.events.insert(Due { at: *last, number: self.last_id }, event);
     }
 
-    fn handle(&mut self, event: Event, Due { at: when, number }: Due) {
+    fn handle(&mut self, event: Event, Due { at: when, number }: Due) -> anyhow::Result<()> {
         if let Event::Packet { to: at, .. } | Event::MembershipChange { at, .. } = &event
             && let Some(process) = self.processes.get(at)
         {
@@ -197,30 +232,32 @@ impl BackupWorld {
             let ready = process.paused_until + if is_suspect { 300 } else { 0 };
             if ready > when {
                 self.events.insert(Due { at: ready, number }, event);
-                return;
+                return Ok(());
             }
         }
         match event {
-            Event::Start(address) => self.start(address),
+            Event::Start(machine) => self.start(machine),
+            Event::Return(user) => self.log_in_again(&user),
             Event::Exit(id) => self.kill(id),
-            Event::MembershipChange { at, peer, state } => {
-                let Some(process) = self.processes.get_mut(&at) else { return };
-                match state {
-                    PeerState::Up(node) => _ = process.view.nodes.insert(peer, node),
-                    PeerState::Missing => _ = process.view.nodes.remove(&peer),
-                    PeerState::Dead => {
-                        process.view.nodes.remove(&peer);
-                        process.view.dead.insert(peer);
-                    }
-                }
+            Event::MembershipChange { at, peer, state } => self.change_membership(at, peer, state),
+            Event::Packet { from, to, number, message } => {
+                self.deliver(from, to, number, message)?
             }
-            Event::Packet { from, to, number, message } => self.deliver(from, to, number, message),
         }
+        Ok(())
     }
 
-    fn deliver(&mut self, from: Incarnation, to: Incarnation, number: u64, message: Message) {
-        let Some(process) = self.processes.get_mut(&to) else { return };
+    fn deliver(
+        &mut self,
+        from: Incarnation,
+        to: Incarnation,
+        number: u64,
+        message: Message,
+    ) -> anyhow::Result<()> {
+        let Some(process) = self.processes.get_mut(&to) else { return Ok(()) };
         let response = match message {
+            Message::Report(message) => return self.run_reports(to, Some((from, message))),
+            Message::Commands(packet) => return self.deliver_commands(from, to, &packet),
             Message::Update(update) => process.backups.handle_update(from, update),
             Message::RequestClose(dead, turn) => {
                 let allowed = process.backups.handle_vote_request(dead, turn);
@@ -250,10 +287,11 @@ impl BackupWorld {
                         self.checker.discard_backups(backup_node);
                     }
                 }
-                return;
+                return Ok(());
             }
         };
         self.send(to, from, Message::Response(number, response));
+        Ok(())
     }
 
     /// Returns the packet's number.
@@ -263,7 +301,8 @@ impl BackupWorld {
         let delay_ms = self.rng.random_range(0..if is_delayed { 2_000 } else { latency_ms });
         self.last_id += 1;
         let number = self.last_id;
-        if self.rng.random_range(0..100) >= loss_percent {
+        let is_cut = |id| self.processes.get(&id).is_some_and(|it| it.cut_until > self.now);
+        if !is_cut(from) && !is_cut(to) && self.rng.random_range(0..100) >= loss_percent {
             let packet = Event::Packet { from, to, number, message };
             self.schedule(Queue::Packets { from, to }, self.now + delay_ms, packet);
         }
@@ -293,14 +332,18 @@ impl BackupWorld {
             }
         }
         self.churn_clients(id);
+        self.send_to_user(id)?;
+        if now.is_multiple_of(TIMER_INTERVAL_MS) {
+            self.run_timers(id)?;
+        }
         if now.is_multiple_of(POLL_INTERVAL_MS) { self.poll_dead_nodes(id) } else { Ok(()) }
     }
 
     /// Lets a process check for dead nodes.
     fn poll_dead_nodes(&mut self, id: Incarnation) -> anyhow::Result<()> {
-        let at = self.started_at + Duration::from_millis(self.now);
+        let at = self.instant();
         let Some(process) = self.processes.get_mut(&id) else { return Ok(()) };
-        for (dead, step) in process.backups.poll(&process.view, id, at) {
+        for (dead, step) in process.backups.poll(process.roster.cluster(), id, at) {
             match step {
                 BackupAction::Wait => {}
                 BackupAction::RequestVotes(nodes, turn) => {
@@ -311,52 +354,16 @@ impl BackupWorld {
                         }
                     }
                 }
-                BackupAction::SendCloseEvents(_, clients) => {
+                BackupAction::SendCloseEvents(address, clients) => {
                     self.log(format_args!(
-                        "{id:?} sends close events for {} clients of {dead:?}",
+                        "{id:?} starts to report {} clients of {dead:?}",
                         clients.len()
                     ));
                     self.outcome.mark("client of a dead node closed", clients.len() as u64);
-                    for backup in clients {
-                        self.checker.check_close_event(id, backup.id, self.now)?;
-                    }
+                    self.start_report(id, dead, address, clients)?;
                 }
             }
         }
         Ok(())
-    }
-
-    /// Clients connect, disconnect and change their sessions.
-    fn churn_clients(&mut self, id: Incarnation) {
-        self.last_id += 1;
-        let (roll, number, now) = (self.rng.random_range(0..100), self.last_id as u32, self.now);
-        let Some(process) = self.processes.get_mut(&id) else { return };
-        let Process { clients, sender, is_leaving, .. } = process;
-        let changed = match roll {
-            0..3 if !*is_leaving => {
-                let from = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5).into();
-                let backup = ClientBackup { id: number, port: 8282, from, session: "".into() };
-                clients.insert(number, backup);
-                self.checker.record_connect(number, id, now);
-                number
-            }
-            // A leaving node closes its clients soon.
-            _ if *is_leaving || (3..5).contains(&roll) => match clients.pop_first() {
-                Some((client, _)) => {
-                    self.checker.record_close(client, now);
-                    client
-                }
-                None => return,
-            },
-            5..8 => match clients.iter_mut().next() {
-                Some((client, backup)) => {
-                    backup.session = now.to_be_bytes().to_vec().into();
-                    *client
-                }
-                None => return,
-            },
-            _ => return,
-        };
-        sender.mark_dirty(changed);
     }
 }

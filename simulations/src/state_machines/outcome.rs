@@ -5,13 +5,16 @@ use std::fmt;
 use orbweb_ownership::owner::SlotCounters;
 
 /// The coverage marks that a set of runs must hit. Otherwise it proves nothing about these rare events.
-const REQUIRED_MARKS: [&str; 46] = [
+const REQUIRED_MARKS: [&str; 49] = [
     "acknowledged after fsync",
     "attributes read",
     "claim incomplete",
     "claim rejected",
     "claim won",
     "client of a dead node closed",
+    "client closed after its node returned",
+    "message for a missing node",
+    "onClose sent to a worker",
     "committed by a substitute follower",
     "counter incremented",
     "crash",

@@ -45,6 +45,9 @@ fn check_addresses(config: &Config) -> anyhow::Result<()> {
     ] {
         address.map_or(Ok(()), |address| check_ip(key, address))?;
     }
+    for listener in &gatewayworker.listeners.0 {
+        check_ip("gatewayworker.listeners.listen", listener.listen)?;
+    }
     for (protocol, address) in config.ports.enabled() {
         let key = protocol.listen_key();
         match address {
@@ -72,6 +75,9 @@ fn listen_on_free_ports(config: &mut Config) {
     config.listen = free;
     config.admin_listen = config.admin_listen.map(|_| free);
     config.gatewayworker.listen = config.gatewayworker.listen.map(|_| free);
+    for listener in &mut config.gatewayworker.listeners.0 {
+        listener.listen = free;
+    }
     config.gatewayworker.workers_listen = free;
     let ports = &mut config.ports;
     for listen in [

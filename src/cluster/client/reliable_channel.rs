@@ -140,6 +140,11 @@ impl<W: ChannelMessage> ReliableChannel<W> {
         self.acked
     }
 
+    /// How many messages have been queued in this generation.
+    pub fn queued(&self) -> u64 {
+        self.acked + self.unacked.len() as u64
+    }
+
     /// Whether the peer's initial state has arrived completely.
     pub fn is_synced(&self) -> bool {
         self.is_synced
@@ -201,7 +206,7 @@ impl<W: ChannelMessage> ReliableChannel<W> {
         self.pending_ack = None;
         self.packets_sent += 1;
         let (generation, number) = (self.generation, self.packets_sent);
-        let end_seq = self.acked + self.unacked.len() as u64;
+        let end_seq = self.queued();
         Some(Packet { generation, number, first_seq, messages, ack: self.received, end_seq })
     }
 

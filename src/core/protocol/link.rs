@@ -44,6 +44,8 @@ pub const PROTOCOL_MIN: u16 = 5;
 pub const PROTOCOL_MAX: u16 = 6;
 /// The first version in which a follower reports an incomplete replica (`TailAck::revoked_snapshot`).
 pub const PROTOCOL_OF_REVOKED_SNAPSHOTS: u16 = 6;
+/// The first version in which GatewayWorker nodes back up each client's user and worker, and exchange close reports.
+pub const PROTOCOL_OF_CLOSE_REPORTS: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

@@ -52,6 +52,9 @@ object! {
     link_versions: BTreeMap<u16, u32> =
         required(Map(&Unsigned), "The number of links per protocol version.");
     connections: u64 = required(Unsigned, "The number of client connections.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    gatewayworker_clients: Option<u64> =
+        optional(Unsigned, "How many of the client connections are those of GatewayWorker applications.");
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     ports: BTreeMap<String, u64> =
         optional(Map(&Unsigned), "Backend connections, for each protocol that has a port.");
@@ -120,6 +123,7 @@ impl NodeReport {
             links: 0,
             link_versions: BTreeMap::new(),
             connections: 0,
+            gatewayworker_clients: None,
             ports: BTreeMap::new(),
             users: None,
             subscriptions: None,

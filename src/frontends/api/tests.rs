@@ -74,6 +74,7 @@ fn report() -> NodeReport {
         links: 0,
         link_versions: BTreeMap::new(),
         connections: 4,
+        gatewayworker_clients: None,
         ports: [("redis".to_owned(), 3)].into(),
         users: Some(2),
         subscriptions: None,

@@ -1,6 +1,6 @@
 //! Backs up client state, so that workers get `onClose` for the clients of a dead node. Each node sends updates about
 //! its clients and their sessions to another node, its backup node. When the node dies, its backup node sends `onClose`
-//! to workers: once for each client, and never for a client of a live node. This module does no I/O and reads no clock.
+//! to workers, under the conditions that [`CloseReports`] describes. This module does no I/O and reads no clock.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, SocketAddrV4};
 
@@ -10,13 +10,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::frame::{BodyFormat, ClientOrigin, ON_CLOSE};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::ids::{Incarnation, NodeName};
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
+mod notices;
+mod report_message;
+mod reports;
 mod sender;
 mod store;
 #[cfg(test)]
 mod tests;
 
+pub use report_message::{CloseBatch, ReportMessage};
+pub use reports::{CloseReports, ReportHost};
 pub use sender::BackupSender;
 pub use store::{BackupAction, BackupStore};
 
@@ -25,12 +31,18 @@ pub use store::{BackupAction, BackupStore};
 pub struct Cluster {
     /// The live nodes, including this one.
     pub nodes: BTreeMap<Incarnation, ServingNode>,
+    /// The names of the live nodes. A restarted node has the name of its predecessor.
+    pub names: BTreeMap<Incarnation, NodeName>,
     /// The nodes whose process is known to have exited.
     pub dead: BTreeSet<Incarnation>,
-    /// The PHP gateways that are registered at other nodes and that local workers can reach.
-    pub gateways: BTreeSet<SocketAddrV4>,
+    /// The PHP gateways that are registered at other nodes and that local workers can reach, each with its node.
+    pub gateways: BTreeMap<SocketAddrV4, Incarnation>,
     /// Whether this node has joined the other nodes, if there are any.
     pub joined: bool,
+    /// Whether `partition = "majority"` is set and this node sees no majority.
+    pub in_minority: bool,
+    /// The lowest protocol version of any member.
+    pub protocol_version: u16,
 }
 
 /// A node that serves GatewayWorker applications.
@@ -43,18 +55,15 @@ pub struct ServingNode {
 }
 
 impl Cluster {
-    /// The gateway addresses that the node at `local_address` advertises to workers. Workers on other machines can't
-    /// reach a node at a loopback address.
-    pub fn addresses(&self, local_address: SocketAddrV4) -> BTreeSet<SocketAddrV4> {
-        let nodes = self.nodes.values().map(|node| node.address);
-        let nodes = nodes.filter(|it| !it.ip().is_loopback() || local_address.ip().is_loopback());
-        nodes.chain(self.gateways.iter().copied()).collect()
-    }
-
     /// The nodes that share an address. Each worker reaches its local node at that address.
     pub fn nodes_at(&self, address: SocketAddrV4) -> BTreeSet<Incarnation> {
         let matching = self.nodes.iter().filter(|(_, node)| node.address == address);
         matching.map(|(node, _)| *node).collect()
+    }
+
+    /// Whether this node must send no `onClose` for the clients of other nodes.
+    fn must_not_report(&self) -> bool {
+        self.in_minority && !is_disabled(Rule::MinorityReportsNobody)
     }
 
     /// The node to which `local_node` sends its updates: the next one in address order.
@@ -90,22 +99,56 @@ pub struct ClientBackup {
     pub from: SocketAddr,
     /// The last session (PHP's serialized `$_SESSION`) that a worker wrote for it.
     pub session: Bytes,
+    /// Omitted below [`orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bindings: Option<ClientBindings>,
+}
+
+/// The user and the worker of a client. They decide whether `onClose` is safe after its node has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientBindings {
+    /// The uid that a worker has bound to it.
+    pub user: Option<Bytes>,
+    /// The worker that got its last event.
+    pub worker: Option<WorkerRef>,
+}
+
+/// Identifies a client's worker to other nodes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum WorkerRef {
+    /// The worker of this name, which is connected to the client's node.
+    Named(String),
+    /// The worker that this peer gateway has chosen.
+    AtPeer(Incarnation),
 }
 
 impl ClientBackup {
     pub(super) fn bytes(&self) -> usize {
-        2 * size_of::<Self>() + self.session.len()
+        let name_bytes = match self.worker() {
+            Some(WorkerRef::Named(name)) => name.len(),
+            Some(WorkerRef::AtPeer(_)) | None => 0,
+        };
+        2 * size_of::<Self>() + self.session.len() + self.user().map_or(0, Bytes::len) + name_bytes
+    }
+
+    /// `None` if it has no uid, or its node runs an older version.
+    pub fn user(&self) -> Option<&Bytes> {
+        self.bindings.as_ref()?.user.as_ref()
+    }
+
+    /// `None` if it has no worker, or its node runs an older version.
+    pub fn worker(&self) -> Option<&WorkerRef> {
+        self.bindings.as_ref()?.worker.as_ref()
+    }
+
+    /// The header fields of its events. `node` is where workers reach its node.
+    pub(super) fn origin(&self, node: SocketAddrV4) -> ClientOrigin {
+        ClientOrigin { node_address: node, port: self.port, from: self.from, client: self.id }
     }
 
     /// Encodes `onClose` for this client of the node that workers reach at `node`.
     pub(super) fn close_event(&self, node: SocketAddrV4) -> Bytes {
-        let Self { id: client, port, from, ref session } = *self;
-        ClientOrigin { node_address: node, port, from, client }.encode_event(
-            ON_CLOSE,
-            BodyFormat::Raw,
-            session,
-            b"",
-        )
+        self.origin(node).encode_event(ON_CLOSE, BodyFormat::Raw, &self.session, b"")
     }
 }
 

@@ -109,6 +109,10 @@ impl Directory {
         self.clients.get(&client)?.user.as_ref()
     }
 
+    pub(super) fn has_user(&self, user: &[u8]) -> bool {
+        self.users.count(user) > 0
+    }
+
     /// The client's groups.
     pub(super) fn groups(&self, client: u32) -> impl Iterator<Item = &Name> {
         self.clients.get(&client).into_iter().flat_map(|client| &client.groups)

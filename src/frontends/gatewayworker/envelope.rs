@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::backup::BackupUpdate;
+use super::backup::{BackupUpdate, ReportMessage};
 use super::peer_gateways::PeerPacket;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::msgpack;
@@ -29,6 +29,8 @@ pub(super) enum Envelope {
     /// The response to `Update` or `Died`: whether the update was stored, or the vote granted.
     #[serde(rename = "Answer")]
     Response { request_id: u64, accepted: bool },
+    /// Since [`orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS`].
+    CloseReport(ReportMessage),
 }
 
 impl Envelope {
@@ -62,6 +64,7 @@ mod tests {
             Envelope::Update { request_id: 1, update },
             Envelope::Died { request_id: 2, node: Incarnation(9), generation: 7 },
             Envelope::Response { request_id: 2, accepted: true },
+            Envelope::CloseReport(ReportMessage::Reported(Incarnation(9), vec![7])),
         ] {
             assert_eq!(Envelope::decode(&envelope.encode()).expect("an envelope"), envelope);
         }

@@ -10,15 +10,21 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use super::backup::CloseReports;
 use super::bridge::Bridge;
 use super::directory::Directory;
 use super::envelope::NodeTransport;
 use super::peer_gateways::PeerGateways;
 use super::register::GatewayAddresses;
+use super::remote_gateways::RemoteGateways;
+use super::roster::Roster;
 use super::settings::GatewayWorkerSettings;
+use super::stats::GatewayWorkerStats;
+use super::stream::Stream;
+use super::worker_probes::WorkerProbes;
 use orbweb_gateway::AdmissionControl;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryBudget;
@@ -27,10 +33,14 @@ use orbweb_runtime::tasks;
 mod backup;
 mod bridge;
 mod client_events;
+mod client_input;
 mod clients;
+mod close_reports;
 mod commands;
 mod direct_links;
+pub(super) mod drain;
 mod handshake;
+mod membership;
 mod peer_gateways;
 mod php_connection;
 mod php_connections;
@@ -42,14 +52,15 @@ mod worker_outage;
 mod writes;
 
 use backup::{BackupUpdates, Backups};
-pub(super) use backup::{backup_synced, send_backup_updates, watch_for_dead_nodes};
+pub(super) use backup::{send_backup_updates, watch_for_dead_nodes};
 pub(super) use bridge::receive_from_state_machines;
-pub(super) use client_events::{all_clients_closed, serve as serve_client};
+pub(super) use client_events::serve as serve_client;
 pub use clients::CLIENT_BACKLOG_MAX;
 use clients::Clients;
 pub(super) use commands::serve as serve_php_connection;
 use direct_links::DirectLinks;
 pub(super) use direct_links::serve as serve_direct_link;
+pub(super) use membership::watch_missing_nodes;
 pub(super) use peer_gateways::peers_synced;
 pub use php_connections::PHP_CONNECTIONS_MAX;
 use php_connections::PhpConnections;
@@ -69,7 +80,12 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// The state that all tasks of the thread share.
 pub(super) struct EventLoop {
     settings: GatewayWorkerSettings,
+    local_node: Incarnation,
     admission: AdmissionControl,
+    /// Limits the TLS handshakes that advance at once.
+    signing_permits: Rc<Semaphore>,
+    roster: Roster,
+    remote_gateways: RemoteGateways,
     directory: Directory,
     clients: Clients,
     php_connections: PhpConnections,
@@ -84,6 +100,8 @@ pub(super) struct EventLoop {
     /// Sends updates about the local clients to this node's backup node.
     backup_updates: BackupUpdates,
     backups: Backups,
+    reports: CloseReports,
+    probes: WorkerProbes,
     /// Tracks periods without workers, and buffers `onClose` events during them.
     outage: WorkerOutage,
     /// Notified when a worker connects or catches up with its backlog, when another node sends something, and when the
@@ -111,15 +129,21 @@ pub(super) enum Endpoint {
     Peer(Incarnation),
 }
 
+/// The components of the node that the event loop keeps.
+pub(super) struct Services {
+    pub(super) admission: AdmissionControl,
+    pub(super) memory: MemoryBudget,
+    pub(super) transport: Arc<dyn NodeTransport>,
+    pub(super) stats: Arc<GatewayWorkerStats>,
+}
+
 impl EventLoop {
     pub(super) fn new(
         settings: GatewayWorkerSettings,
         addresses: GatewayAddresses,
-        admission: AdmissionControl,
-        memory: MemoryBudget,
+        Services { admission, memory, transport, stats }: Services,
         bridge: Option<Bridge>,
         local_node: Incarnation,
-        transport: Arc<dyn NodeTransport>,
     ) -> EventLoopRef {
         let mut directory = Directory::default();
         if bridge.is_some() {
@@ -132,11 +156,17 @@ impl EventLoop {
                 addresses,
                 state_changed.clone(),
             ),
+            reports: CloseReports::new(local_node, settings.node_down_close),
+            probes: WorkerProbes::default(),
             settings,
+            local_node,
+            signing_permits: Rc::new(Semaphore::new(handshake::CONCURRENT_SIGNATURES_MAX)),
+            roster: Roster::default(),
+            remote_gateways: RemoteGateways::default(),
             writes: PendingWrites::new(memory, admission.clone()),
             admission,
             directory,
-            clients: Clients::default(),
+            clients: Clients::new(stats),
             peers: PeerGateways::new(local_node),
             direct_links: DirectLinks::default(),
             rpc: NodeRpc::new(transport),
@@ -167,9 +197,17 @@ impl EventLoop {
         }
     }
 
-    /// Closes the connections that didn't authenticate or finish their handshake in time. Call it periodically.
-    pub(super) fn expire_unauthenticated(&mut self) {
+    /// Runs the timeouts of handshakes, queries and close reports. Call it periodically.
+    pub(super) fn run_timers(&mut self) {
         let now = Instant::now();
+        self.expire_unauthenticated(now);
+        self.expire_queries(now);
+        self.probes.expire(|it| self.php_connections.by_id.contains_key(&it), now);
+        self.advance_reports(None);
+    }
+
+    /// Closes the connections that didn't authenticate or finish their handshake in time.
+    fn expire_unauthenticated(&mut self, now: Instant) {
         if self.is_waiting_for_workers() {
             // Clients aren't read while they wait for a worker, so their timeouts restart.
             self.clients.unauthenticated.restart_timeouts(now);
@@ -243,9 +281,9 @@ pub(super) fn flush_all(shared: &EventLoopRef) {
 }
 
 /// Resumes writing when the socket becomes writable.
-async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, socket: Rc<TcpStream>) {
+async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, socket: Rc<Stream>) {
     // An error means that the connection is closed, which the next write detects.
-    let _closed = socket.writable().await;
+    let _closed = socket.tcp().writable().await;
     drop(socket);
     run_turn(&event_loop, |event_loop| {
         let buffer = match endpoint {

@@ -17,6 +17,8 @@ pub(super) const ON_MESSAGE: u8 = 3;
 pub(super) const ON_CLOSE: u8 = 4;
 pub(super) const PING: u8 = 201;
 pub(super) const ON_WEBSOCKET_CONNECT: u8 = 205;
+/// An event for which workers have no callback; see `worker_probes.rs`.
+pub(super) const PROBE: u8 = 0;
 /// The offset of the command code in a frame.
 const COMMAND_OFFSET: usize = 4;
 
@@ -142,8 +144,7 @@ pub(super) fn is_close_event(event: &[u8]) -> bool {
     event.get(COMMAND_OFFSET) == Some(&ON_CLOSE)
 }
 
-/// Encodes a frame as PHP does, for tests.
-#[cfg(test)]
+/// Encodes a frame as PHP does, for tests and simulations.
 pub(super) fn php_frame(command: u8, client: u32, flags: u8, ext: &[u8], body: &[u8]) -> Vec<u8> {
     let length = (HEADER_BYTES + ext.len() + body.len()) as u32;
     let mut frame = length.to_be_bytes().to_vec();

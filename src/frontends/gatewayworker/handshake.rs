@@ -66,6 +66,33 @@ pub(super) fn parse(
     }
 }
 
+/// The handshake of a client whose protocol has none. The connect hook gets only its addresses.
+pub(super) fn without_request(from: SocketAddr, port: u16) -> Handshake {
+    let server = [
+        ("REMOTE_ADDR", from.ip().to_canonical().to_string()),
+        ("REMOTE_PORT", from.port().to_string()),
+        ("SERVER_PORT", port.to_string()),
+    ];
+    let mut writer = PhpWriter::default();
+    writer.array(
+        [("get", &[][..]), ("server", &server), ("cookie", &[])].into_iter(),
+        |writer, (part, entries)| {
+            writer.string(part.as_bytes());
+            writer.array(entries.iter(), |writer, (name, value)| {
+                writer.string(name.as_bytes());
+                writer.string(value.as_bytes());
+            });
+        },
+    );
+    Handshake {
+        headers: HeaderMap::new(),
+        from,
+        response: Vec::new(),
+        request_data: writer.finish(),
+        length: 0,
+    }
+}
+
 fn accept(
     request: &Request<'_, '_>,
     length: usize,

@@ -1,5 +1,5 @@
 //! Serves applications built on GatewayWorker, a PHP framework, and replaces its Register and Gateway processes.
-//! Clients connect over WebSocket; workers (its BusinessWorker processes) and GatewayClients (other PHP code that sends
+//! Clients connect to its listeners; workers (its BusinessWorker processes) and GatewayClients (other PHP code that sends
 //! commands) connect to a second address. In this crate, a *gateway* is a GatewayWorker gateway: a `Gateway` process,
 //! or the nodes that replace one.
 //!
@@ -8,9 +8,10 @@
 //!   gateways), `handshake` and `query_string` (what workers learn about an HTTP request), `connect_hook` (whether the
 //!   backend admits a client), [`backup`] (`onClose` for the clients of a dead node), `peer_gateways` (the nodes that
 //!   PHP sees as one gateway), `unauthenticated` (limits for new connections), `error_log` (rate-limited logging of
-//!   errors of PHP processes).
+//!   errors of PHP processes), `framing` (the protocols of clients), `roster` (which missing nodes have failed),
+//!   `remote_gateways` (PHP gateways at other nodes), `worker_probes` (whether a worker has caught up).
 //! - [`bridge`] connects these clients with all others: groups are channels, and users have their inboxes.
-//! - [`event_loop`] owns the sockets. `write_buffer` holds pending writes, and `batching` decides when to wait for more
+//! - [`event_loop`] owns the sockets. `stream` adds TLS, `write_buffer` holds pending writes, and `batching` decides when to wait for more
 //!   input. `announce` registers this node with PHP Registers.
 //!
 //! Everything runs on one thread, so commands take effect in arrival order. It uses the WebSocket codec and the limits
@@ -28,21 +29,28 @@ mod envelope;
 mod error_log;
 pub mod event_loop;
 pub mod frame;
+mod framing;
 mod handshake;
 mod json_arrays;
 mod peer_gateways;
 mod query_string;
 mod register;
+mod remote_gateways;
 mod request;
+mod roster;
 mod router;
 mod settings;
+mod stats;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod unauthenticated;
+mod worker_probes;
 mod write_buffer;
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
@@ -51,15 +59,17 @@ use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::LocalRuntime;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use announce::announce;
 use bridge::{Bridge, BridgeConfig, BridgeContext};
 use event_loop::{
-    EventLoop, EventLoopRef, all_clients_closed, backup_synced, flush_after_turns, flush_all,
-    peers_synced, receive_from_state_machines, run_turn, send_backup_updates, serve_client,
-    serve_direct_link, serve_php_connection, watch_for_dead_nodes,
+    EventLoop, EventLoopRef, Services, drain, flush_after_turns, peers_synced,
+    receive_from_state_machines, run_turn, send_backup_updates, serve_client, serve_direct_link,
+    serve_php_connection, watch_for_dead_nodes, watch_missing_nodes,
 };
+use orbweb_config::NodeDownClose;
 use orbweb_gateway::AdmissionControl;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::linger;
@@ -71,8 +81,12 @@ use register::GatewayAddresses;
 
 pub use backup::{Cluster, ServingNode};
 pub use envelope::NodeTransport;
+pub use framing::Framing;
+pub use peer_gateways::model::UserRouting;
 pub use register::GATEWAYS_MAX;
-pub use settings::{GatewayWorkerSettings, Pings};
+pub use roster::{Roster, Standing};
+pub use settings::{GatewayWorkerSettings, ListenerSettings, Pings};
+pub use stats::GatewayWorkerStats;
 pub use unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX};
 
 /// Capacity of the queue of commands from the node.
@@ -89,12 +103,6 @@ const WORKER_PING_INTERVAL: Duration = Duration::from_secs(25);
 /// Backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free file
 /// descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// Interval between the batches of clients that a draining node closes.
-const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a draining node waits for clients that don't read.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a draining node waits for its backup node to learn that the clients are gone. It allows for one retry.
-const BACKUP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long PHP processes wait at most if they connect before this node has joined the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between retries of subscriptions that the state machines have rejected.
@@ -103,8 +111,8 @@ const SUBSCRIBE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The sockets that a node listens on.
 #[derive(Debug)]
 pub struct Sockets {
-    /// For clients.
-    pub clients: std::net::TcpListener,
+    /// For clients, each with its settings.
+    pub clients: Vec<(std::net::TcpListener, ListenerSettings)>,
     /// For PHP processes.
     pub workers: std::net::TcpListener,
 }
@@ -117,6 +125,8 @@ pub struct Dependencies {
     pub admission: AdmissionControl,
     /// The node's memory budget.
     pub memory: MemoryBudget,
+    /// The metrics that this frontend updates.
+    pub stats: Arc<GatewayWorkerStats>,
     /// Sends envelopes to other nodes.
     pub transport: Arc<dyn NodeTransport>,
     /// The nodes that serve GatewayWorker applications.
@@ -140,6 +150,8 @@ pub struct GatewayWorker {
 enum ThreadCommand {
     /// Closes all clients within the given time, and signals when that is done.
     Drain(Duration, oneshot::Sender<()>),
+    /// Stops accepting PHP processes, and signals when their last commands are done.
+    CloseWorkersPort(oneshot::Sender<()>),
     /// Applies new bridge settings.
     Reconfigure(Box<BridgeConfig>),
 }
@@ -181,6 +193,14 @@ impl GatewayWorker {
         let _closed = drained.await;
     }
 
+    /// Stops accepting PHP processes, and returns when the commands of the connected ones have reached their nodes.
+    pub async fn close_workers_port(&self) {
+        let (done, closed) = oneshot::channel();
+        // An error means that the thread has exited.
+        let _closed = self.commands.send(ThreadCommand::CloseWorkersPort(done)).await;
+        let _closed = closed.await;
+    }
+
     /// Applies new settings for the channels that groups map to. Has no effect if the bridge was off at startup.
     pub async fn reconfigure(&self, config: BridgeConfig) {
         // An error means that the thread has exited.
@@ -200,29 +220,38 @@ impl GatewayWorker {
     }
 }
 
+/// The [`Sockets`], registered with the thread's runtime.
+struct Listeners {
+    clients: Vec<(TcpListener, ListenerSettings)>,
+    workers: TcpListener,
+}
+
 /// Builds the thread's runtime, and registers the listeners for clients and PHP processes with it.
-fn build_runtime(
-    sockets: Sockets,
-    linger: Duration,
-) -> io::Result<(LocalRuntime, [TcpListener; 2])> {
+fn build_runtime(sockets: Sockets, linger: Duration) -> io::Result<(LocalRuntime, Listeners)> {
     let runtime = linger::runtime(linger.max(batching::LINGER))?;
     let runtime_guard = runtime.enter();
     let listen = |socket: std::net::TcpListener| {
         socket.set_nonblocking(true)?;
         TcpListener::from_std(socket)
     };
-    let listeners = [listen(sockets.clients)?, listen(sockets.workers)?];
+    let clients =
+        sockets.clients.into_iter().map(|(socket, settings)| Ok((listen(socket)?, settings)));
+    let listeners = Listeners {
+        clients: clients.collect::<io::Result<_>>()?,
+        workers: listen(sockets.workers)?,
+    };
     drop(runtime_guard);
     Ok((runtime, listeners))
 }
 
 async fn serve(
     settings: GatewayWorkerSettings,
-    [clients, workers]: [TcpListener; 2],
+    Listeners { clients, workers }: Listeners,
     Dependencies {
         local_node,
         admission,
         memory,
+        stats,
         transport,
         mut cluster,
         gateways,
@@ -232,7 +261,7 @@ async fn serve(
     mut commands: mpsc::Receiver<ThreadCommand>,
     mut envelope_rx: mpsc::Receiver<(Incarnation, Bytes)>,
 ) {
-    let ping_check_interval = settings.pings.check_interval();
+    let needs_backup = settings.node_down_close != NodeDownClose::Never;
     for register in &settings.registers {
         let announcer = announce(*register, settings.node_address, settings.secret.clone());
         tasks::local::spawn_critical("GatewayWorker registration", announcer);
@@ -241,13 +270,10 @@ async fn serve(
         .map(|bridge_context| Bridge::new(bridge_context, settings.node_address, admission.clone()))
         .unzip();
     let addresses = GatewayAddresses::new(settings.node_address, gateways);
-    let event_loop =
-        EventLoop::new(settings, addresses, admission, memory, bridge, local_node, transport);
-    let spawn_periodic = |name, period, work| {
-        tasks::local::spawn_critical(
-            name,
-            run_periodically(Some(period), event_loop.clone(), work),
-        );
+    let services = Services { admission, memory, transport, stats };
+    let event_loop = EventLoop::new(settings, addresses, services, bridge, local_node);
+    let spawn_periodic = |name, period, work: fn(&mut EventLoop)| {
+        tasks::local::spawn_critical(name, run_periodically(period, event_loop.clone(), work));
     };
     tasks::local::spawn_critical("GatewayWorker flush", flush_after_turns(event_loop.clone()));
     if let Some(mailbox) = mailbox {
@@ -261,34 +287,29 @@ async fn serve(
             EventLoop::retry_subscriptions,
         );
     }
-    let accept_task = tasks::local::spawn_background(
-        "GatewayWorker client listener",
-        accept(clients, event_loop.clone(), serve_client),
-    );
-    tasks::local::spawn_critical(
-        "GatewayWorker worker listener",
-        accept_workers(workers, event_loop.clone()),
-    );
-    // This task finishes at once if pings are off.
-    tasks::local::spawn_background(
-        "GatewayWorker client pings",
-        run_periodically(ping_check_interval, event_loop.clone(), EventLoop::check_idle_clients),
-    );
+    let client_listeners: Vec<AbortHandle> = clients
+        .into_iter()
+        .map(|(socket, settings)| listen_for_clients(&event_loop, socket, settings))
+        .collect();
+    let worker_listener = accept_workers(workers, event_loop.clone());
+    let worker_listener =
+        tasks::local::spawn_background("GatewayWorker worker listener", worker_listener)
+            .abort_handle();
     spawn_periodic("GatewayWorker worker pings", WORKER_PING_INTERVAL, EventLoop::ping_workers);
     // Each turn also sends the envelopes that are due.
     spawn_periodic("GatewayWorker maintenance", MAINTENANCE_INTERVAL, EventLoop::check_workers);
-    spawn_periodic(
-        "GatewayWorker handshake timeouts",
-        MAINTENANCE_INTERVAL,
-        EventLoop::expire_unauthenticated,
-    );
-    tasks::local::spawn_critical(
-        "GatewayWorker backup reports",
-        send_backup_updates(event_loop.clone(), local_node, cluster.clone()),
-    );
+    spawn_periodic("GatewayWorker timers", MAINTENANCE_INTERVAL, EventLoop::run_timers);
+    if needs_backup {
+        let updates = send_backup_updates(event_loop.clone(), local_node, cluster.clone());
+        tasks::local::spawn_critical("GatewayWorker backup reports", updates);
+    }
     tasks::local::spawn_critical(
         "GatewayWorker dead node detection",
-        watch_for_dead_nodes(event_loop.clone(), local_node, cluster.clone()),
+        watch_for_dead_nodes(event_loop.clone()),
+    );
+    tasks::local::spawn_critical(
+        "GatewayWorker missing nodes",
+        watch_missing_nodes(event_loop.clone()),
     );
     cluster.mark_changed();
     let mut envelopes = Vec::with_capacity(ENVELOPE_BATCH_LEN);
@@ -297,7 +318,7 @@ async fn serve(
         tokio::select! {
             Ok(()) = cluster.changed() => {
                 let current = cluster.borrow_and_update().clone();
-                run_turn(&event_loop, |event_loop| event_loop.set_cluster(current, local_node));
+                run_turn(&event_loop, |event_loop| event_loop.set_cluster(current));
             }
             1.. = envelope_rx.recv_many(&mut envelopes, ENVELOPE_BATCH_LEN) => run_turn(&event_loop, |event_loop| {
                 for (from, envelope) in envelopes.drain(..) { event_loop.handle_envelope(from, &envelope); }
@@ -310,8 +331,14 @@ async fn serve(
                     }
                 }
                 Some(ThreadCommand::Drain(period, done)) => {
-                    accept_task.abort();
-                    tasks::local::spawn_background("GatewayWorker drain", close_all(event_loop.clone(), period, done));
+                    for task in &client_listeners {
+                        task.abort();
+                    }
+                    tasks::local::spawn_background("GatewayWorker drain", drain::close_all(event_loop.clone(), period, done));
+                }
+                Some(ThreadCommand::CloseWorkersPort(done)) => {
+                    worker_listener.abort();
+                    tasks::local::spawn_background("GatewayWorker last commands", drain::finish_commands(event_loop.clone(), done));
                 }
                 None => return,
             },
@@ -319,10 +346,35 @@ async fn serve(
     }
 }
 
+/// Starts to accept and ping the clients of a listener. Aborting the returned task closes the listener.
+fn listen_for_clients(
+    event_loop: &EventLoopRef,
+    socket: TcpListener,
+    settings: ListenerSettings,
+) -> AbortHandle {
+    let listener = Rc::new(settings);
+    if let Some(period) = listener.pings.check_interval() {
+        let listener = listener.clone();
+        let check = move |event_loop: &mut EventLoop| event_loop.check_idle_clients(&listener);
+        tasks::local::spawn_critical(
+            "GatewayWorker client pings",
+            run_periodically(period, event_loop.clone(), check),
+        );
+    }
+    let serve = move |event_loop: &EventLoopRef, socket, from| {
+        serve_client(event_loop, &listener, socket, from)
+    };
+    tasks::local::spawn_background(
+        "GatewayWorker client listener",
+        accept(socket, event_loop.clone(), serve),
+    )
+    .abort_handle()
+}
+
 async fn accept(
     listener: TcpListener,
     event_loop: EventLoopRef,
-    serve: fn(&EventLoopRef, TcpStream, SocketAddr),
+    serve: impl Fn(&EventLoopRef, TcpStream, SocketAddr),
 ) {
     loop {
         match listener.accept().await {
@@ -335,20 +387,19 @@ async fn accept(
     }
 }
 
-/// Runs `work` once every `period`. Returns at once if there is no period.
+/// Runs `work` once every `period`.
 async fn run_periodically(
-    period: Option<Duration>,
+    period: Duration,
     event_loop: EventLoopRef,
-    work: fn(&mut EventLoop),
+    work: impl Fn(&mut EventLoop),
 ) {
-    let Some(period) = period else { return };
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The first tick completes immediately.
     ticks.tick().await;
     loop {
         ticks.tick().await;
-        run_turn(&event_loop, work);
+        run_turn(&event_loop, &work);
     }
 }
 
@@ -356,24 +407,4 @@ async fn run_periodically(
 async fn accept_workers(listener: TcpListener, event_loop: EventLoopRef) {
     let _timed_out = timeout(JOIN_TIMEOUT, peers_synced(&event_loop)).await;
     accept(listener, event_loop, serve_php_connection).await;
-}
-
-/// Closes the connections of all clients.
-async fn close_all(event_loop: EventLoopRef, period: Duration, done: oneshot::Sender<()>) {
-    let steps = (period.as_millis() / CLOSE_INTERVAL.as_millis()).max(1) as usize;
-    let count =
-        run_turn(&event_loop, |event_loop| event_loop.close_batch(0)).div_ceil(steps).max(1);
-    while run_turn(&event_loop, |event_loop| event_loop.close_batch(count)) > 0 {
-        sleep(CLOSE_INTERVAL).await;
-    }
-    let _timed_out = timeout(CLOSE_TIMEOUT, all_clients_closed(&event_loop)).await;
-    run_turn(&event_loop, |event_loop| {
-        event_loop.drop_all_clients();
-        event_loop.send_buffered_close_events();
-    });
-    // Workers and the backup node must learn of the last closed clients before this node exits. Otherwise the backup
-    // node would send `onClose` a second time.
-    flush_all(&event_loop);
-    let _timed_out = timeout(BACKUP_SYNC_TIMEOUT, backup_synced(&event_loop)).await;
-    let _sent = done.send(());
 }

@@ -3,8 +3,11 @@
 //! clients, and forwards it to the peers whose clients it affects. For that, each node advertises the IDs, users and
 //! groups of its clients to its peers.
 //!
+//! A peer that is missing keeps its routes and its queue, so its clients get their messages late and in order.
+//!
 //! This module holds the routing tables and the outgoing queues. It does no I/O; see `event_loop/peer_gateways.rs`.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,11 +18,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{Directory, NameChange};
 use super::request::{ClientChange, PhpRequest};
+use super::roster::{Roster, Standing};
 use orbweb_client::reliable_channel::{ChannelEvent, Packet, RETRANSMIT_TIMEOUT, ReliableChannel};
 use orbweb_protocol::ids::Incarnation;
 
 mod client_ids;
 mod message;
+pub(super) mod model;
 mod pending_tags;
 mod routing;
 #[cfg(test)]
@@ -32,6 +37,8 @@ use pending_tags::PendingNameHashes;
 
 /// With a larger backlog for a peer, the backlog is dropped and a full sync starts.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// Replaces `BACKLOG_BYTES_MAX` for a peer that seems to have exited, and for any missing one while memory is short.
+const SMALL_BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// On a reliable transport, a peer should acknowledge something within this time, however busy it is.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of name hashes in one message.
@@ -78,8 +85,17 @@ pub(super) struct PeerGateways {
 #[derive(Debug)]
 struct PeerGateway {
     channel: ReliableChannel<PeerMessage>,
+    standing: Standing,
+    /// See [`Roster::has_exited`].
+    has_exited: bool,
     workers: WorkerStatus,
     pending_hashes: PendingNameHashes,
+}
+
+impl PeerGateway {
+    fn has_workers(&self) -> bool {
+        self.workers.available && self.standing < Standing::Failed
+    }
 }
 
 /// The result of handling a packet from a peer.
@@ -115,13 +131,39 @@ impl PeerGateways {
         self.peers.contains_key(&node)
     }
 
-    /// Whether the initial state of every peer has arrived.
+    /// Whether the initial state of every live peer has arrived.
     pub(super) fn are_synced(&self) -> bool {
-        self.peers.values().all(|peer| peer.channel.is_synced())
+        self.peers.values().all(|peer| peer.channel.is_synced() || peer.standing != Standing::Live)
+    }
+
+    /// Takes the peers at `address` and their standings from the roster. Returns those that have just failed or are
+    /// gone.
+    pub(super) fn set_roster(
+        &mut self,
+        roster: &Roster,
+        address: SocketAddrV4,
+        directory: &mut Directory,
+    ) -> Vec<Incarnation> {
+        let is_peer =
+            |node: &Incarnation| self.contains(*node) || roster.standing(*node) == Standing::Live;
+        let at_address = roster.nodes(Standing::Failed).filter(|(_, it)| *it == address);
+        let nodes = at_address.map(|(node, _)| node).filter(is_peer).collect();
+        let mut lost = self.set_nodes(&nodes, directory);
+        for (node, peer) in &mut self.peers {
+            peer.has_exited = roster.has_exited(*node);
+            let previous = std::mem::replace(&mut peer.standing, roster.standing(*node));
+            match peer.standing {
+                standing if standing == previous => {}
+                Standing::Live => peer.channel.retransmit(),
+                Standing::Suspected => {}
+                Standing::Failed | Standing::Gone => lost.push(*node),
+            }
+        }
+        lost
     }
 
     /// Sets the peers, and returns those that were removed.
-    pub(super) fn set_nodes(
+    fn set_nodes(
         &mut self,
         nodes: &BTreeSet<Incarnation>,
         directory: &mut Directory,
@@ -144,8 +186,9 @@ impl PeerGateways {
             if !self.peers.contains_key(node) {
                 let (workers, pending_hashes) =
                     (WorkerStatus::default(), PendingNameHashes::default());
+                let (channel, standing) = (ReliableChannel::new(0), Standing::Live);
                 let peer =
-                    PeerGateway { channel: ReliableChannel::new(0), workers, pending_hashes };
+                    PeerGateway { channel, standing, has_exited: false, workers, pending_hashes };
                 self.peers.insert(*node, peer);
                 self.start_full_sync(*node);
             }
@@ -285,6 +328,9 @@ impl PeerGateways {
     ) -> Vec<(Incarnation, PeerPacket)> {
         let mut packets = Vec::new();
         for (node, peer) in &mut self.peers {
+            if peer.standing != Standing::Live && !is_reliable(*node) {
+                continue;
+            }
             if peer.channel.is_lost(now, RETRANSMIT_TIMEOUT) && !is_reliable(*node) {
                 peer.channel.retransmit();
             }
@@ -386,6 +432,19 @@ impl PeerGateways {
         }
     }
 
+    /// How many messages have been queued for each live peer so far.
+    pub(super) fn queued_counts(&self) -> Vec<(Incarnation, u64)> {
+        let live = self.peers.iter().filter(|(_, peer)| peer.standing == Standing::Live);
+        live.map(|(node, peer)| (*node, peer.channel.queued())).collect()
+    }
+
+    /// Whether the peers have acknowledged the messages that [`Self::queued_counts`] counted.
+    pub(super) fn have_acked(&self, counts: &[(Incarnation, u64)]) -> bool {
+        counts
+            .iter()
+            .all(|(node, count)| self.peers.get(node).is_none_or(|it| it.channel.acked() >= *count))
+    }
+
     /// The total size of the backlogs for all peers.
     pub(super) fn bytes(&self) -> usize {
         self.peers.values().map(|peer| peer.channel.unacked_bytes()).sum()
@@ -396,22 +455,40 @@ impl PeerGateways {
         self.peers.get(&node).map_or(0, |peer| peer.channel.unacked_bytes())
     }
 
-    /// Drops the backlogs that exceed the limit, starts a full sync with those peers, and returns them.
-    pub(super) fn reset_overflowed(&mut self) -> Vec<Incarnation> {
-        let slow =
-            self.peers.iter().filter(|(_, it)| it.channel.unacked_bytes() > BACKLOG_BYTES_MAX);
+    /// Drops the backlogs that exceed the limit, and returns those of their peers that may still run. A failed peer is removed until it returns; with
+    /// the others, a full sync starts.
+    pub(super) fn reset_overflowed(
+        &mut self,
+        is_low_on_memory: impl Fn() -> bool,
+        directory: &mut Directory,
+    ) -> Vec<Incarnation> {
+        let overflows = |peer: &PeerGateway| {
+            let (bytes, is_missing) =
+                (peer.channel.unacked_bytes(), peer.standing != Standing::Live);
+            bytes > BACKLOG_BYTES_MAX
+                || (is_missing
+                    && bytes > SMALL_BACKLOG_BYTES_MAX
+                    && (peer.has_exited || is_low_on_memory()))
+        };
+        let slow = self.peers.iter().filter(|(_, peer)| overflows(peer));
         let slow: Vec<Incarnation> = slow.map(|(node, _)| *node).collect();
-        for node in &slow {
-            self.start_full_sync(*node);
+        let running = slow.iter().copied().filter(|node| !self.peers[node].has_exited).collect();
+        for node in slow {
+            if self.peers[&node].standing == Standing::Failed {
+                let others = self.peers.keys().copied().filter(|it| *it != node).collect();
+                self.set_nodes(&others, directory);
+            } else {
+                self.start_full_sync(node);
+            }
         }
-        slow
+        running
     }
 
-    /// A peer whose workers can take events, preferably one that is neither draining nor congested.
+    /// A peer whose workers can take events, preferably one that is live, and neither draining nor congested.
     pub(super) fn with_workers(&self) -> Option<Incarnation> {
-        let candidates = self.peers.iter().filter(|(_, it)| it.workers.available);
+        let candidates = self.peers.iter().filter(|(_, it)| it.has_workers());
         let load = |it: &PeerGateway| {
-            (it.workers.is_draining, it.workers.congested, it.channel.unacked_bytes())
+            (it.standing, it.workers.is_draining, it.workers.congested, it.channel.unacked_bytes())
         };
         let least_loaded = candidates.min_by_key(|(_, it)| load(it));
         least_loaded.map(|(node, _)| *node)
@@ -424,9 +501,9 @@ impl PeerGateways {
         node: Incarnation,
         has_local_workers: impl FnOnce() -> bool,
     ) -> bool {
-        let is_stable = |it: &PeerGateway| it.workers.available && !it.workers.is_draining;
+        let is_stable = |it: &PeerGateway| it.has_workers() && !it.workers.is_draining;
         match self.peers.get(&node) {
-            Some(peer) if !peer.workers.available => false,
+            Some(peer) if !peer.has_workers() => false,
             Some(peer) => {
                 is_stable(peer) || !(self.peers.values().any(is_stable) || has_local_workers())
             }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
+use super::backup::WorkerRef;
 use super::peer_gateways::PeerGateways;
 use orbweb_protocol::ids::Incarnation;
 
@@ -21,12 +22,19 @@ pub(super) struct WorkerRouter {
 
 /// The worker that is assigned to a client. It stays the same while that worker is connected and its node isn't
 /// draining.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Assignment {
     /// A local worker. The router counts its clients.
     pub(super) local: Option<WorkerName>,
     /// The peer gateway that has chosen one of its workers. If set, there is no local worker for this client.
     peer: Option<Incarnation>,
+}
+
+impl Assignment {
+    pub(super) fn to_ref(&self) -> Option<WorkerRef> {
+        let named = || Some(WorkerRef::Named(self.local.as_deref()?.to_owned()));
+        self.peer.map(WorkerRef::AtPeer).or_else(named)
+    }
 }
 
 /// The destination of an event.
@@ -162,8 +170,22 @@ impl WorkerRouter {
         self.workers.values().filter_map(|worker| worker.connection)
     }
 
-    fn connection(&self, name: &WorkerName) -> Option<u64> {
+    fn connection(&self, name: &str) -> Option<u64> {
         self.workers.get(name)?.connection
+    }
+
+    /// The connection of the local worker that has served a client of any node.
+    pub(super) fn connection_of(&self, client: u32, worker: &WorkerRef) -> Option<u64> {
+        match worker {
+            WorkerRef::Named(name) => self.connection(name),
+            WorkerRef::AtPeer(_) => self.connection(&self.peer_clients.get(&client)?.worker),
+        }
+    }
+
+    /// Removes a client of a peer gateway, after its last event.
+    pub(super) fn remove_peer_client(&mut self, client: u32) {
+        let worker = self.peer_clients.remove(&client).map(|it| it.worker);
+        self.release(worker.as_ref());
     }
 
     /// Releases a client's assignment.

@@ -1,35 +1,38 @@
 //! The settings that the node passes to this frontend.
 use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use orbweb_gateway::ws;
+use crate::framing::Framing;
+use orbweb_config::NodeDownClose;
+use orbweb_gateway::socket::tls::Certificate;
 
 /// Settings of the GatewayWorker frontend.
 #[derive(Debug, Clone)]
 pub struct GatewayWorkerSettings {
     /// The address at which PHP processes reach this node. It is part of each `client_id`.
     pub node_address: SocketAddrV4,
-    /// The port for clients.
-    pub port: u16,
     /// The secret key that PHP processes must present; empty = none.
     pub secret: String,
-    /// Whether clients get messages in binary frames.
-    pub binary: bool,
-    /// Pings and timeouts for idle clients.
-    pub pings: Pings,
+    /// The workers that may get `onClose` when a node stops or fails.
+    pub node_down_close: NodeDownClose,
     /// PHP Registers with which this node also registers.
     pub registers: Vec<SocketAddr>,
     /// How long the thread may wait to batch work. Values below a millisecond count as one millisecond.
     pub linger: Duration,
 }
 
-impl GatewayWorkerSettings {
-    /// Encodes a message as a WebSocket frame for clients.
-    pub(super) fn encode_frame(&self, message: &[u8]) -> Bytes {
-        if self.binary { ws::binary(message) } else { ws::text(message) }
-    }
+/// Settings of one listener for clients. It corresponds to one `Gateway` in PHP.
+#[derive(Debug, Clone)]
+pub struct ListenerSettings {
+    /// Workers see it as `GATEWAY_PORT`.
+    pub port: u16,
+    /// The protocol of its clients.
+    pub framing: Framing,
+    /// Pings and timeouts for idle clients.
+    pub pings: Pings,
+    /// With a certificate, it accepts only TLS.
+    pub certificate: Option<Arc<Certificate>>,
 }
 
 /// Pings and timeouts for idle clients. Each field corresponds to a GatewayWorker option.

@@ -51,6 +51,7 @@ struct Fixture {
     workers: SocketAddr,
     cluster: watch::Sender<Cluster>,
     envelopes: mpsc::UnboundedReceiver<envelope::Envelope>,
+    network: Network,
 }
 
 const LOCAL_NODE: Incarnation = Incarnation(1);
@@ -75,7 +76,7 @@ impl NodeTransport for TestTransport {
     }
 }
 
-fn fixture(change: impl FnOnce(&mut GatewayWorkerSettings)) -> Fixture {
+fn fixture(change: impl FnOnce(&mut GatewayWorkerSettings, &mut ListenerSettings)) -> Fixture {
     fixture_at(LOCAL_NODE, MemoryBudget::new(1 << 30), &Network::default(), change)
 }
 
@@ -83,7 +84,7 @@ fn fixture_at(
     local_node: Incarnation,
     memory: MemoryBudget,
     network: &Network,
-    change: impl FnOnce(&mut GatewayWorkerSettings),
+    change: impl FnOnce(&mut GatewayWorkerSettings, &mut ListenerSettings),
 ) -> Fixture {
     let joined = Cluster { joined: true, ..Cluster::default() };
     fixture_with_cluster(joined, local_node, memory, network, change)
@@ -94,22 +95,23 @@ fn fixture_with_cluster(
     local_node: Incarnation,
     memory: MemoryBudget,
     network: &Network,
-    change: impl FnOnce(&mut GatewayWorkerSettings),
+    change: impl FnOnce(&mut GatewayWorkerSettings, &mut ListenerSettings),
 ) -> Fixture {
     let listen = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let sockets = Sockets { clients: listen(), workers: listen() };
+    let (client_socket, worker_socket) = (listen(), listen());
     let address = |socket: &TcpListener| socket.local_addr().expect("an address");
-    let (clients, workers) = (address(&sockets.clients), address(&sockets.workers));
+    let (clients, workers) = (address(&client_socket), address(&worker_socket));
     let mut settings = GatewayWorkerSettings {
         node_address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, workers.port()),
-        port: clients.port(),
         secret: "s".to_owned(),
-        binary: false,
-        pings: Pings::default(),
+        node_down_close: NodeDownClose::default(),
         registers: Vec::new(),
         linger: Duration::ZERO,
     };
-    change(&mut settings);
+    let (framing, pings) = (Framing::WebSocketText, Pings::default());
+    let mut listener = ListenerSettings { port: clients.port(), framing, pings, certificate: None };
+    change(&mut settings, &mut listener);
+    let sockets = Sockets { clients: vec![(client_socket, listener)], workers: worker_socket };
     let (cluster, cluster_rx) = watch::channel(cluster);
     let (envelopes, envelope_rx) = mpsc::unbounded_channel();
     let transport = Arc::new(TestTransport { local_node, envelopes, network: network.clone() });
@@ -120,6 +122,7 @@ fn fixture_with_cluster(
         local_node,
         admission,
         memory,
+        stats: Arc::default(),
         transport,
         cluster: cluster_in,
         gateways,
@@ -128,7 +131,14 @@ fn fixture_with_cluster(
     };
     let frontend = GatewayWorker::start(settings, sockets, dependencies).expect("started");
     network.lock().expect("no panic").insert(local_node, frontend.envelope_handler());
-    Fixture { frontend, clients, workers, cluster, envelopes: envelope_rx }
+    Fixture {
+        frontend,
+        clients,
+        workers,
+        cluster,
+        envelopes: envelope_rx,
+        network: network.clone(),
+    }
 }
 
 /// A connection of a fake PHP process.
@@ -190,6 +200,10 @@ impl PhpProcess {
         let frame = [&(length as u32).to_be_bytes()[..], &self.read_bytes(length - 4)].concat();
         let frame = frame::Frame::parse(&frame).expect("a frame");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if frame.command == frame::PROBE {
+            // Like a worker that isn't GatewayWorker's, it doesn't answer.
+            return self.next_event();
+        }
         (frame.command, frame.client, text(frame.ext), text(frame.body))
     }
 
@@ -235,7 +249,7 @@ fn read_text(browser: &mut Browser) -> String {
 
 #[test]
 fn the_events_of_a_client_arrive_in_order() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     worker.send(204, client, "a:0:{}", "");
@@ -252,7 +266,7 @@ fn the_events_of_a_client_arrive_in_order() {
 
 #[test]
 fn a_message_comes_with_the_session_that_was_written_before_it() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     for n in 0..100 {
@@ -266,7 +280,7 @@ fn a_message_comes_with_the_session_that_was_written_before_it() {
 
 #[test]
 fn commands_take_effect_in_order_and_queries_see_them() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     let mut querier = PhpProcess::caller(&fixture);
@@ -283,7 +297,7 @@ fn commands_take_effect_in_order_and_queries_see_them() {
 
 #[test]
 fn commands_on_separate_connections_take_effect_in_order() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     for n in 0..100 {
@@ -297,7 +311,7 @@ fn commands_on_separate_connections_take_effect_in_order() {
 
 #[test]
 fn order_is_preserved_while_the_thread_lingers() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     for n in 0..1000 {
@@ -313,7 +327,7 @@ fn order_is_preserved_while_the_thread_lingers() {
 
 #[test]
 fn a_kicked_client_gets_the_last_message() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     worker.send(7, client, "", "bye");
@@ -325,7 +339,7 @@ fn a_kicked_client_gets_the_last_message() {
 
 #[test]
 fn abrupt_disconnects_do_not_affect_other_clients() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (browser, client) = connect_client(&fixture, &mut worker);
     drop(browser);
@@ -340,7 +354,7 @@ fn abrupt_disconnects_do_not_affect_other_clients() {
 
 #[test]
 fn large_messages_pass_in_both_directions() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     let largest = "x".repeat(frame::FRAME_BYTES_MAX - frame::HEADER_BYTES);
@@ -357,9 +371,28 @@ fn large_messages_pass_in_both_directions() {
 }
 
 #[test]
+fn a_burst_of_lines_waits_for_a_busy_worker() {
+    let fixture = fixture(|_, listener| listener.framing = Framing::Lines);
+    let mut worker = PhpProcess::worker(&fixture);
+    let mut device = PhpProcess::connect(fixture.clients);
+    let (_, client, ..) = worker.next_event();
+    // Each event carries the session, so the lines of one read would overflow the worker's backlog.
+    let session = "x".repeat(100_000);
+    worker.send(204, client, &session, "");
+    while PhpProcess::caller(&fixture).query(203, client, "") != session {}
+    let lines: String = (0..1_000).map(|n| format!("{n}\n")).collect();
+    device.0.write_all(lines.as_bytes()).expect("written");
+    drop(device);
+    for n in 0..1_000 {
+        assert_eq!(worker.next_event().3, n.to_string());
+    }
+    assert_eq!(worker.next_event().0, 4);
+}
+
+#[test]
 fn partial_messages_count_towards_the_memory_limit() {
     let memory = MemoryBudget::new(4 << 20);
-    let fixture = fixture_at(LOCAL_NODE, memory.clone(), &Network::default(), |_| {});
+    let fixture = fixture_at(LOCAL_NODE, memory.clone(), &Network::default(), |_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     let frame = [&[0x82, 0xff][..], &(8_u64 << 20).to_be_bytes(), &[0; 4]].concat();
@@ -374,7 +407,7 @@ fn partial_messages_count_towards_the_memory_limit() {
 
 #[test]
 fn commands_without_the_secret_are_rejected() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (_browser, client) = connect_client(&fixture, &mut worker);
     for (command, body) in [(8, ""), (202, r#"{"secret_key":"x"}"#), (200, "{}")] {
@@ -394,7 +427,7 @@ fn unauthenticated_connections_lock_nobody_out() {
     // Each connection needs two file descriptors in this process.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("allowed");
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     let mut open_connections = Vec::new();
@@ -417,7 +450,7 @@ fn unauthenticated_connections_lock_nobody_out() {
 
 #[test]
 fn a_client_needs_a_worker() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut unserved = PhpProcess::connect(fixture.clients);
     assert!(unserved.is_closed());
     let mut worker = PhpProcess::worker(&fixture);
@@ -430,7 +463,7 @@ fn a_client_needs_a_worker() {
 
 #[test]
 fn clients_outlive_a_restart_of_the_workers() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let mut connect = || connect_client(&fixture, &mut worker);
     let ((mut staying_browser, staying), (leaving_browser, leaving), (_kicked, kicked)) =
@@ -459,7 +492,7 @@ fn clients_outlive_a_restart_of_the_workers() {
 
 #[test]
 fn the_register_sends_all_addresses_on_connect_and_on_each_change() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let (mut php, own) = (PhpProcess::connect(fixture.workers), fixture.workers.port());
     let line = |php: &mut PhpProcess, others: &str| {
         let line = format!("{{\"event\":\"broadcast_addresses\",\"addresses\":[{others}]}}\n");
@@ -485,7 +518,7 @@ fn the_register_sends_all_addresses_on_connect_and_on_each_change() {
 fn idle_clients_are_pinged_and_closed() {
     let interval = Duration::from_millis(100);
     let pings = Pings { interval, unanswered_max: 1, message: "ping".to_owned() };
-    let fixture = fixture(|settings| settings.pings = pings);
+    let fixture = fixture(|_, listener| listener.pings = pings);
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, _) = connect_client(&fixture, &mut worker);
     assert_eq!(read_text(&mut browser), "ping");
@@ -495,7 +528,7 @@ fn idle_clients_are_pinged_and_closed() {
 
 #[tokio::test]
 async fn a_draining_node_closes_its_clients() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (mut browser, client) = connect_client(&fixture, &mut worker);
     fixture.frontend.drain(Duration::from_millis(50)).await;
@@ -507,7 +540,7 @@ async fn a_draining_node_closes_its_clients() {
 
 #[tokio::test]
 async fn a_client_that_does_not_read_does_not_block_a_drain() {
-    let fixture = fixture(|_| {});
+    let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);
     let (_browser, client) = connect_client(&fixture, &mut worker);
     // Part of this doesn't fit into the socket buffers.
@@ -519,6 +552,10 @@ async fn a_client_that_does_not_read_does_not_block_a_drain() {
     let start = std::time::Instant::now();
     let drained = tokio::time::timeout(TIMEOUT, fixture.frontend.drain(Duration::ZERO)).await;
     assert!(drained.is_ok(), "the drain waits for the client");
-    orbweb_testing::timing::assert_within(4 * CLOSE_TIMEOUT, start.elapsed(), "the drain");
+    orbweb_testing::timing::assert_within(
+        worker_probes::PROBE_TIMEOUT + 4 * drain::CLOSE_TIMEOUT,
+        start.elapsed(),
+        "the drain",
+    );
     assert_eq!(worker.next_event(), (4, client, String::new(), String::new()));
 }

@@ -5,14 +5,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use socket2::SockRef;
-use tokio::net::TcpStream;
 
+use crate::stream::Stream;
 use orbweb_gateway::backlog::{Backlog, Full};
+use orbweb_gateway::socket::Socket as _;
 
 /// A socket with the bytes that wait to be written to it.
 #[derive(Debug)]
 pub(super) struct WriteBuffer {
-    pub(super) socket: Rc<TcpStream>,
+    pub(super) socket: Rc<Stream>,
     backlog: Backlog,
     state: State,
     /// The memory use of its connection, as last accounted.
@@ -32,19 +33,19 @@ enum State {
 }
 
 impl WriteBuffer {
-    pub(super) fn new(socket: Rc<TcpStream>) -> Self {
+    pub(super) fn new(socket: Rc<Stream>) -> Self {
         Self { socket, backlog: Backlog::default(), state: State::Idle, accounted_bytes: 0 }
     }
 
     /// Creates a buffer that holds back all output until [`WriteBuffer::uncork`].
-    pub(super) fn corked(socket: Rc<TcpStream>) -> Self {
+    pub(super) fn corked(socket: Rc<Stream>) -> Self {
         Self { state: State::Corked, ..Self::new(socket) }
     }
 
     /// Allows writing, and puts `first` before the buffered bytes.
     pub(super) fn uncork(&mut self, first: Bytes) -> Result<(), Full> {
         let buffered = std::mem::take(&mut self.backlog);
-        self.backlog.try_push_reply(first)?;
+        self.push(first)?;
         self.backlog.append(buffered);
         self.state = State::Idle;
         Ok(())
@@ -56,6 +57,9 @@ impl WriteBuffer {
     }
 
     pub(super) fn push(&mut self, bytes: Bytes) -> Result<(), Full> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
         // Each caller enforces its own limits. The backlog's regular push would refuse a message above the usual size
         // limit.
         self.backlog.try_push_reply(bytes)
@@ -79,7 +83,7 @@ impl WriteBuffer {
     /// Shuts the connection down at once. This wakes the tasks that wait for the socket.
     pub(super) fn shutdown(&self) {
         // An error means that it is already closed.
-        let _closed = SockRef::from(&*self.socket).shutdown(Shutdown::Both);
+        let _closed = SockRef::from(self.socket.tcp()).shutdown(Shutdown::Both);
     }
 
     /// Records that the socket is writable again.
@@ -101,11 +105,7 @@ impl WriteBuffer {
         }
         self.state = State::Idle;
         while !self.backlog.is_empty() {
-            let written = self.backlog.write_with(|slices| match slices {
-                // A plain write is slightly cheaper than a vectored one.
-                [single] => self.socket.try_write(single),
-                many => self.socket.try_write_vectored(many),
-            });
+            let written = self.backlog.write_with(|slices| self.socket.try_write_vectored(slices));
             match written {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => self.backlog.advance(written),

@@ -1,4 +1,4 @@
-//! Loads and reloads the TLS certificate of the client listener, and that of the Redis port.
+//! Loads and reloads the TLS certificate of the client listener, and those of the Redis and GatewayWorker ports.
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,14 +44,14 @@ pub(in super::super) async fn reload(
 #[derive(Clone)]
 pub(in super::super) struct CertificateFiles {
     /// The table of their settings.
-    table: &'static str,
+    table: String,
     cert: PathBuf,
     key: PathBuf,
 }
 
 impl CertificateFiles {
-    pub(in super::super) fn new(table: &'static str, tls: &ClientTls) -> Option<Self> {
-        Some(Self { table, cert: tls.cert.clone()?, key: tls.key.clone()? })
+    pub(in super::super) fn new(table: &str, tls: &ClientTls) -> Option<Self> {
+        Some(Self { table: table.to_owned(), cert: tls.cert.clone()?, key: tls.key.clone()? })
     }
 
     pub(in super::super) fn load(&self) -> anyhow::Result<Arc<Certificate>> {

@@ -8,7 +8,7 @@ use super::channels::{NAMESPACE_NAME_ALLOWED, is_namespace_name};
 use super::error::Problem;
 use super::permissions::Permissions;
 use super::web_origin::OriginPattern;
-use super::{Config, GatewayWorkerConfig, Namespace, SlowConsumerPolicy};
+use super::{Config, GatewayWorkerConfig, ListenerProtocol, Namespace, SlowConsumerPolicy};
 
 mod events;
 mod hooks;
@@ -198,7 +198,13 @@ impl Config {
     fn gatewayworker_conflicts(&self, problems: &mut Vec<String>) {
         let GatewayWorkerConfig { listen, workers_listen, workers_advertise, .. } =
             self.gatewayworker;
-        let Some(listen) = listen else { return };
+        let Some(listen) = listen else {
+            if !self.gatewayworker.listeners.0.is_empty() {
+                problems.push("`gatewayworker.listeners` are further listeners: move the first one to `gatewayworker.listen`".to_owned());
+            }
+            return;
+        };
+        self.listener_conflicts(problems);
         if addresses_overlap(listen, workers_listen) {
             problems.push(format!(
                 "`gatewayworker.workers_listen` ({workers_listen}) needs a different port than `gatewayworker.listen` ({listen})"
@@ -233,6 +239,37 @@ impl Config {
             problems.push(format!(
                 "`gatewayworker.workers_listen` is {workers_listen}, but client ids can only contain an IPv4 address: set `gatewayworker.workers_advertise`"
             ));
+        }
+    }
+
+    /// Checks each listener for GatewayWorker clients, and that the further ones have ports of their own.
+    fn listener_conflicts(&self, problems: &mut Vec<String>) {
+        let mut taken = vec![
+            ("listen".to_owned(), self.listen),
+            ("gatewayworker.workers_listen".to_owned(), self.gatewayworker.workers_listen),
+        ];
+        taken.extend(self.admin_listen.map(|address| ("admin_listen".to_owned(), address)));
+        for (index, (table, listener)) in self.gatewayworker.all_listeners().into_iter().enumerate()
+        {
+            let address = listener.listen;
+            if listener.tls.cert.is_some() != listener.tls.key.is_some() {
+                problems.push(format!(
+                    "`{table}.tls.cert` and `{table}.tls.key` require each other: set both or neither for {address}"
+                ));
+            }
+            if listener.binary && listener.protocol != ListenerProtocol::WebSocket {
+                problems.push(format!(
+                    "`{table}.binary` applies only to the protocol websocket: remove it for {address}"
+                ));
+            }
+            let other =
+                taken.iter().find(|(_, other)| index > 0 && addresses_overlap(address, *other));
+            if let Some((other_key, other)) = other {
+                problems.push(format!(
+                    "`{table}.listen` ({address}) needs a different port than `{other_key}` ({other})"
+                ));
+            }
+            taken.push((format!("{table}.listen"), address));
         }
     }
 }

@@ -2,9 +2,34 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
+use super::client::ClientTls;
 use super::declaration::declare_settings;
 use super::hook::HookName;
 use super::secret::SecretString;
+use super::value::keywords;
+
+mod listeners;
+
+pub(super) use listeners::hint;
+pub use listeners::{ListenerConfig, ListenerList, ListenerProtocol};
+
+/// The workers that may get `onClose` for the clients of a node that stops or fails.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum NodeDownClose {
+    /// Only the worker that served the client.
+    #[default]
+    SameWorker,
+    /// That worker if it is available, otherwise another one.
+    AnyWorker,
+    /// None, as when a PHP gateway stops.
+    Never,
+}
+
+keywords! {
+    NodeDownClose: "same_worker, any_worker or never" {
+        "same_worker" = SameWorker, "any_worker" = AnyWorker, "never" = Never
+    }
+}
 
 declare_settings! {
     /// The `[gatewayworker]` settings. This node replaces the application's Register and Gateway processes.
@@ -13,6 +38,8 @@ declare_settings! {
         /// Address and TCP port for clients of PHP applications built on [GatewayWorker](from-gatewayworker.md).
         /// Default: none, which disables all of `[gatewayworker]`.
         pub listen: Option<SocketAddr>;
+        /// The [protocol](from-gatewayworker.md#listeners-and-protocols) of the clients at `gatewayworker.listen`.
+        pub protocol: ListenerProtocol;
         /// Address and TCP port for BusinessWorkers and GatewayClients: their `registerAddress`. By default they use
         /// [their local node](from-gatewayworker.md#shared-address-or-per-node-addresses). Their protocol is
         /// unencrypted and gives full control over all clients, so make this address reachable only for them.
@@ -34,7 +61,7 @@ declare_settings! {
         /// clients. Only needed [during a migration](from-gatewayworker.md#rolling-migration-without-downtime).
         pub registers: Vec<SocketAddr> =>
             allowed("a list of IP addresses with ports, such as 10.0.0.9:1236");
-        /// The [hook](hooks.md) that the node calls before it answers a client's handshake. It [replaces
+        /// The [hook](hooks.md) that the node calls before it admits a client, on any listener. It [replaces
         /// `onWebSocketConnect` in `start_gateway.php`](from-gatewayworker.md#authentication-and-allowed-origins).
         pub connect_hook: HookName => reloadable;
         /// Whether clients receive messages in binary frames, as with `websocketType` set to `BINARY_TYPE_ARRAYBUFFER`.
@@ -49,6 +76,12 @@ declare_settings! {
         /// GatewayWorker's `pingNotResponseLimit`: the node disconnects a client that has sent nothing for about this
         /// number of intervals plus one. 0 = never.
         pub pings_unanswered_max: u32 = 0;
+        /// Further [listeners](from-gatewayworker.md#listeners-and-protocols), one for each further `Gateway`. Each has
+        /// its own `listen`, `protocol`, `binary`, `tls` and ping settings.
+        pub listeners: ListenerList;
+        /// The workers in which `onClose` [may run](from-gatewayworker.md#onclose-when-a-node-is-down) for the clients of
+        /// a node that stops or fails. Must be the same on all nodes.
+        pub on_close_if_node_down: NodeDownClose;
         /// Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this
         /// namespace, and a client with a uid has that user's inbox. See [shared
         /// rooms](from-gatewayworker.md#bridging-gatewayworker-and-centrifuge-clients) for details. Must be the same on
@@ -56,5 +89,19 @@ declare_settings! {
         pub namespace: Option<String> =>
             allowed("the name of a namespace, such as chat"),
             check(|name| name.as_ref().is_none_or(|name| !name.is_empty()));
+        /// TLS on `gatewayworker.listen`.
+        pub tls: ClientTls => table(ClientTls::gatewayworker());
+    }
+}
+
+declare_settings! {
+    /// The certificate files in `[gatewayworker.tls]`.
+    fn gatewayworker() for ClientTls in "gatewayworker.tls." {
+        /// The server certificate (PEM) of `gatewayworker.listen`, followed by its intermediate certificates. If set, the
+        /// port accepts only TLS, such as wss://. The node reloads the file when it changes. Requires
+        /// `gatewayworker.tls.key`. Default: none, clients connect without TLS.
+        cert;
+        /// The unencrypted private key (PEM) for `gatewayworker.tls.cert`.
+        key;
     }
 }

@@ -15,7 +15,9 @@ use super::schema::SettingsSchema;
 use super::secret::MASK;
 use super::settings::{CHANNEL_SETTINGS, Setting, find_setting, settings};
 use super::value::{Raw, SettingValue as _, split_list};
-use super::{Channels, Config, Namespace, TokenKey, api_key, hook, log_level, pusher};
+use super::{
+    Channels, Config, Namespace, TokenKey, api_key, gatewayworker, hook, log_level, pusher,
+};
 use orbweb_protocol::ids::NODE_NAME_BYTES_MAX;
 use orbweb_runtime::files::text::{describe_position, explain_parse_error, read_text, unquoted};
 
@@ -251,6 +253,7 @@ impl Loader {
             let hint = match key {
                 "log.level" => raw.text().and_then(log_level::hint),
                 "api.keys" => api_key::hint(raw),
+                "gatewayworker.listeners" => gatewayworker::hint(raw),
                 "hooks" => hook::hint(raw),
                 "pusher.apps" => pusher::hint(raw),
                 _ if allowed.starts_with("a duration") => hints::duration_hint(&value),

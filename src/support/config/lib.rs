@@ -60,7 +60,9 @@ pub use client::{ClientConfig, ClientTls, SessionConfig};
 pub use env_vars::ProcessEnv;
 pub use error::{ConfigError, Problem, SettingOrigin};
 pub use events::EventsConfig;
-pub use gatewayworker::GatewayWorkerConfig;
+pub use gatewayworker::{
+    GatewayWorkerConfig, ListenerConfig, ListenerList, ListenerProtocol, NodeDownClose,
+};
 pub use hook::{Hook, HookList, HookName, OnFailure};
 pub use layers::Layers;
 pub use limits::ClientLimits;

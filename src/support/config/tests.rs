@@ -349,6 +349,27 @@ fn conflicts_name_both_settings() {
             vec!["`gatewayworker.listen` (0.0.0.0:1236)", "`gatewayworker.workers_listen`"],
         ),
         (
+            file("[[gatewayworker.listeners]]\nlisten = \"0.0.0.0:1\""),
+            vec!["`gatewayworker.listeners`", "`gatewayworker.listen`"],
+        ),
+        (
+            file(
+                "[gatewayworker]\nlisten = \"0.0.0.0:1\"\nlisteners = [{listen = \"127.0.0.1:1\"}]",
+            ),
+            vec![
+                "`gatewayworker.listeners.listen` (127.0.0.1:1)",
+                "`gatewayworker.listen` (0.0.0.0:1)",
+            ],
+        ),
+        (
+            file("[gatewayworker]\nlisten = \"0.0.0.0:1\"\nprotocol = \"text\"\nbinary = true"),
+            vec!["`gatewayworker.binary` applies only to the protocol websocket"],
+        ),
+        (
+            file("[gatewayworker]\nlisten = \"0.0.0.0:1\"\ntls.cert = \"/c\""),
+            vec!["`gatewayworker.tls.cert` and `gatewayworker.tls.key`"],
+        ),
+        (
             file("[gatewayworker]\nlisten = \"127.0.0.1:8000\""),
             vec!["`gatewayworker.listen` (127.0.0.1:8000)", "`listen` (127.0.0.1:8000)"],
         ),

@@ -1,11 +1,18 @@
 //! A simulated process that serves GatewayWorker clients. It sends updates about its clients to a backup node, and is
 //! the backup node of others.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
-use orbweb_gatewayworker::Cluster;
-use orbweb_gatewayworker::backup::{BackupSender, BackupStore, BackupUpdate, ClientBackup};
+use bytes::Bytes;
+use orbweb_config::NodeDownClose;
+use orbweb_gatewayworker::backup::{
+    BackupSender, BackupStore, BackupUpdate, ClientBackup, CloseReports, ReportMessage,
+};
+use orbweb_gatewayworker::{Cluster, Roster, UserRouting};
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::link::PROTOCOL_MAX;
+
+use super::faults::SUSPECT_AFTER_MS;
 
 /// Timeout for a response.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
@@ -20,6 +27,9 @@ pub(super) enum Message {
     RequestClose(Incarnation, u64),
     /// The response to the packet with this number.
     Response(u64, bool),
+    Report(ReportMessage),
+    /// A packet of the reliable channel between nodes with one address.
+    Commands(Bytes),
 }
 
 /// An update that waits for its response.
@@ -39,8 +49,20 @@ pub(super) struct Process {
     pub(super) clients: BTreeMap<u32, ClientBackup>,
     pub(super) sender: BackupSender,
     pub(super) backups: BackupStore,
+    pub(super) reports: CloseReports,
+    pub(super) routing: UserRouting,
+    /// The clients of other nodes that its worker has found online.
+    pub(super) contacts: BTreeSet<u32>,
     /// Its view of the cluster.
     pub(super) view: Cluster,
+    pub(super) roster: Roster,
+    /// When each node that has left the view did so.
+    pub(super) missing_since: BTreeMap<Incarnation, u64>,
+    /// When each node last entered the view.
+    pub(super) seen_since: BTreeMap<Incarnation, u64>,
+    pub(super) in_minority_since: Option<u64>,
+    /// Its network is cut until this time.
+    pub(super) cut_until: u64,
     /// It is paused until this time.
     pub(super) paused_until: u64,
     /// When it became unreachable. Other nodes may not have seen it between two consecutive pauses.
@@ -54,14 +76,28 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn new(id: Incarnation, address: SocketAddrV4) -> Self {
+    /// Its client IDs come from `block` and the next one.
+    pub(super) fn new(
+        id: Incarnation,
+        address: SocketAddrV4,
+        block: u16,
+        mode: NodeDownClose,
+    ) -> Self {
         Self {
             id,
             address,
             clients: BTreeMap::new(),
             sender: BackupSender::default(),
             backups: BackupStore::default(),
-            view: Cluster::default(),
+            reports: CloseReports::new(id, mode),
+            routing: UserRouting::new(id, block),
+            contacts: BTreeSet::new(),
+            view: Cluster { protocol_version: PROTOCOL_MAX, ..Cluster::default() },
+            roster: Roster::default(),
+            missing_since: BTreeMap::new(),
+            seen_since: BTreeMap::new(),
+            in_minority_since: None,
+            cut_until: 0,
             paused_until: 0,
             unreachable_since: 0,
             is_leaving: false,
@@ -69,6 +105,17 @@ impl Process {
             next_update_at: 0,
             pending_requests: BTreeMap::new(),
         }
+    }
+
+    /// The nodes that it has no reason to consider failed, each with the time at which it entered the view.
+    pub(super) fn reachable_since(&self, now: u64) -> BTreeMap<Incarnation, u64> {
+        let is_reachable =
+            |node| self.missing_since.get(node).is_none_or(|since| now - since < SUSPECT_AFTER_MS);
+        self.seen_since
+            .iter()
+            .filter(|(node, _)| is_reachable(*node))
+            .map(|(node, since)| (*node, *since))
+            .collect()
     }
 
     /// The next update, if one is due.

@@ -83,6 +83,11 @@ impl<S: Socket> TlsSocket<S> {
         Ok(Self { io, state: RefCell::new(state) })
     }
 
+    /// The socket that carries the encrypted bytes.
+    pub fn get_ref(&self) -> &S {
+        &self.io
+    }
+
     /// Prepares the socket to move to another thread. `detach` does the same for the inner socket.
     fn detach<T>(self, detach: impl FnOnce(S) -> io::Result<T>) -> io::Result<TlsTransport<T>> {
         Ok(TlsTransport { io: detach(self.io)?, state: self.state.into_inner() })
@@ -160,7 +165,7 @@ impl<S: Socket> TlsSocket<S> {
 
     /// Flushes unsent records, and polls for read readiness. The client may need those records to continue the
     /// handshake.
-    fn poll_flush_and_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_flush_and_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &mut *self.state.borrow_mut();
         while !state.unsent.is_empty() && self.io.poll_writable(context)?.is_ready() {
             self.send(&mut state.unsent, &[])?;
@@ -176,7 +181,7 @@ impl<S: Socket> TlsSocket<S> {
     }
 
     /// Advances the handshake with the available input, and returns whether it is complete.
-    fn try_handshake(&self) -> io::Result<bool> {
+    pub fn try_handshake(&self) -> io::Result<bool> {
         let state = &mut *self.state.borrow_mut();
         while state.session.is_handshaking() {
             match self.receive(state, &mut []) {

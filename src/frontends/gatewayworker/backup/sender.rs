@@ -4,6 +4,7 @@ use std::net::SocketAddrV4;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS;
 
 /// Approximate size of the clients in one update.
 pub(super) const UPDATE_BYTES: usize = 256 * 1024;
@@ -17,6 +18,8 @@ pub struct BackupSender {
     changes: Changes,
     /// Whether the backup node has yet to respond to the last update.
     awaiting_response: bool,
+    /// Whether all nodes can read [`ClientBackup::bindings`].
+    sends_bindings: bool,
 }
 
 impl BackupSender {
@@ -28,7 +31,9 @@ impl BackupSender {
         clients: impl Iterator<Item = u32>,
     ) {
         let backup_node = cluster.backup_node(local_node);
-        if backup_node != self.backup_node {
+        let sends_bindings = cluster.protocol_version >= PROTOCOL_OF_CLOSE_REPORTS;
+        if backup_node != self.backup_node || sends_bindings != self.sends_bindings {
+            self.sends_bindings = sends_bindings;
             self.former_backups.extend(self.backup_node);
             (self.backup_node, self.awaiting_response) = (backup_node, false);
             match backup_node {
@@ -54,6 +59,11 @@ impl BackupSender {
         lookup: impl Fn(u32) -> Option<ClientBackup>,
     ) -> Option<(Incarnation, BackupUpdate)> {
         let backup_node = self.backup_node?;
+        let lookup = |client| {
+            let mut backup = lookup(client)?;
+            backup.bindings.take_if(|_| !self.sends_bindings);
+            Some(backup)
+        };
         if let Some(update) = self.changes.next_update(address, lookup) {
             self.awaiting_response = true;
             return Some((backup_node, update));
@@ -129,7 +139,7 @@ impl Changes {
         {
             match lookup(client) {
                 Some(client_backup) => {
-                    bytes += size_of::<ClientBackup>() + client_backup.session.len();
+                    bytes += client_backup.bytes();
                     updated.push(client_backup);
                 }
                 None => {

@@ -7,12 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
+use crate::roster::FAILURE_TIMEOUT;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 
-/// A node that is unreachable for this long counts as dead. If its process is known to have exited, it counts as dead
-/// at once.
-pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between the death of a node and `onClose` for its clients. It lets all workers learn that the node is gone:
 /// code in `onClose` may query all gateways, which fails if one of them is dead.
 const CLOSE_EVENT_DELAY: Duration = Duration::from_secs(1);
@@ -116,7 +114,9 @@ impl BackupStore {
         now: Instant,
     ) -> Vec<(Incarnation, BackupAction)> {
         let last_poll = self.last_poll.replace(now);
-        if last_poll.is_some_and(|last_poll| now.duration_since(last_poll) >= STALL_THRESHOLD) {
+        let was_stalled = last_poll.is_some_and(|it| now.duration_since(it) >= STALL_THRESHOLD);
+        // In both cases, the fault is probably this node's. The timeouts start again when it is over.
+        if was_stalled || cluster.must_not_report() {
             for backup in self.nodes.values_mut() {
                 backup.unreachable_since = None;
             }
@@ -220,7 +220,7 @@ impl NodeBackup {
             return None;
         }
         let since = *self.unreachable_since.get_or_insert(now);
-        let timed_out = now.duration_since(since) >= DEAD_NODE_TIMEOUT;
+        let timed_out = now.duration_since(since) >= FAILURE_TIMEOUT;
         (timed_out || cluster.dead.contains(&node)).then_some(node)
     }
 }

@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use tokio::time::Instant;
 
 use super::sender::UPDATE_BYTES;
-use super::store::DEAD_NODE_TIMEOUT;
 use super::*;
+use crate::roster::FAILURE_TIMEOUT;
 
 const NODE: Incarnation = Incarnation(1);
 const BACKUP_NODE: Incarnation = Incarnation(2);
@@ -26,13 +26,19 @@ fn cluster(nodes: &[(u128, u8, bool)], dead: &[u128]) -> Cluster {
         nodes: nodes.iter().map(node).collect(),
         dead: dead.iter().copied().map(Incarnation).collect(),
         joined: true,
-        gateways: BTreeSet::new(),
+        ..Cluster::default()
     }
 }
 
 fn backup_of(client: u32, session: usize) -> ClientBackup {
     let from = "192.0.2.1:5".parse().expect("an address");
-    ClientBackup { id: client, port: 8282, from, session: vec![b's'; session].into() }
+    ClientBackup {
+        id: client,
+        port: 8282,
+        from,
+        session: vec![b's'; session].into(),
+        bindings: None,
+    }
 }
 
 fn update(reset: bool, complete: bool, updated: Vec<ClientBackup>) -> BackupUpdate {
@@ -96,16 +102,23 @@ fn the_backup_node_is_the_next_node() {
 }
 
 #[test]
-fn workers_get_only_reachable_addresses() {
-    let address = |text: &str| text.parse::<SocketAddrV4>().expect("an address");
-    let (loopback, remote) = (address("127.0.0.1:1236"), address("10.0.0.2:1236"));
-    let node =
-        |(number, address)| (Incarnation(number), ServingNode { address, is_draining: false });
-    let nodes = [(1, loopback), (2, loopback), (3, remote)].map(node).into();
-    let cluster = Cluster { nodes, ..Cluster::default() };
-    assert_eq!(cluster.addresses(loopback), [loopback, remote].into());
-    assert_eq!(cluster.addresses(remote), [remote].into());
-    assert_eq!(cluster.nodes_at(loopback), [Incarnation(1), Incarnation(2)].into());
+fn older_nodes_get_backups_in_their_own_format() {
+    let bindings = Some(ClientBindings { user: Some("ann".into()), worker: None });
+    let client = ClientBackup { bindings, ..backup_of(8, 3) };
+    let (mut sender, mut cluster) =
+        (BackupSender::default(), crate::roster::tests::cluster(&[1, 2]));
+    let mut encoded_at = |protocol_version| {
+        cluster.protocol_version = protocol_version;
+        sender.set_cluster(&cluster, NODE, [8].into_iter());
+        let (_, update) =
+            sender.next_update(ADDRESS, |_| Some(client.clone())).expect("a full sync");
+        rmp_serde::to_vec(&update.updated[0]).expect("encoded")
+    };
+    let old = rmp_serde::to_vec(&(client.id, client.port, client.from, &client.session))
+        .expect("encoded");
+    assert_eq!(encoded_at(5), old);
+    assert_eq!(rmp_serde::from_slice(&old).ok(), Some(backup_of(8, 3)));
+    assert_eq!(rmp_serde::from_slice(&encoded_at(6)).ok(), Some(client));
 }
 
 #[test]
@@ -126,18 +139,15 @@ fn close_events_are_sent_once_and_only_for_dead_nodes() {
     assert!(closed_clients(&mut store, &killed, now).is_empty());
     let mut store = new_store();
     assert!(
-        closed_clients_within(DEAD_NODE_TIMEOUT, &mut store, &alone, now).is_empty(),
+        closed_clients_within(FAILURE_TIMEOUT, &mut store, &alone, now).is_empty(),
         "only unreachable"
     );
-    assert!(
-        closed_clients(&mut store, &both, now + DEAD_NODE_TIMEOUT).is_empty(),
-        "reachable again"
-    );
-    let long = DEAD_NODE_TIMEOUT + Duration::from_secs(2);
-    assert_eq!(closed_clients_within(long, &mut store, &alone, now + DEAD_NODE_TIMEOUT), expected);
+    assert!(closed_clients(&mut store, &both, now + FAILURE_TIMEOUT).is_empty(), "reachable again");
+    let long = FAILURE_TIMEOUT + Duration::from_secs(2);
+    assert_eq!(closed_clients_within(long, &mut store, &alone, now + FAILURE_TIMEOUT), expected);
     let mut store = new_store();
     assert!(closed_clients(&mut store, &alone, now).is_empty());
-    let later = now + 2 * DEAD_NODE_TIMEOUT;
+    let later = now + 2 * FAILURE_TIMEOUT;
     assert!(closed_clients(&mut store, &alone, later).is_empty(), "this node itself was stalled");
     let draining = cluster(&[(1, 1, true), (2, 2, false)], &[]);
     let mut store = new_store();

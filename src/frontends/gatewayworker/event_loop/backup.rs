@@ -1,17 +1,14 @@
-//! Sends updates about the local clients to the backup node, and sends workers `onClose` for the clients of dead nodes;
+//! Sends updates about the local clients to the backup node, and detects the death of nodes that this one backs up;
 //! see [`crate::backup`].
-use std::net::SocketAddrV4;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::PendingWrites;
-use super::{EventLoop, EventLoopRef, run_turn};
-use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, ClientBackup, Cluster};
+use super::{EventLoop, EventLoopRef};
+use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, Cluster};
 use crate::envelope::Envelope;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
@@ -26,8 +23,6 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Interval between checks for dead nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum number of `onClose` events sent in one turn.
-const CLOSE_BATCH_LEN: usize = 64;
 
 /// The updates to this node's backup node, and the signals that tasks wait on.
 #[derive(Default)]
@@ -129,16 +124,13 @@ async fn request(
     timeout(RESPONSE_TIMEOUT, response).await.ok()?
 }
 
-/// Detects dead nodes, and sends workers `onClose` for their clients.
-pub(crate) async fn watch_for_dead_nodes(
-    event_loop: EventLoopRef,
-    local_node: Incarnation,
-    cluster: watch::Receiver<Cluster>,
-) {
+/// Detects dead nodes, and starts the reports about their clients.
+pub(crate) async fn watch_for_dead_nodes(event_loop: EventLoopRef) {
     loop {
         let actions = {
-            let EventLoop { backups, writes, .. } = &mut *event_loop.borrow_mut();
-            let actions = backups.store.poll(&cluster.borrow(), local_node, Instant::now());
+            let EventLoop { backups, writes, roster, local_node, .. } =
+                &mut *event_loop.borrow_mut();
+            let actions = backups.store.poll(roster.cluster(), *local_node, Instant::now());
             writes.account(&mut backups.accounted_bytes, backups.store.bytes());
             actions
         };
@@ -155,8 +147,7 @@ pub(crate) async fn watch_for_dead_nodes(
                 }
                 BackupAction::SendCloseEvents(address, clients) => {
                     tracing::info!(node = %address, clients = clients.len(), "gatewayworker.node_died");
-                    let task = send_close_events(event_loop.clone(), address, clients);
-                    tasks::local::spawn_background("GatewayWorker close events", task);
+                    event_loop.borrow_mut().reports.start(dead, address, clients, Instant::now());
                 }
             }
         }
@@ -176,32 +167,6 @@ async fn request_vote(
     }
 }
 
-async fn send_close_events(
-    event_loop: EventLoopRef,
-    node: SocketAddrV4,
-    clients: Vec<ClientBackup>,
-) {
-    let mut sent = 0;
-    while sent < clients.len() {
-        let batch = clients[sent..].iter().take(CLOSE_BATCH_LEN);
-        let count = run_turn(&event_loop, |event_loop| {
-            let try_send = |client: &&ClientBackup| {
-                let rotation = client.id as usize;
-                let route = event_loop.php_connections.idle_route(rotation, &event_loop.peers);
-                let event = || client.close_event(node);
-                route.map(|route| event_loop.send_event_via(route, client.id, event())).is_some()
-            };
-            batch.take_while(try_send).count()
-        });
-        sent += count;
-        if count == 0 {
-            sleep(BATCH_DELAY).await;
-        } else {
-            yield_now().await;
-        }
-    }
-}
-
 impl EventLoop {
     fn next_update(
         &mut self,
@@ -216,8 +181,7 @@ impl EventLoop {
             else {
                 return outage.closed_clients.get(&id).cloned();
             };
-            let session = Bytes::copy_from_slice(directory.session(id));
-            Some(ClientBackup { id, port: settings.port, from: client.from, session })
+            Some(client.to_backup(directory))
         })
     }
 
@@ -232,6 +196,9 @@ impl EventLoop {
         self.writes.batching.record_input();
         let (request_id, accepted) = match Envelope::decode(envelope) {
             Ok(Envelope::Packet(packet)) => return self.handle_peer_packet(from, packet),
+            Ok(Envelope::CloseReport(message)) => {
+                return self.advance_reports(Some((from, message)));
+            }
             Ok(Envelope::Update { request_id, update }) => {
                 (request_id, self.backups.handle_update(from, update, &mut self.writes))
             }

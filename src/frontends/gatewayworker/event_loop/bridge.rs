@@ -2,14 +2,12 @@
 use bytes::Bytes;
 
 use super::{EventLoop, EventLoopRef, run_turn};
-use crate::backup::Cluster;
 use crate::bridge::text::to_message;
 use crate::bridge::{PublishError, is_from_php};
+use crate::framing::Outgoing;
 use orbweb_client::mailbox::{ShardMessage, ShardReceiver};
 use orbweb_delivery::event::{Delivery, DeliveryBody, RemoteRequestId, RequestKind};
-use orbweb_gateway::ws;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
 
 /// Maximum number of messages from the state machines that are handled in one turn.
@@ -35,26 +33,6 @@ pub(crate) async fn receive_from_state_machines(
 }
 
 impl EventLoop {
-    /// Applies a change of cluster membership.
-    pub(crate) fn set_cluster(&mut self, cluster: Cluster, local_node: Incarnation) {
-        let address = self.settings.node_address;
-        self.joined |= cluster.joined;
-        self.is_draining = cluster.nodes.get(&local_node).is_some_and(|node| node.is_draining);
-        let mut nodes = cluster.addresses(address);
-        nodes.insert(address);
-        if self.php_connections.addresses.set_nodes(nodes) {
-            self.php_connections.broadcast_addresses(&mut self.writes);
-        }
-        for removed in self.peers.set_nodes(&cluster.nodes_at(address), &mut self.directory) {
-            self.direct_links.close(removed, &mut self.writes);
-            self.forget_peer(removed);
-        }
-        if let Some(bridge) = &mut self.bridge {
-            bridge.set_cluster(cluster);
-        }
-        self.state_changed.notify_waiters();
-    }
-
     /// Sends the state machines the changes of users and groups.
     pub(super) fn sync_subscriptions(&mut self) {
         if let Some(bridge) = &mut self.bridge {
@@ -88,9 +66,10 @@ impl EventLoop {
         let Some(bridge) = &mut self.bridge else { return };
         match body {
             DeliveryBody::Publication { message, .. } if !is_from_php(message) => {
-                let frame = self.settings.encode_frame(&to_message(&message.data));
+                let text = to_message(&message.data);
+                let mut message = Outgoing::new(&text);
                 for client in bridge.subscribers(channel) {
-                    self.clients.send(client, frame.clone(), &mut self.writes);
+                    self.clients.send(client, &mut message, &mut self.writes);
                 }
             }
             DeliveryBody::Control { remote_id: command_id, selection, action } => {
@@ -141,7 +120,7 @@ impl EventLoop {
         );
         if let ConnectionAction::Close { code, reason } = action {
             for client in clients {
-                self.close_client(client, Some(ws::close(*code, reason)));
+                self.close_with_reason(client, *code, reason);
             }
         }
     }

@@ -3,18 +3,23 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::Endpoint;
 use super::writes::PendingWrites;
+use crate::backup::{ClientBackup, ClientBindings};
+use crate::directory::Directory;
 use crate::frame::ClientOrigin;
+use crate::framing::Outgoing;
 use crate::router::Assignment;
-use crate::settings::GatewayWorkerSettings;
+use crate::settings::{GatewayWorkerSettings, ListenerSettings};
+use crate::stats::GatewayWorkerStats;
+use crate::stream::Stream;
 use crate::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::write_buffer::WriteBuffer;
 use orbweb_gateway::socket::Socket;
@@ -25,6 +30,10 @@ use orbweb_runtime::tasks;
 pub const CLIENT_BACKLOG_MAX: usize = 1_024_000;
 /// The memory that an idle client uses.
 const CLIENT_BYTES: usize = 2 * 1024;
+/// The memory that TLS adds to it.
+const TLS_BYTES: usize = 8 * 1024;
+/// For this long after a new client, it may still be logging in, and more are likely to follow.
+const LOGIN_TIME: Duration = Duration::from_secs(2);
 /// A partial message up to this size is buffered even when memory is short.
 const PARTIAL_BYTES_ALLOWED: usize = 64 * 1024;
 /// How long a closing client may take to read its remaining output.
@@ -40,19 +49,24 @@ pub(super) struct Clients {
     rejected: Rc<()>,
     /// Whether new clients are refused.
     pub(super) is_draining: bool,
+    last_admitted_at: Option<Instant>,
+    stats: Arc<GatewayWorkerStats>,
 }
 
 /// A client's connection.
 pub(super) struct Client {
     pub(super) id: u32,
+    pub(super) listener: Rc<ListenerSettings>,
     pub(super) from: SocketAddr,
     pub(super) connected_at: Instant,
     pub(super) output: WriteBuffer,
     /// The worker that gets its events.
     pub(super) worker: Assignment,
     pub(super) state: ClientState,
-    /// Whether a worker has got `onConnect` for it.
+    /// Whether a worker has got `onConnect` for it, and no `onClose`.
     pub(super) connect_event_sent: bool,
+    /// Whether it counts in the metrics.
+    is_admitted: bool,
     /// How many idle checks have run since this client's last message; see [`super::pings`].
     pub(super) idle_checks: u32,
     /// The size of a partially received message.
@@ -67,6 +81,8 @@ pub(super) enum ClientState {
     /// The handshake isn't finished.
     Handshaking,
     Open,
+    /// Workers no longer know it. It is closed once they have handled its `onClose`.
+    Detached,
     /// The backlog is being written, and then the connection is closed.
     Closing,
 }
@@ -81,13 +97,23 @@ impl Client {
     }
 
     pub(super) fn origin(&self, settings: &GatewayWorkerSettings) -> ClientOrigin {
-        let GatewayWorkerSettings { node_address: node, port, .. } = *settings;
-        ClientOrigin { node_address: node, port, from: self.from, client: self.id }
+        let (node_address, port) = (settings.node_address, self.listener.port);
+        ClientOrigin { node_address, port, from: self.from, client: self.id }
+    }
+
+    /// The state from which its `onClose` can be sent later.
+    pub(super) fn to_backup(&self, directory: &Directory) -> ClientBackup {
+        let Self { id, from, .. } = *self;
+        let user = directory.user(id).map(|user| Bytes::copy_from_slice(user));
+        let bindings = Some(ClientBindings { user, worker: self.worker.to_ref() });
+        let session = Bytes::copy_from_slice(directory.session(id));
+        ClientBackup { id, port: self.listener.port, from, session, bindings }
     }
 
     /// The memory that it uses in addition to its write buffer.
     fn bytes(&self, session: &[u8]) -> usize {
-        CLIENT_BYTES + session.len() + self.partial_bytes
+        let tls = if self.listener.certificate.is_some() { TLS_BYTES } else { 0 };
+        CLIENT_BYTES + tls + session.len() + self.partial_bytes
     }
 
     /// Accounts for the memory of a partially received message. Returns whether reading may continue.
@@ -107,15 +133,27 @@ impl Client {
 }
 
 impl Clients {
-    pub(super) fn add(&mut self, id: u32, socket: &Rc<TcpStream>, from: SocketAddr) {
+    pub(super) fn new(stats: Arc<GatewayWorkerStats>) -> Self {
+        Self { stats, ..Self::default() }
+    }
+
+    pub(super) fn add(
+        &mut self,
+        id: u32,
+        listener: Rc<ListenerSettings>,
+        socket: &Rc<Stream>,
+        from: SocketAddr,
+    ) {
         let client = Client {
             id,
+            listener,
             from,
             connected_at: Instant::now(),
             output: WriteBuffer::corked(socket.clone()),
             worker: Assignment::default(),
             state: ClientState::Handshaking,
             connect_event_sent: false,
+            is_admitted: false,
             idle_checks: 0,
             partial_bytes: 0,
             permit: AdmissionPermit::default(),
@@ -125,10 +163,25 @@ impl Clients {
         self.by_id.insert(id, client);
     }
 
-    /// Queues a frame for a client. The frame is dropped if the client is a slow consumer.
-    pub(super) fn send(&mut self, id: u32, frame: Bytes, writes: &mut PendingWrites) {
+    /// Records that a client has passed all checks.
+    pub(super) fn admit(&mut self, id: u32) {
+        let Some(client) = self.by_id.get_mut(&id) else { return };
+        client.is_admitted = true;
+        self.stats.clients.add(1);
+        self.unauthenticated.remove(id);
+        self.last_admitted_at = Some(Instant::now());
+    }
+
+    /// Whether a client was admitted moments ago.
+    pub(super) fn has_logins(&self) -> bool {
+        self.last_admitted_at.is_some_and(|at| at.elapsed() < LOGIN_TIME)
+    }
+
+    /// Queues a message for a client. It is dropped if the client is a slow consumer.
+    pub(super) fn send(&mut self, id: u32, message: &mut Outgoing<'_>, writes: &mut PendingWrites) {
         let client = self.by_id.get_mut(&id).filter(|client| !client.is_closing());
         let Some(client) = client else { return };
+        let frame = message.encode(client.listener.framing);
         let pending = client.output.bytes();
         if pending > 0 && !writes.has_capacity(frame.len()) {
             return;
@@ -155,6 +208,7 @@ impl Clients {
         let is_unauthenticated = self.unauthenticated.remove(id);
         let mut client = self.by_id.remove(&id)?;
         writes.account(&mut client.output.accounted_bytes, 0);
+        self.stats.clients.sub(client.is_admitted.into());
         if let Some(reader) = client.reader.take() {
             reader.abort();
         }
@@ -177,17 +231,13 @@ impl Clients {
 
 /// Lets a client read the last output. Closing a socket with unread input would reset the connection and discard that
 /// output.
-async fn close_gracefully(
-    socket: Rc<TcpStream>,
-    permit: AdmissionPermit,
-    rejected: Option<Rc<()>>,
-) {
+async fn close_gracefully(socket: Rc<Stream>, permit: AdmissionPermit, rejected: Option<Rc<()>>) {
     socket.shutdown_write();
     let read = async {
         let mut discarded = [0; 1024];
         loop {
-            let _closed = socket.readable().await;
-            match socket.try_read(&mut discarded) {
+            let _closed = socket.tcp().readable().await;
+            match socket.tcp().try_read(&mut discarded) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Ok(0) | Err(_) => return,
                 Ok(_) => {}

@@ -1,5 +1,4 @@
 //! Reads from PHP processes, and executes their commands.
-use std::borrow::Cow;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -13,8 +12,10 @@ use super::php_connection::PhpConnection;
 use super::{EventLoop, EventLoopRef, configure_socket, run_turn};
 use crate::error_log::PhpErrorKind;
 use crate::frame::{BodyFormat, ClientOrigin, FRAME_BYTES_MAX, Frame, PING};
-use crate::request::ClientChange::{SetSession, UpdateSession};
+use crate::framing::Outgoing;
+use crate::request::ClientChange::{BindUser, SetSession, UnbindUser, UpdateSession};
 use crate::request::{PhpMessage, PhpRequest};
+use crate::stream::Stream;
 use orbweb_php::{EMPTY_ARRAY, to_json};
 use orbweb_runtime::tasks;
 
@@ -26,7 +27,7 @@ const READ_ALL_BYTES: usize = 2 * FRAME_BYTES_MAX;
 /// Serves a newly connected PHP process.
 pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAddr) {
     configure_socket(&socket);
-    let socket = Rc::new(socket);
+    let socket = Rc::new(Stream::Plain(socket));
     let id = run_turn(event_loop, |event_loop| {
         event_loop.php_connections.add(&socket, from, &mut event_loop.writes)
     });
@@ -38,7 +39,7 @@ pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAd
 }
 
 /// Reads from a connection until EOF.
-async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u64) {
+async fn read_loop(event_loop: EventLoopRef, socket: Rc<Stream>, id: u64) {
     while event_loop
         .borrow()
         .php_connections
@@ -55,7 +56,7 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u64) {
             continue;
         }
         // An error means that the connection is closed, which the read detects.
-        let _closed = socket.readable().await;
+        let _closed = socket.tcp().readable().await;
         let drained = run_turn(&event_loop, |event_loop| event_loop.read_in_order(id));
         if !drained {
             yield_now().await;
@@ -63,6 +64,7 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<TcpStream>, id: u64) {
         }
         // Clears the readiness flag, so that the next wait is for new bytes.
         let _would_block = socket
+            .tcp()
             .try_io(Interest::READABLE, || io::Result::<()>::Err(io::ErrorKind::WouldBlock.into()));
     }
 }
@@ -220,18 +222,15 @@ impl EventLoop {
         match command {
             PhpRequest::Send(recipients, message) => {
                 let clients = self.directory.recipients(recipients);
-                if !clients.is_empty()
-                    && let Some(frame) = self.encode_for_clients(*message)
-                {
-                    for client in clients {
-                        self.clients.send(client, frame.clone(), &mut self.writes);
-                    }
+                if !clients.is_empty() {
+                    self.send_to_clients(&clients, *message);
                 }
             }
             PhpRequest::Kick(client, last_message) => {
-                let last_message =
-                    last_message.and_then(|last_message| self.encode_for_clients(last_message));
-                self.close_client(*client, last_message);
+                if let Some(message) = last_message {
+                    self.send_to_clients(&[*client], *message);
+                }
+                self.close_client(*client);
             }
             PhpRequest::Destroy(client) => self.drop_client(*client),
             PhpRequest::Change(client, change) => match self.directory.change(*client, *change) {
@@ -240,7 +239,12 @@ impl EventLoop {
                         .errors
                         .record(PhpErrorKind::InvalidCommand, None, || error.to_string());
                 }
-                Ok(()) if matches!(change, SetSession(_) | UpdateSession(_)) => {
+                Ok(())
+                    if matches!(
+                        change,
+                        SetSession(_) | UpdateSession(_) | BindUser(_) | UnbindUser
+                    ) =>
+                {
                     self.backup_updates.mark_dirty(*client);
                 }
                 Ok(()) => {}
@@ -252,24 +256,23 @@ impl EventLoop {
         }
     }
 
-    /// Encodes a message from PHP as a WebSocket frame.
-    fn encode_for_clients(&mut self, PhpMessage { format, body }: PhpMessage<'_>) -> Option<Bytes> {
-        let body = match format {
-            BodyFormat::Framed => return Some(Bytes::copy_from_slice(body)),
-            BodyFormat::Raw => Cow::Borrowed(body),
-            BodyFormat::Serialized => match to_json(body, FRAME_BYTES_MAX) {
-                Some(json) => Cow::Owned(json),
-                None => {
-                    let reason =
-                        "a message is neither a string nor an array that can be encoded as JSON";
-                    self.php_connections
-                        .errors
-                        .record(PhpErrorKind::InvalidMessage, None, || reason.to_owned());
-                    return None;
-                }
-            },
+    /// Queues a message from PHP for local clients.
+    fn send_to_clients(&mut self, clients: &[u32], PhpMessage { format, body }: PhpMessage<'_>) {
+        let json = (format == BodyFormat::Serialized).then(|| to_json(body, FRAME_BYTES_MAX));
+        let mut message = match &json {
+            None if format == BodyFormat::Framed => Outgoing::framed(body),
+            None => Outgoing::new(body),
+            Some(Some(json)) => Outgoing::new(json),
+            Some(None) => {
+                let reason =
+                    "a message is neither a string nor an array that can be encoded as JSON";
+                let errors = &mut self.php_connections.errors;
+                return errors.record(PhpErrorKind::InvalidMessage, None, || reason.to_owned());
+            }
         };
-        Some(self.settings.encode_frame(&body))
+        for client in clients {
+            self.clients.send(*client, &mut message, &mut self.writes);
+        }
     }
 
     /// Sends each worker a heartbeat, so that no firewall or proxy drops the idle connection.

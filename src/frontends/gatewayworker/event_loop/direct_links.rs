@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::writes::PendingWrites;
 use super::{Endpoint, EventLoop, EventLoopRef, run_turn};
 use crate::peer_gateways::PeerGateways;
+use crate::stream::Stream;
 use crate::write_buffer::WriteBuffer;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
@@ -37,7 +38,7 @@ pub(super) struct DirectLinkEndpoint {
 pub(crate) fn serve(event_loop: &EventLoopRef, direct_link: DirectLink) {
     let DirectLink { node, socket, codec } = direct_link;
     let socket = match TcpStream::from_std(socket) {
-        Ok(socket) => Rc::new(socket),
+        Ok(socket) => Rc::new(Stream::Plain(socket)),
         Err(error) => return tracing::debug!(%node, %error, "gatewayworker.no_shortcut"),
     };
     let endpoint = DirectLinkEndpoint { output: WriteBuffer::new(socket.clone()), codec };
@@ -53,7 +54,7 @@ pub(crate) fn serve(event_loop: &EventLoopRef, direct_link: DirectLink) {
 }
 
 /// Reads from a direct link until it is closed.
-async fn read_loop(event_loop: EventLoopRef, node: Incarnation, socket: Rc<TcpStream>) {
+async fn read_loop(event_loop: EventLoopRef, node: Incarnation, socket: Rc<Stream>) {
     while let Some(drained) =
         run_turn(&event_loop, |event_loop| event_loop.read_direct_link(node, &socket))
     {
@@ -63,16 +64,17 @@ async fn read_loop(event_loop: EventLoopRef, node: Incarnation, socket: Rc<TcpSt
         }
         // Clears the readiness flag, so that the next wait is for new bytes.
         let _would_block = socket
+            .tcp()
             .try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
         // An error means that the connection is closed, which the read detects.
-        let _closed = socket.readable().await;
+        let _closed = socket.tcp().readable().await;
     }
 }
 
 impl DirectLinkEndpoint {
     /// Reads once. Returns the received envelopes, and whether the socket is drained.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<(Vec<Bytes>, bool)> {
-        let read = match (&*SockRef::from(&*self.output.socket)).read(buffer) {
+        let read = match (&*SockRef::from(self.output.socket.tcp())).read(buffer) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok((Vec::new(), false)),
@@ -147,7 +149,7 @@ impl DirectLinks {
 impl EventLoop {
     /// Reads once from a node's direct link. Returns whether the socket is drained, or `None` if this socket isn't in
     /// use any more.
-    fn read_direct_link(&mut self, node: Incarnation, socket: &Rc<TcpStream>) -> Option<bool> {
+    fn read_direct_link(&mut self, node: Incarnation, socket: &Rc<Stream>) -> Option<bool> {
         let endpoint = self.direct_links.by_node.get_mut(&node);
         match endpoint
             .filter(|endpoint| Rc::ptr_eq(&endpoint.output.socket, socket))?

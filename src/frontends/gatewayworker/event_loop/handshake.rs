@@ -1,26 +1,56 @@
 //! Runs the handshake of a client: decides whether it is admitted, and sends the response.
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
 
 use axum::http::{HeaderMap, StatusCode};
 use tokio::net::TcpStream;
+use tokio::task::yield_now;
+use tokio::time::timeout;
 
 use super::clients::ClientState;
+use super::worker_outage::WORKER_TIMEOUT;
 use super::{Endpoint, EventLoop, EventLoopRef, run_turn, wait_until};
 use crate::connect_hook::ConnectHookCall;
 use crate::frame::{BodyFormat, ON_WEBSOCKET_CONNECT};
+use crate::framing::Framing;
 use crate::handshake::{self, Handshake, REQUEST_BYTES_MAX};
+use crate::stream::Stream;
+use orbweb_gateway::socket::Socket as _;
+use orbweb_gateway::socket::tls::TlsSocket;
 use orbweb_gateway::{AdmissionError, Cause};
 use orbweb_runtime::log::span;
 
-/// Reads a client's request and responds. Returns the bytes that followed the request; `None` if the client isn't
-/// admitted.
+/// Maximum number of TLS handshakes that advance before other work gets a turn. A signature may take a millisecond.
+pub(super) const CONCURRENT_SIGNATURES_MAX: usize = 4;
+
+/// Reads a client's request, if its protocol has one, and responds. Returns the bytes that followed the request; `None`
+/// if the client isn't admitted.
 pub(super) async fn perform_handshake(
     event_loop: &EventLoopRef,
-    socket: &TcpStream,
+    socket: &Stream,
     id: u32,
+    framing: Framing,
 ) -> Option<Vec<u8>> {
+    if !event_loop.borrow().clients.by_id.get(&id)?.connect_event_sent {
+        let _timed_out =
+            timeout(WORKER_TIMEOUT, wait_until(event_loop, EventLoop::has_workers)).await;
+        if framing.is_websocket() {
+            run_turn(event_loop, |event_loop| event_loop.send_connect_event(id));
+        }
+    }
+    if let Stream::Tls(tls) = socket
+        && let Err(error) = accept_tls(event_loop, tls).await
+    {
+        run_turn(event_loop, |event_loop| {
+            // Other errors mean that the client has disconnected, as a health check does.
+            if error.kind() == io::ErrorKind::InvalidData {
+                event_loop.record_refusal(id, Cause::Tls, || error.to_string());
+            }
+            event_loop.drop_client(id);
+        });
+        return None;
+    }
     let (mut request, handshake) = read_request(event_loop, socket, id).await?;
     let hook_call = event_loop.borrow_mut().call_connect_hook(id, &handshake);
     if let Some(hook_call) = hook_call {
@@ -28,7 +58,7 @@ pub(super) async fn perform_handshake(
             // Both arms are cancel-safe.
             Ok(hook_call) => tokio::select! {
                 decision = hook_call.decision() => decision,
-                () = wait_for_disconnect(socket) => {
+                () = wait_for_disconnect(socket.tcp()) => {
                     run_turn(event_loop, |event_loop| event_loop.drop_client(id));
                     return None;
                 }
@@ -46,25 +76,27 @@ pub(super) async fn perform_handshake(
         .then_some(early_data)
 }
 
+async fn accept_tls(event_loop: &EventLoopRef, socket: &TlsSocket<TcpStream>) -> io::Result<()> {
+    let signing_permits = event_loop.borrow().signing_permits.clone();
+    loop {
+        poll_fn(|context| socket.poll_flush_and_readable(context)).await?;
+        let _permit = signing_permits.acquire().await;
+        let is_complete = socket.try_handshake()?;
+        yield_now().await;
+        if is_complete {
+            return Ok(());
+        }
+    }
+}
+
 /// Reads a client's request. Returns `None` if the client has disconnected or was rejected.
 async fn read_request(
     event_loop: &EventLoopRef,
-    socket: &TcpStream,
+    socket: &Stream,
     id: u32,
 ) -> Option<(Vec<u8>, Handshake)> {
     let mut request = Vec::new();
     loop {
-        // An error means that the connection is closed, which the read detects.
-        let _closed = socket.readable().await;
-        request.reserve(REQUEST_BYTES_MAX / 8);
-        match socket.try_read_buf(&mut request) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
-            Ok(0) | Err(_) => {
-                run_turn(event_loop, |event_loop| event_loop.drop_client(id));
-                return None;
-            }
-            Ok(_) => {}
-        }
         match run_turn(event_loop, |event_loop| event_loop.check_request(id, &request)) {
             None => {}
             Some(Ok(handshake)) => return Some((request, handshake)),
@@ -72,6 +104,20 @@ async fn read_request(
                 run_turn(event_loop, |event_loop| event_loop.reject_client(id, &rejection));
                 return None;
             }
+        }
+        // An error means that the connection is closed, which the read detects.
+        let _closed = socket.readable().await;
+        let read = {
+            let buffer = &mut event_loop.borrow_mut().read_buffer[..REQUEST_BYTES_MAX];
+            socket.try_read(buffer).inspect(|length| request.extend_from_slice(&buffer[..*length]))
+        };
+        match read {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Ok(0) | Err(_) => {
+                run_turn(event_loop, |event_loop| event_loop.drop_client(id));
+                return None;
+            }
+            Ok(_) => {}
         }
     }
 }
@@ -95,7 +141,10 @@ impl EventLoop {
         let resolve_address = |headers: &HeaderMap| {
             SocketAddr::new(self.admission.address(from.ip(), headers), from.port())
         };
-        let parsed = handshake::parse(request, resolve_address, self.settings.port)?;
+        let parsed = match client.listener.framing.is_websocket() {
+            true => handshake::parse(request, resolve_address, client.listener.port)?,
+            false => Ok(handshake::without_request(from, client.listener.port)),
+        };
         if let Err(rejection) = &parsed {
             let _span = span::connection(from).entered();
             self.admission.record_refusal(Cause::Handshake, || rejection.message.clone());
@@ -131,34 +180,33 @@ impl EventLoop {
         client.from = handshake.from;
         self.backup_updates.mark_dirty(id);
         // The worker learns of the handshake before the client does.
-        if !self.send_event(
+        if !client.listener.framing.is_websocket() {
+            self.send_connect_event(id);
+        } else if !self.send_event(
             id,
             ON_WEBSOCKET_CONNECT,
             BodyFormat::Serialized,
             &handshake.request_data,
         ) {
             self.drop_client(id);
-            return false;
         }
-        self.clients.unauthenticated.remove(id);
-        self.send_http_response(id, ClientState::Open, handshake.response);
-        true
+        self.clients.admit(id);
+        self.send_response(id, ClientState::Open, handshake.response);
+        self.clients.by_id.contains_key(&id)
     }
 
-    /// Sends a client the reason for its rejection, and nothing else.
+    /// Sends a WebSocket client the reason for its rejection, and nothing else. Other protocols have no way to say it.
     fn reject_client(&mut self, id: u32, rejection: &AdmissionError) {
         if let Some(client) = self.clients.by_id.get_mut(&id) {
             // Otherwise the messages that workers have already sent would follow the response.
             client.output.clear();
-            self.send_http_response(
-                id,
-                ClientState::Closing,
-                crate::handshake::http_response(rejection),
-            );
+            let response =
+                client.listener.framing.is_websocket().then(|| handshake::http_response(rejection));
+            self.send_response(id, ClientState::Closing, response.unwrap_or_default());
         }
     }
 
-    fn send_http_response(&mut self, id: u32, next_state: ClientState, response: Vec<u8>) {
+    fn send_response(&mut self, id: u32, next_state: ClientState, response: Vec<u8>) {
         let Some(client) = self.clients.by_id.get_mut(&id) else { return };
         client.state = next_state;
         match client.output.uncork(response.into()) {

@@ -8,11 +8,10 @@ use crate::envelope::Envelope;
 use crate::frame::{Frame, is_close_event};
 use crate::peer_gateways::{PacketOutcome, PeerMessage, PeerPacket, block_of};
 use crate::request::PhpRequest;
-use orbweb_gateway::ws;
 use orbweb_protocol::ids::Incarnation;
 
 /// The close code for clients that must reconnect to get another ID.
-const SERVICE_RESTART: u16 = 1012;
+pub(super) const SERVICE_RESTART: u16 = 1012;
 
 /// Waits until this node has joined the cluster and has received the state of its peer gateways.
 pub(crate) async fn peers_synced(event_loop: &EventLoopRef) {
@@ -20,7 +19,7 @@ pub(crate) async fn peers_synced(event_loop: &EventLoopRef) {
 }
 
 impl EventLoop {
-    pub(super) fn forget_peer(&mut self, peer: Incarnation) {
+    fn forget_peer(&mut self, peer: Incarnation) {
         self.finish_queries_without(peer);
         self.php_connections.router.remove_peer_clients(|origin| origin == peer);
         self.state_changed.notify_waiters();
@@ -81,13 +80,17 @@ impl EventLoop {
         let clients: Vec<u32> = self.clients.by_id.keys().copied().filter(is_conflicting).collect();
         tracing::info!(clients = clients.len(), "gatewayworker.clients_closed");
         for client in clients {
-            self.close_client(client, Some(ws::close(SERVICE_RESTART, "connect again")));
+            self.close_with_reason(client, SERVICE_RESTART, "connect again");
         }
     }
 
     /// Sends the packets that are due to peer gateways. Also call it periodically, to retransmit lost packets.
     pub(super) fn send_to_peers(&mut self) {
         if self.peers.is_empty() {
+            // The last peer may have left a backlog.
+            if self.peer_backlog_bytes > 0 {
+                self.writes.account(&mut self.peer_backlog_bytes, 0);
+            }
             return;
         }
         for query in std::mem::take(&mut self.queries.deferred) {
@@ -109,7 +112,7 @@ impl EventLoop {
                 self.rpc.send(to, envelope);
             }
         }
-        for slow in peers.reset_overflowed() {
+        for slow in peers.reset_overflowed(|| writes.is_low_on_memory(), directory) {
             tracing::warn!(node = %slow, "gatewayworker.node_stuck");
             self.finish_queries_without(slow);
         }

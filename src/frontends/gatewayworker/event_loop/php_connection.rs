@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use socket2::SockRef;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use crate::frame::Frame;
 use crate::register::LINE_BYTES_MAX;
@@ -22,6 +23,7 @@ const HELLO_BYTES_MAX: usize = LINE_BYTES_MAX;
 /// The state of a connection from a worker, a GatewayClient or a PHP gateway.
 pub(super) struct PhpConnection {
     pub(super) from: SocketAddr,
+    pub(super) connected_at: Instant,
     pub(super) output: WriteBuffer,
     input: BytesMut,
     /// Whether it has presented the secret key, or none is configured.
@@ -43,6 +45,7 @@ impl PhpConnection {
     pub(super) fn new(output: WriteBuffer, from: SocketAddr, authenticated: bool) -> Self {
         Self {
             from,
+            connected_at: Instant::now(),
             output,
             input: BytesMut::new(),
             authenticated,
@@ -68,7 +71,7 @@ impl PhpConnection {
     /// Reads once, directly from the OS, because the runtime learns of new bytes only between turns. Returns the number
     /// of bytes read; 0 at EOF.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = (&*SockRef::from(&*self.output.socket)).read(buffer)?;
+        let length = (&*SockRef::from(self.output.socket.tcp())).read(buffer)?;
         self.input.extend_from_slice(&buffer[..length]);
         Ok(length)
     }

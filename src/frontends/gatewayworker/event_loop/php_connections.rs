@@ -6,7 +6,6 @@ use std::ops::RangeBounds;
 use std::rc::Rc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -19,6 +18,7 @@ use crate::peer_gateways::{PeerGateways, WorkerStatus};
 use crate::register::{GatewayAddresses, RegisterError, RegisterLine, secret_matches};
 use crate::request::PhpHello;
 use crate::router::{Route, WorkerName, WorkerRouter};
+use crate::stream::Stream;
 use crate::unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::write_buffer::WriteBuffer;
 use orbweb_runtime::log::span;
@@ -65,7 +65,7 @@ impl PhpConnections {
     /// Adds a new connection. This may evict another unauthenticated one.
     pub(super) fn add(
         &mut self,
-        socket: &Rc<TcpStream>,
+        socket: &Rc<Stream>,
         from: SocketAddr,
         writes: &mut PendingWrites,
     ) -> u64 {
@@ -74,7 +74,7 @@ impl PhpConnections {
         let authenticated = self.secret.is_empty();
         self.by_id
             .insert(id, PhpConnection::new(WriteBuffer::new(socket.clone()), from, authenticated));
-        self.readiness.register(id, socket);
+        self.readiness.register(id, socket.tcp());
         self.unauthenticated.add(id, from.ip(), Instant::now());
         while let Some(evicted) = self.unauthenticated.next_to_evict() {
             let reason = || {
@@ -254,7 +254,7 @@ impl PhpConnections {
     /// Handles the end of a connection's input. The connection is closed once all output is written.
     pub(super) fn handle_eof(&mut self, id: u64, writes: &mut PendingWrites) {
         let Some(connection) = self.by_id.get_mut(&id) else { return };
-        self.readiness.deregister(&connection.output.socket);
+        self.readiness.deregister(connection.output.socket.tcp());
         if let Some(worker) = &connection.worker {
             // The worker gets no more events.
             self.router.remove_worker(worker, id);
@@ -281,7 +281,7 @@ impl PhpConnections {
         self.unauthenticated.remove(id);
         self.congested.remove(&id);
         let Some(mut connection) = self.by_id.remove(&id) else { return };
-        self.readiness.deregister(&connection.output.socket);
+        self.readiness.deregister(connection.output.socket.tcp());
         writes.account(&mut connection.output.accounted_bytes, 0);
         if let Some(worker) = &connection.worker {
             // Clients that were waiting for this worker get another one.
@@ -299,15 +299,16 @@ impl PhpConnections {
         }
     }
 
+    /// Whether a connection's backlog is almost empty.
+    pub(super) fn is_idle(&self, connection: u64) -> bool {
+        self.by_id.get(&connection).is_some_and(|it| it.output.bytes() < IDLE_BACKLOG_BYTES)
+    }
+
     /// A route to a worker, or to a peer gateway with workers, whose backlog is almost empty. `rotation` selects among
     /// such workers round-robin.
     pub(super) fn idle_route(&self, rotation: usize, peers: &PeerGateways) -> Option<Route> {
-        let pending = |connection: &u64| {
-            self.by_id.get(connection).map_or(0, |connection| connection.output.bytes())
-        };
-        let connections =
-            self.router.connections().filter(|connection| pending(connection) < IDLE_BACKLOG_BYTES);
-        let connections: Vec<u64> = connections.collect();
+        let connections: Vec<u64> =
+            self.router.connections().filter(|it| self.is_idle(*it)).collect();
         if !connections.is_empty() {
             return Some(Route::Local(connections[rotation % connections.len()]));
         }

@@ -1,10 +1,12 @@
 //! Application-level pings. The node checks all clients at a fixed interval. A client that has been idle for some
 //! checks gets a message, which the application's browser code answers. A client that stays idle for too long is
 //! closed.
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::EventLoop;
-use crate::settings::Pings;
+use crate::framing::Outgoing;
+use crate::settings::{ListenerSettings, Pings};
 use orbweb_gateway::Cause;
 
 /// The action that an idle check takes for a client.
@@ -36,21 +38,26 @@ impl Pings {
 }
 
 impl EventLoop {
-    /// Checks all clients, unless no worker is available: their messages aren't read then.
-    pub(crate) fn check_idle_clients(&mut self) {
+    /// Checks the clients of a listener, unless no worker is available: their messages aren't read then.
+    pub(crate) fn check_idle_clients(&mut self, listener: &Rc<ListenerSettings>) {
         if !self.has_workers() {
             return;
         }
-        let frame = self.settings.encode_frame(self.settings.pings.message.as_bytes());
+        let mut ping = Outgoing::new(listener.pings.message.as_bytes());
         let mut actions = Vec::new();
-        for client in self.clients.by_id.values_mut().filter(|client| client.is_open()) {
+        for client in self
+            .clients
+            .by_id
+            .values_mut()
+            .filter(|it| it.is_open() && Rc::ptr_eq(&it.listener, listener))
+        {
             client.idle_checks = client.idle_checks.saturating_add(1);
-            actions.push((client.id, self.settings.pings.action(client.idle_checks)));
+            actions.push((client.id, listener.pings.action(client.idle_checks)));
         }
         for (id, action) in actions {
             match action {
                 IdleAction::Wait => {}
-                IdleAction::Ping => self.clients.send(id, frame.clone(), &mut self.writes),
+                IdleAction::Ping => self.clients.send(id, &mut ping, &mut self.writes),
                 IdleAction::Close => {
                     let reason = "a client was idle for longer than `gatewayworker.pings_unanswered_max` allows";
                     self.record_refusal(id, Cause::Silent, || reason.to_owned());

@@ -1,7 +1,9 @@
 //! Answers queries from PHP processes by scatter-gather: the peer gateways add their partial results.
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::EventLoop;
 use crate::directory::PhpResponse;
@@ -14,6 +16,8 @@ use orbweb_protocol::ids::Incarnation;
 /// With a larger backlog for a peer gateway, its queries are deferred. Otherwise a few large responses would overflow
 /// the reliable channel to it, and commands would be lost with them.
 const DEFER_THRESHOLD_BYTES: usize = 8 << 20;
+/// How long a query waits for peer gateways. PHP gives up after 5 s, and would then lack the other clients, too.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(4_800);
 
 /// The queries that aren't answered yet.
 #[derive(Debug, Default)]
@@ -29,6 +33,7 @@ pub(super) struct PendingQueries {
 #[derive(Debug)]
 struct PendingQuery {
     connection: u64,
+    started_at: Instant,
     frame: Bytes,
     local_result: PhpResponse,
     /// The peer gateways that were queried, and what each has returned so far.
@@ -109,6 +114,11 @@ impl EventLoop {
             .and_then(|connection| connection.pending_query.clone());
         let Some(frame) = frame else { return };
         let queried = with_query(&frame, |query| {
+            if let PhpQuery::Session(client) = query
+                && self.probes.handle_query(*client, Instant::now())
+            {
+                self.state_changed.notify_waiters();
+            }
             (self.peers.query_targets(query), self.directory.query(query))
         });
         let Some((peers, result)) = queried else { return };
@@ -117,6 +127,7 @@ impl EventLoop {
         self.peers.set_workers(self.php_connections.worker_status(self.is_draining));
         let id = self.queries.add(PendingQuery {
             connection,
+            started_at: Instant::now(),
             frame: frame.clone(),
             local_result: result,
             responses: queried,
@@ -129,7 +140,8 @@ impl EventLoop {
 
     pub(super) fn finish_query_if_complete(&mut self, id: u64) {
         let Some(pending) = self.queries.take_completed(id) else { return };
-        let PendingQuery { connection: id, frame, local_result: mut result, responses } = pending;
+        let PendingQuery { connection: id, frame, local_result: mut result, responses, .. } =
+            pending;
         for it in responses.into_values().filter_map(|response| response.result) {
             result.merge(it);
         }
@@ -158,6 +170,16 @@ impl EventLoop {
     /// Stops waiting for a peer gateway that was removed or reset, and finishes the queries that are then complete.
     pub(super) fn finish_queries_without(&mut self, peer: Incarnation) {
         for id in self.queries.remove_peer(peer) {
+            self.finish_query_if_complete(id);
+        }
+    }
+
+    /// Answers the queries that have waited too long, without the peer gateways that haven't responded.
+    pub(super) fn expire_queries(&mut self, now: Instant) {
+        while let Some((&id, oldest)) = self.queries.pending.iter_mut().next()
+            && now - oldest.started_at >= QUERY_TIMEOUT
+        {
+            oldest.responses.retain(|_, response| response.is_complete);
             self.finish_query_if_complete(id);
         }
     }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::EventLoop;
 use super::writes::PendingWrites;
 use crate::backup::ClientBackup;
+use crate::router::Route;
 
 /// How long a client waits for a worker.
 pub(super) const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,18 +43,16 @@ impl WorkerOutage {
     }
 
     /// Buffers a client's `onClose` until a worker is available. The backup node still has the client, and sends the
-    /// event if this node dies. Returns false if the buffer is full.
+    /// event if this node dies. If the buffer is full, the event is dropped.
     pub(super) fn buffer_closed_client(
         &mut self,
         backup: ClientBackup,
         writes: &mut PendingWrites,
-    ) -> bool {
+    ) {
         self.since.get_or_insert_with(Instant::now);
-        let reserved = self.try_reserve(backup.bytes(), writes);
-        if reserved {
+        if self.try_reserve(backup.bytes(), writes) {
             self.closed_clients.insert(backup.id, backup);
         }
-        reserved
     }
 
     /// Buffers `onClose` for a client of a peer gateway.
@@ -137,6 +136,17 @@ impl EventLoop {
             let route = self.php_connections.idle_route(rotation, &self.peers);
             let Some(route) = route else { return };
             let remaining = if let Some((client, backup)) = self.outage.closed_clients.pop_first() {
+                // Its worker may only have reconnected.
+                let own = backup
+                    .worker()
+                    .and_then(|it| self.php_connections.router.connection_of(client, it));
+                if own.is_some_and(|own| {
+                    self.php_connections.is_congested(Route::Local(own), &self.peers)
+                }) {
+                    self.outage.closed_clients.insert(client, backup);
+                    return;
+                }
+                let route = own.map_or(route, Route::Local);
                 self.send_event_via(route, client, backup.close_event(self.settings.node_address));
                 self.backup_updates.mark_dirty(client);
                 self.outage.bytes - backup.bytes()

@@ -4,11 +4,11 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::Endpoint;
 use crate::batching::BatchingPolicy;
+use crate::stream::Stream;
 use crate::write_buffer::WriteBuffer;
 use orbweb_gateway::backlog::Full;
 use orbweb_gateway::{AdmissionControl, Cause};
@@ -21,7 +21,7 @@ pub(super) struct PendingWrites {
     /// Approximately how many bytes wait for that flush.
     pub(super) scheduled_bytes: usize,
     /// Sockets that aren't writable. A task must wait for each.
-    pub(super) blocked: Vec<(Endpoint, Rc<TcpStream>)>,
+    pub(super) blocked: Vec<(Endpoint, Rc<Stream>)>,
     /// Notified when there may be something to write.
     pub(super) flush_needed: Rc<Notify>,
     /// Counts all input, to decide whether to linger.
@@ -91,6 +91,10 @@ impl PendingWrites {
         let before = std::mem::replace(accounted, current);
         self.tracker.add(current);
         self.tracker.sub(before);
+    }
+
+    pub(super) fn is_low_on_memory(&self) -> bool {
+        !self.memory.has_unsent_capacity(0)
     }
 
     /// Whether this many more bytes fit within the memory limit. A refusal is logged and counted.

@@ -20,8 +20,7 @@ pub(super) struct IdAllocator {
 }
 
 impl IdAllocator {
-    /// For tests: starts with this block, and continues with the next one.
-    #[cfg(test)]
+    /// For tests and simulations: starts with this block, and continues with the next one.
     pub(super) fn starting_at(block: u16) -> Self {
         let blocks = [block, block + 1].map(|block| (block, 0)).into();
         Self { current: Some((block, 0)), reserved: Some(block + 1), blocks }

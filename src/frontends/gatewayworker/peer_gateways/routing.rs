@@ -3,6 +3,8 @@ use smallvec::SmallVec;
 
 use super::{NameHash, NodeList, PeerGateways, block_of, deduplicated};
 use crate::request::{PhpQuery, PhpRequest, Recipients, SelectFilter};
+use crate::roster::Standing;
+use orbweb_protocol::mutant::{Rule, is_disabled};
 
 impl PeerGateways {
     /// The peers whose clients a command affects.
@@ -18,19 +20,30 @@ impl PeerGateways {
             PhpRequest::Send(Recipients::All { .. }, _) => self.all(),
             PhpRequest::Send(Recipients::Listed(clients), _) => self.peers_with_clients(clients),
             PhpRequest::Send(Recipients::Users(users), _) => {
-                self.peers_with_names(hash_names(users, NameHash::user))
+                self.peers_that_may_have(hash_names(users, NameHash::user))
             }
             PhpRequest::Send(Recipients::Groups { groups, .. }, _) => {
-                self.peers_with_names(hash_names(groups, NameHash::group))
+                self.peers_that_may_have(hash_names(groups, NameHash::group))
             }
             PhpRequest::Ungroup(group) => {
-                self.peers_with_names([NameHash::group(group)].into_iter())
+                self.peers_that_may_have([NameHash::group(group)].into_iter())
             }
         }
     }
 
-    /// The peers that contribute to the response to a query.
+    /// The peers that contribute to the response to a query. The clients of a failed peer count as offline.
     pub(crate) fn query_targets(&self, query: &PhpQuery<'_>) -> NodeList {
+        let worst = if is_disabled(Rule::QuerySuspectedGateway) {
+            Standing::Live
+        } else {
+            Standing::Suspected
+        };
+        let mut peers = self.peers_with_results(query);
+        peers.retain(|node| self.peers.get(node).is_some_and(|peer| peer.standing <= worst));
+        peers
+    }
+
+    fn peers_with_results(&self, query: &PhpQuery<'_>) -> NodeList {
         match query {
             PhpQuery::Sessions | PhpQuery::Groups | PhpQuery::CountOfGroup(b"") => self.all(),
             PhpQuery::Session(client) | PhpQuery::IsOnline(client) => {
@@ -70,6 +83,14 @@ impl PeerGateways {
     fn peers_with_clients(&self, clients: &[u32]) -> NodeList {
         deduplicated(
             clients.iter().filter_map(|client| self.block_owners.get(&block_of(*client))).copied(),
+        )
+    }
+
+    /// Includes all missing peers: they can't advertise the users and groups that they have gained meanwhile.
+    fn peers_that_may_have(&self, hashes: impl Iterator<Item = NameHash>) -> NodeList {
+        let missing = self.peers.iter().filter(|(_, peer)| peer.standing != Standing::Live);
+        deduplicated(
+            self.peers_with_names(hashes).into_iter().chain(missing.map(|(node, _)| *node)),
         )
     }
 

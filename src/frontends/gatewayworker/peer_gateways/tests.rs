@@ -213,3 +213,28 @@ fn a_node_that_loses_its_reserved_block_advertises_another_before_it_uses_it() {
     let block = block_of(second.allocate_id());
     assert_eq!(first.block_owners.get(&block), Some(&node(1)));
 }
+
+#[test]
+fn the_queue_for_a_missing_peer_is_bounded() {
+    use crate::roster::tests::cluster;
+    let address = cluster(&[1]).nodes[&node(0)].address;
+    for (has_exited, is_low_on_memory, bytes_max) in [
+        (false, false, BACKLOG_BYTES_MAX),
+        (false, true, SMALL_BACKLOG_BYTES_MAX),
+        (true, false, SMALL_BACKLOG_BYTES_MAX),
+    ] {
+        let (mut peers, mut directory) = (PeerGateways::new(node(0)), Directory::default());
+        let (mut roster, mut alone) = (Roster::default(), cluster(&[1]));
+        alone.dead.extend(has_exited.then_some(node(1)));
+        for cluster in [cluster(&[1, 2]), alone] {
+            roster.set_cluster(cluster, Instant::now());
+            peers.set_roster(&roster, address, &mut directory);
+        }
+        let half = Bytes::from(vec![0; bytes_max / 2]);
+        for is_kept in [true, false] {
+            peers.send(node(1), PeerMessage::Command(half.clone()));
+            peers.reset_overflowed(|| is_low_on_memory, &mut directory);
+            assert_eq!(peers.bytes() > half.len(), is_kept, "{has_exited}, {is_low_on_memory}");
+        }
+    }
+}

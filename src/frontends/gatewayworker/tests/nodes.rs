@@ -5,14 +5,14 @@ use super::*;
 #[test]
 fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
     let (network, memory) = (Network::default(), MemoryBudget::new(1 << 30));
-    let mut survivor = fixture_at(Incarnation(2), memory.clone(), &network, |_| {});
-    let mut victim = fixture_at(LOCAL_NODE, memory, &network, |_| {});
+    let mut survivor = fixture_at(Incarnation(2), memory.clone(), &network, |_, _| {});
+    let mut victim = fixture_at(LOCAL_NODE, memory, &network, |_, _| {});
     let node = |fixture: &Fixture| {
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, fixture.workers.port());
         ServingNode { address, is_draining: false }
     };
     let nodes = [(LOCAL_NODE, node(&victim)), (Incarnation(2), node(&survivor))];
-    let both = Cluster { nodes: nodes.into(), joined: true, ..Cluster::default() };
+    let both = Cluster { nodes: nodes.into(), ..at_one_address([]) };
     victim.cluster.send_replace(both.clone());
     survivor.cluster.send_replace(both);
     let [mut victim_worker, mut worker] =
@@ -31,15 +31,16 @@ fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
         }
     };
     while survivor.envelopes.blocking_recv().expect("an envelope") != expected {}
-    let dead = Cluster {
-        nodes: [nodes[1]].into(),
-        dead: [LOCAL_NODE].into(),
-        joined: true,
-        ..Cluster::default()
-    };
+    let dead =
+        Cluster { nodes: [nodes[1]].into(), dead: [LOCAL_NODE].into(), ..at_one_address([]) };
     survivor.cluster.send_replace(dead);
-    let length = worker.read_length();
-    let event = worker.read_bytes(length - 4);
+    let event = loop {
+        let length = worker.read_length();
+        let event = worker.read_bytes(length - 4);
+        if event[0] != frame::PROBE {
+            break event;
+        }
+    };
     assert_eq!(event[0], 4, "onClose");
     assert_eq!(event[5..7], victim.workers.port().to_be_bytes(), "at the dead node");
     assert_eq!(event[13..17], client.to_be_bytes());
@@ -50,9 +51,7 @@ fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
 const SHARED_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1236);
 
 fn at_one_address<const COUNT: usize>(nodes: [u128; COUNT]) -> Cluster {
-    let node =
-        |node| (Incarnation(node), ServingNode { address: SHARED_ADDRESS, is_draining: false });
-    Cluster { nodes: nodes.map(node).into(), joined: true, ..Cluster::default() }
+    roster::tests::cluster(&nodes)
 }
 
 /// Starts nodes that share one address, so that PHP sees them as one gateway.
@@ -60,7 +59,7 @@ fn peer_gateways<const COUNT: usize>(nodes: [u128; COUNT]) -> [Fixture; COUNT] {
     let network = Network::default();
     let fixtures = nodes.map(|node| {
         let memory = MemoryBudget::new(1 << 30);
-        fixture_at(Incarnation(node), memory, &network, |settings| {
+        fixture_at(Incarnation(node), memory, &network, |settings, _| {
             settings.node_address = SHARED_ADDRESS
         })
     });
@@ -73,8 +72,9 @@ fn peer_gateways<const COUNT: usize>(nodes: [u128; COUNT]) -> [Fixture; COUNT] {
 #[test]
 fn a_new_node_accepts_php_once_it_knows_its_peers() {
     let (network, memory) = (Network::default(), MemoryBudget::new(1 << 30));
-    let share_address =
-        |settings: &mut GatewayWorkerSettings| settings.node_address = SHARED_ADDRESS;
+    let share_address = |settings: &mut GatewayWorkerSettings, _: &mut ListenerSettings| {
+        settings.node_address = SHARED_ADDRESS
+    };
     let old = fixture_at(Incarnation(1), memory.clone(), &network, share_address);
     let mut worker = PhpProcess::worker(&old);
     let (mut ann, client) = connect_client(&old, &mut worker);
@@ -164,10 +164,31 @@ fn nodes_at_one_address_are_one_gateway() {
     assert_eq!(querier.query(24, 0, ""), "i:2;");
     // Without the third node, the others answer on their own.
     for fixture in &fixtures[..2] {
-        fixture.cluster.send_replace(at_one_address([1, 2]));
+        fixture
+            .cluster
+            .send_replace(Cluster { dead: [Incarnation(3)].into(), ..at_one_address([1, 2]) });
     }
     while querier.query(24, 0, "") != "i:1;" {}
     assert_eq!(querier.query(11, second, ""), "i:0;");
+}
+
+#[test]
+fn a_query_omits_a_silent_node_before_php_gives_up_and_messages_arrive_late() {
+    let fixtures = peer_gateways([1, 2]);
+    let mut workers = fixtures.each_ref().map(PhpProcess::worker);
+    let (_bob, _) = connect_client(&fixtures[0], &mut workers[0]);
+    let (mut ann, client) = connect_client(&fixtures[1], &mut workers[1]);
+    let mut caller = PhpProcess::caller(&fixtures[0]);
+    while caller.query(24, 0, "") != "i:2;" {}
+    let network = &fixtures[0].network;
+    let handlers = std::mem::take(&mut *network.lock().expect("no panic"));
+    fixtures[0].cluster.send_replace(at_one_address([1]));
+    caller.send(5, client, "", "first");
+    assert_eq!(caller.query(24, 0, ""), "i:1;");
+    caller.send(5, client, "", "second");
+    *network.lock().expect("no panic") = handlers;
+    fixtures[0].cluster.send_replace(at_one_address([1, 2]));
+    assert_eq!([read_text(&mut ann), read_text(&mut ann)], ["first", "second"]);
 }
 
 #[test]

@@ -84,12 +84,16 @@ impl Distribution {
         if others.is_empty() || !reports.iter().all(serves) {
             return None;
         }
+        // GatewayWorker clients are never moved.
+        let movable = |report: &NodeReport| {
+            report.connections.saturating_sub(report.gatewayworker_clients.unwrap_or(0))
+        };
         Some(Self {
             view: u64::from_str_radix(&local.view_hash, 16).ok()?,
             nodes: reports.len() as u64,
-            local: local.connections,
-            total: reports.iter().map(|report| report.connections).sum(),
-            is_most_loaded: others.iter().all(|other| other.connections <= local.connections),
+            local: movable(local),
+            total: reports.iter().map(movable).sum(),
+            is_most_loaded: others.iter().all(|other| movable(other) <= movable(local)),
             moved,
         })
     }

@@ -31,8 +31,10 @@ impl Config {
             ("gatewayworker.listen", listen),
             ("gatewayworker.workers_listen", listen.and(Some(workers_listen))),
         ];
+        let further = self.gatewayworker.listeners.0.iter();
         let mut taken: Vec<_> = others
             .into_iter()
+            .chain(further.map(|it| ("gatewayworker.listeners.listen", Some(it.listen))))
             .filter_map(|(key, addr)| Some((key, PortAddress::Tcp(addr?))))
             .collect();
         for (protocol, address) in self.ports.enabled() {
