@@ -337,14 +337,20 @@ async def test_php_gateways_are_registered_on_all_nodes() -> None:
                     pass
 
         await wait_for_gateways()
-        one, other = "127.0.0.1:2900", "127.0.0.1:2901"
+        servers = [await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) for _ in range(2)]
+        for server in servers:
+            stack.callback(server.close)
+        one, other = (f"127.0.0.1:{server.sockets[0].getsockname()[1]}" for server in servers)
         _, first = await register(0, {"event": "gateway_connect", "address": one})
         await wait_for_gateways(one)
         await register(0, {"event": "gateway_connect", "address": other})
         await wait_for_gateways(one, other)
         first.close()
         await wait_for_gateways(other)
+        # A registration outlives its node, as long as the gateway runs.
         c[0].kill()
+        await wait_for_gateways(other)
+        servers[1].close()
         await wait_for_gateways()
 
 

@@ -14,7 +14,7 @@ KEPT = re.compile(r"gatewayworker\.kept.* sessions=[1-9]")
 
 async def test_remote_workers_take_over_when_a_node_dies_and_restarts() -> None:
     async with (
-        gateways(3, one_address=True) as c,
+        gateways(3, one_address=True, on_close_if_node_down="any_worker") as c,
         worker(c, "App:0", at=1) as far,
         browser(c[2]) as ann,
     ):

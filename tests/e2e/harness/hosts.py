@@ -67,6 +67,14 @@ class Host:
                     f"add rule inet cut {chain} ip {side} {address} meta l4proto udp drop",
                 )
 
+    def cut_machines(self, *others):
+        """Drops all traffic from and to the given hosts, until `heal_peers`. The tests still reach this host."""
+        run(*self.prefix, "nft", "add table inet cut")
+        listed = ", ".join(other.address for other in others)
+        for chain, side in (("input", "saddr"), ("output", "daddr")):
+            run(*self.prefix, "nft", f"add chain inet cut {chain} {{ type filter hook {chain} priority 0 ; }}")
+            run(*self.prefix, "nft", f"add rule inet cut {chain} ip {side} {{ {listed} }} drop")
+
     def block_unsolicited_udp(self):
         """Drops unsolicited inbound UDP, like a stateful firewall. Replies still arrive."""
         run(*self.prefix, "nft", "add table inet answers")

@@ -48,6 +48,23 @@ function client_id(string $address, int $client): string
     return bin2hex(inet_pton($ip) . pack('nN', $port, $client));
 }
 
+/**
+ * @param resource $socket
+ * @return array{command: int, client: string, ext: string, data: mixed} the next event from a gateway
+ */
+function readEvent($socket): array
+{
+    $frame = readExactly($socket, unpack('N', readExactly($socket, 4))[1] - 4);
+    $head = unpack('Ccommand/Nip/nport/Nfrom/nfrom_port/Nclient/Cflags/ngateway_port/Next', $frame);
+    $body = substr($frame, 24 + $head['ext']);
+    return [
+        'command' => $head['command'],
+        'client' => client_id(long2ip($head['ip']) . ":{$head['port']}", $head['client']),
+        'ext' => substr($frame, 24, $head['ext']),
+        'data' => $head['flags'] & 1 ? $body : unserialize($body),
+    ];
+}
+
 /** @return array{string, int} the address of the client's gateway, and the client's number there */
 function parseClientId(string $id): array
 {

@@ -19,8 +19,8 @@ class BusinessWorker extends Gateway
     /** @var array<string, resource> connections for queries */
     private array $querySockets = [];
     private array $session = [];
-    /** @var array<string, string> the sessions that this worker has written, by client_id */
-    private array $written = [];
+    /** @var array<string, string> the sessions that this worker has last seen or written, by client_id */
+    private array $seen = [];
 
     public function __construct(private string $name, string $register, string $secret)
     {
@@ -92,28 +92,27 @@ class BusinessWorker extends Gateway
     {
         $address = array_search($socket, $this->links, true);
         try {
-            $length = unpack('N', readExactly($socket, 4))[1];
-            $frame = readExactly($socket, $length - 4);
+            ['command' => $command, 'client' => $client, 'ext' => $ext, 'data' => $data] = readEvent($socket);
         } catch (RuntimeException) {
             unset($this->links[$address]);
             self::emit('lost', $address);
             return;
         }
-        $head = unpack('Ccommand/Nip/nport/Nfrom/nfrom_port/Nclient/Cflags/ngateway_port/Next', $frame);
-        if (!isset(self::EVENTS[$head['command']])) {
+        if ($command === 201) {
             return;
         }
-        $ext = substr($frame, 24, $head['ext']);
-        $body = substr($frame, 24 + $head['ext']);
-        $this->current = client_id(long2ip($head['ip']) . ":{$head['port']}", $head['client']);
-        $event = self::EVENTS[$head['command']];
+        $this->current = $client;
+        $event = self::EVENTS[$command] ?? null;
         $before = $ext === '' ? [] : unserialize($ext);
-        if ($event !== 'onClose' && ($this->written[$this->current] ?? $ext) !== $ext) {
+        if ($event !== 'onClose' && ($this->seen[$client] ?? $ext) !== $ext) {
             // The gateway sent the event before it had read the latest session update.
-            $before = $this->getSession($this->current) ?? [];
+            $before = $this->getSession($client) ?? [];
+        }
+        $this->seen[$client] = $ext;
+        if ($event === null) {
+            return;
         }
         $this->session = $before;
-        $data = $head['flags'] & 1 ? $body : unserialize($body);
         $calls = $event === 'onMessage' ? json_decode(str_replace('$me', $this->current, $data), true) : null;
         if (is_array($calls)) {
             $me = $this->current;
@@ -123,7 +122,7 @@ class BusinessWorker extends Gateway
             self::emit($event, $this->current, $data, $this->session);
         }
         if ($this->session !== $before && $event !== 'onClose') {
-            $this->written[$this->current] = serialize($this->session);
+            $this->seen[$this->current] = serialize($this->session);
             $this->setSession($this->current, $this->session);
         }
     }
