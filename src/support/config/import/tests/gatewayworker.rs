@@ -79,6 +79,61 @@ fn a_register_on_another_machine_becomes_the_local_node() {
 }
 
 #[test]
+fn the_other_start_scripts_add_listeners() {
+    let files = Files::new();
+    files.write("start_register.php", "<?php new Register('text://0.0.0.0:1238');");
+    files.write(
+        "start_devices.php",
+        r#"<?php $context = ['ssl' => ['local_cert' => '/tls/both.pem', 'verify_peer' => false]];
+        $g = new \GatewayWorker\Gateway('text://0.0.0.0:7273', $context);
+        $g->transport = 'ssl'; $g->registerAddress = '127.0.0.1:1238'; $g->secretKey = 'a secret';
+        $g->pingInterval = 30; $g->pingData = "ping\r";"#,
+    );
+    let new = settings(&files.import("start_gateway.php", SCRIPT), &[]);
+    let expected = json!([{
+        "listen": "0.0.0.0:7273",
+        "protocol": "text",
+        "ping_interval": "30s",
+        "ping_message": "ping\r",
+        "tls": {"cert": "/tls/both.pem", "key": "/tls/both.pem"},
+    }]);
+    assert_eq!(new["gatewayworker"]["listeners"], expected);
+}
+
+#[test]
+fn webmans_processes_use_its_configuration_and_variables() {
+    let files = Files::new();
+    files.write(".env", "WS_SECRET=from-env");
+    files.write("config/plugin/webman/gateway-worker/app.php", "<?php return ['port' => 7000];");
+    let imported = files.import(
+        "config/plugin/webman/gateway-worker/process.php",
+        "<?php return [
+            'worker' => ['handler' => BusinessWorker::class, 'count' => cpu_count() * 2],
+            'off' => ['handler' => Gateway::class, 'enable' => false, 'listen' => 'tcp://0.0.0.0:1'],
+            'gateway' => [
+                'handler' => Gateway::class,
+                'listen' => 'tcp://0.0.0.0:' . config('plugin.webman.gateway-worker.app.port'),
+                'count' => cpu_count(),
+                'constructor' => ['config' => [
+                    'pingInterval' => 25,
+                    'pingData' => json_encode(['type' => 'ping']),
+                    'secretKey' => getenv('WS_SECRET'),
+                    'onConnect' => function () {},
+                ]],
+            ],
+        ];",
+    );
+    let expected = json!({"gatewayworker": {
+        "listen": "0.0.0.0:7000",
+        "protocol": "tcp",
+        "secret": "from-env",
+        "ping_interval": "25s",
+        "ping_message": "{\"type\":\"ping\"}",
+    }});
+    assert_eq!(settings(&imported, &[]), expected);
+}
+
+#[test]
 fn a_file_without_a_gateway_for_nodes_is_refused() {
     for (code, expected) in [
         ("<?php $g = new Gateway('Jt808://0.0.0.0:808');", "other protocols stay in PHP"),
