@@ -132,13 +132,22 @@ impl ApplicationChecker {
         Ok(())
     }
 
-    /// Runs the final check. Call it after the cluster has settled.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
+    /// Checks that no connected client has had its `onClose`, unless the node that sent it has died. Call it when no
+    /// fault has been active for some seconds.
+    pub(crate) fn check_reported_are_closed(&self) -> anyhow::Result<()> {
         for (client, page) in &self.connected {
             ensure!(
                 page.reported_by.iter().all(|node| self.dead.contains(node)),
                 "I13: client {client} is still connected, though workers got its `onClose`"
             );
+        }
+        Ok(())
+    }
+
+    /// Runs the final check. Call it after the cluster has settled.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        self.check_reported_are_closed()?;
+        for (client, page) in &self.connected {
             for (from, missing) in
                 page.expected.iter().filter(|(from, _)| !self.dead.contains(from))
             {

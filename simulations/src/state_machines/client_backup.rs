@@ -29,6 +29,8 @@ const STEP_MS: u64 = 10;
 const POLL_INTERVAL_MS: u64 = 200;
 /// Interval at which it advances its roster and its close reports.
 const TIMER_INTERVAL_MS: u64 = 50;
+/// Within this time after all nodes see each other again, each has learned which of its clients were reported.
+const NOTICE_MS: u64 = 4_000;
 /// Without faults, the cluster settles within this time. An unreachable node counts as dead after 10 s.
 const SETTLE_MS: u64 = 35_000;
 
@@ -198,6 +200,9 @@ impl BackupWorld {
         let ids: Vec<Incarnation> = self.processes.keys().copied().collect();
         for id in ids {
             self.step_process(id)?;
+        }
+        if self.now.is_multiple_of(1_000) && self.now > self.disturbed_until + NOTICE_MS {
+            self.application.check_reported_are_closed()?;
         }
         Ok(())
     }
