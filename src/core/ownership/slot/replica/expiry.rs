@@ -103,7 +103,10 @@ impl SlotState {
                 owned.propose(change, cx);
             }
             Some(_) => {}
-            None => self.replica.open(self.id, cx.node).apply(&change, false, cx.now, cx.node),
+            None => {
+                self.replica.open(self.id, cx.node).apply(&change, false, cx.now, cx.node);
+                self.report_dropped_data(cx.node);
+            }
         }
     }
 
