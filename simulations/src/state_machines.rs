@@ -26,7 +26,7 @@ use anyhow::Context as _;
 use orbweb_delivery::event::{Event, TICK_MS};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_ownership::placement::Placement;
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
@@ -353,7 +353,8 @@ impl World {
     fn settings(&self, copies: u8) -> Settings {
         let strict = self.config.scenario.is_strict();
         let offline_after_ms = if strict { OFFLINE_AFTER_MS } else { SHORT_OFFLINE_AFTER_MS };
-        let sessions = SessionTimeouts { offline_after_ms, ttl_ms: 120_000 };
+        let sessions =
+            SessionSettings { offline_after_ms, ttl_ms: 120_000, pushes_attributes: false };
         Settings { slots: self.config.slots, copies, sessions }
     }
 

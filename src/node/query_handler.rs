@@ -17,6 +17,7 @@ use orbweb_api::{DrainStage, DrainState, MissingSlots};
 use orbweb_client::mailbox::EngineSender;
 use orbweb_delivery::event::Event;
 use orbweb_engine::EngineHandle;
+use orbweb_gateway::Incident;
 use orbweb_gateway::{GatewayStats, SubscriberLister};
 use orbweb_membership::Snapshot;
 use orbweb_ports::{PortProtocol, Ports};
@@ -61,14 +62,24 @@ impl QueryHandler {
 
     /// Returns what this node knows about a user and a channel.
     async fn user_diagnostics(&self, user: &str, channel: Option<&str>) -> FindResponse {
-        let incidents =
-            self.gateway_stats.refusals.incidents(user).into_iter().map(|incident| UserIncident {
-                ms_ago: u64::try_from(incident.ago.as_millis()).unwrap_or(u64::MAX),
-                times: incident.times,
-                text: incident.text,
-            });
-        let mut diagnostics =
-            FindResponse { incidents: incidents.collect(), subscribers: Vec::new() };
+        let refusals = &self.gateway_stats.refusals;
+        let convert = |incidents: Vec<Incident>| {
+            incidents
+                .into_iter()
+                .map(|incident| UserIncident {
+                    ms_ago: u64::try_from(incident.ago.as_millis()).unwrap_or(u64::MAX),
+                    times: incident.times,
+                    text: incident.text,
+                })
+                .collect()
+        };
+        let mut diagnostics = FindResponse {
+            incidents: convert(refusals.incidents(user)),
+            channel_incidents: convert(
+                channel.map(|it| refusals.channel_incidents(it)).unwrap_or_default(),
+            ),
+            subscribers: Vec::new(),
+        };
         if let Some(channel) = channel.and_then(|channel| Channel::parse(channel).ok()) {
             let local_subscribers =
                 (self.list_subscribers)(channel).await.into_iter().map(|it| SubscribedClient {

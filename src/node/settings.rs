@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::clock::Clocks;
 use super::open_files::warn_if_too_low;
 use crate::node::maintenance::token_keys::verifier;
+use orbweb_config::AttributeKeys;
 use orbweb_config::web_origin::OriginPattern;
 use orbweb_config::{self as config, Config};
 use orbweb_delivery::state_machine::Settings;
@@ -12,15 +13,16 @@ use orbweb_gateway::token::KeySet;
 use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quotas, Timeouts};
 use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::serving::DegradedPolicy;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_pusher::{App, Apps, PusherFormat};
 
 pub(super) fn state_machine_settings(config: &Config) -> Settings {
-    let sessions = SessionTimeouts {
+    let sessions = SessionSettings {
         offline_after_ms: millis(config.session.offline_after),
         ttl_ms: millis(config.session.ttl),
+        pushes_attributes: config.session.push_attributes,
     };
     Settings { slots: config.slots, copies: config.copies, sessions }
 }
@@ -69,6 +71,9 @@ pub(super) fn reloadable_gateway_config(
     gateway.tokens = verifier(config, keys)?;
     gateway.permissions.anonymous = config.client.allow_anonymous;
     gateway.permissions.sessions = config.client.allow_sessions;
+    gateway.readable_attributes = AttributeKeys::new(&config.client.readable_attributes);
+    gateway.writable_attributes = AttributeKeys::new(&config.client.writable_attributes);
+    gateway.offline_messages = config.session.offline_messages;
     gateway.origins = origins(&config.client.allowed_origins);
     gateway.dialect_acceptor =
         Apps::new(pusher_apps(config, local_events), &config.pusher.path_prefix)

@@ -6,7 +6,7 @@ use orbweb_delivery::event::{Event, Recover, Reply, RequestId, RequestKind, Shar
 use orbweb_delivery::mesh::{Mesh, MeshConfig, SentFrame};
 use orbweb_delivery::operations::{Destination, Operations, OperationsToSend};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::pull::PARTS_IN_FLIGHT;
 use orbweb_ownership::serving::Serving;
 use orbweb_ownership::slot_data::SNAPSHOT_PART_BYTES;
@@ -22,7 +22,11 @@ const SLOTS: u16 = 16;
 const SETTINGS: Settings = Settings {
     slots: SLOTS,
     copies: 2,
-    sessions: SessionTimeouts { offline_after_ms: 10_000, ttl_ms: 120_000 },
+    sessions: SessionSettings {
+        offline_after_ms: 10_000,
+        ttl_ms: 120_000,
+        pushes_attributes: false,
+    },
 };
 const OPTIONS: ChannelOptions = ChannelOptions {
     history_size: 1_000,

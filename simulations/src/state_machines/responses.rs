@@ -408,8 +408,7 @@ impl World {
                 DeliveryBody::PositionAdvanced(_)
                 | DeliveryBody::Join(_)
                 | DeliveryBody::Leave(_)
-                | DeliveryBody::Subscriptions(_)
-                | DeliveryBody::Revoked(_)
+                | DeliveryBody::Record(_)
                 | DeliveryBody::Control { .. } => {}
             }
         }

@@ -208,11 +208,7 @@ fn limits_table() -> String {
         ),
         (
             "publications that a reconnecting client can recover",
-            format!(
-                "{} or {}",
-                configurable(limits.recovery_max.to_string(), "client.recovery_max"),
-                mib(ownership::stream::READ_BYTES_MAX)
-            ),
+            configurable(limits.recovery_max.to_string(), "client.recovery_max"),
             "`recovered: false`",
         ),
         (

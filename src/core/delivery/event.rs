@@ -24,7 +24,7 @@ use orbweb_protocol::peer::{
     Query, Response, SlotRange, Subscribed,
 };
 use orbweb_protocol::status::MissingValues;
-use orbweb_protocol::user::TokenRevocation;
+use orbweb_protocol::user::UserState;
 use orbweb_protocol::value::{
     ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,
 };
@@ -234,14 +234,12 @@ pub enum DeliveryBody {
     /// in between at other positions. Clients that learn epochs from publications get this epoch with the next
     /// publication. Clients that learn epochs by resubscribing are asked to resubscribe.
     PositionAdvanced(Position),
-    /// A client has subscribed, on any node.
+    /// A client has subscribed, on any node. A client whose info has changed leaves and joins again.
     Join(ClientInfo),
     /// A client unsubscribed or disconnected.
     Leave(ClientInfo),
-    /// The channels to which the inbox's user is currently subscribed.
-    Subscriptions(Vec<Channel>),
-    /// The revoked tokens of the inbox's user.
-    Revoked(Vec<TokenRevocation>),
+    /// The current subscriptions, revoked tokens and attributes of the inbox's user.
+    Record(UserState),
     /// A control command for the connections of the inbox's user. The shard must respond with [`RequestKind::ControlDone`], even if
     /// no connection matches.
     Control {

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::channel_stats::TopChannels;
 use super::event::{RequestId, ShardId};
+use super::member_list::MemberList;
 use orbweb_ownership::subscribers::{interest_digest, positions_digest};
 use orbweb_ownership::user::combine_user_digests;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -65,6 +66,8 @@ pub struct Interest {
     pub user_digest: Option<u64>,
     /// The pending query for the user state, if any.
     pub user_query: Option<u64>,
+    /// For a channel with join and leave events: its members. [`Interests::update_members`] changes them.
+    members: Option<Box<MemberList>>,
     shards: SmallVec<[(ShardId, u32); 2]>,
 }
 
@@ -133,6 +136,8 @@ pub struct InterestCursor {
 pub struct Interests {
     slots: BTreeMap<Slot, SmallMap<Channel, Box<Interest>>>,
     channels: u64,
+    /// The memory of all member lists.
+    member_bytes: usize,
 }
 
 impl Interests {
@@ -160,11 +165,41 @@ impl Interests {
         let channels = self.slots.get_mut(&slot)?;
         let interest = channels.remove(channel);
         self.channels -= u64::from(interest.is_some());
+        self.member_bytes -=
+            interest.as_ref().and_then(|it| it.members.as_ref()).map_or(0, |it| it.bytes());
         if channels.is_empty() {
             self.slots.remove(&slot);
         }
         debug_assert_eq!(self.slots.is_empty(), self.channels == 0, "{} channels", self.channels);
         interest
+    }
+
+    /// Changes the member list of a channel. Returns `None` if the channel has no local interest, or no join and leave
+    /// events.
+    pub fn update_members<R>(
+        &mut self,
+        slot: Slot,
+        channel: &Channel,
+        update: impl FnOnce(&mut MemberList) -> R,
+    ) -> Option<R> {
+        let interest =
+            self.slots.get_mut(&slot)?.get_mut(channel).filter(|it| it.options.join_leave)?;
+        let list = interest.members.get_or_insert_default();
+        let before = list.bytes();
+        let result = update(list);
+        self.member_bytes = self.member_bytes + list.bytes() - before;
+        Some(result)
+    }
+
+    /// The channels of a slot with join and leave events, each with the fingerprint of its member list.
+    pub fn member_digests(&self, slot: Slot) -> impl Iterator<Item = (&Channel, u64)> {
+        let channels = self.iter_slot(slot).filter(|(_, it)| it.options.join_leave);
+        channels.map(|(channel, it)| (channel, it.members.as_ref().map_or(0, |list| list.digest())))
+    }
+
+    /// The memory of all member lists, in bytes.
+    pub fn member_bytes(&self) -> usize {
+        self.member_bytes
     }
 
     /// How many channels have local subscribers.

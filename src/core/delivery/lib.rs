@@ -7,6 +7,7 @@
 pub mod channel_stats;
 pub mod event;
 pub mod interest;
+mod member_list;
 pub mod mesh;
 pub mod operations;
 pub mod router;

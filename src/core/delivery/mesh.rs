@@ -17,9 +17,9 @@ use orbweb_ownership::view::{Member, NameHash, View};
 use orbweb_ownership::zones::Zones;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
-use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Position};
+use orbweb_protocol::ids::{ClientId, Incarnation, NodeId, NodeName, Position};
 use orbweb_protocol::link::PROTOCOL_MAX;
-use orbweb_protocol::peer::{ConnectionAction, PeerFrame};
+use orbweb_protocol::peer::{Attribute, ConnectionAction, PeerFrame};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::TokenRevocation;
 use orbweb_protocol::value::ScriptJob;
@@ -81,6 +81,10 @@ pub struct Mesh {
     pub deliveries: usize,
     /// By request number.
     pub replies: BTreeMap<u64, Reply>,
+    /// Joins (true) and leaves, as delivered to shards.
+    pub member_events: Vec<(Incarnation, ClientId, bool)>,
+    /// Users' attributes, as delivered to shards.
+    pub attribute_updates: Vec<(Incarnation, Vec<Attribute>)>,
     /// Users' subscriptions, as delivered to shards.
     pub subscription_updates: Vec<(Incarnation, Vec<Channel>)>,
     /// Revoked tokens, as delivered to shards.
@@ -134,6 +138,8 @@ impl Mesh {
             events_max: usize::MAX,
             deliveries: 0,
             replies: BTreeMap::new(),
+            member_events: vec![],
+            attribute_updates: vec![],
             subscription_updates: vec![],
             revoked: vec![],
             executed: vec![],
@@ -280,10 +286,16 @@ impl Mesh {
     ) {
         self.deliveries += 1;
         match body {
-            DeliveryBody::Subscriptions(channels) => {
-                self.subscription_updates.push((node, channels))
+            DeliveryBody::Join(info) => self.member_events.push((node, info.client, true)),
+            DeliveryBody::Leave(info) => self.member_events.push((node, info.client, false)),
+            DeliveryBody::Record(user) => {
+                self.attribute_updates.extend(user.attributes().map(|all| (node, all.to_vec())));
+                if !user.revoked().is_empty() {
+                    self.revoked.push((node, user.revoked().to_vec()));
+                }
+                self.subscription_updates
+                    .push((node, user.channels().unwrap_or_default().to_vec()));
             }
-            DeliveryBody::Revoked(revoked) => self.revoked.push((node, revoked)),
             DeliveryBody::Control { remote_id, action, .. } => {
                 self.executed.push((node, action));
                 let connections = vec![Bytes::from(format!("{node}"))];

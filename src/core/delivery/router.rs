@@ -5,6 +5,7 @@ mod anti_entropy;
 mod await_applied;
 mod context;
 mod control;
+mod members;
 mod positions;
 mod queries;
 mod reads;
@@ -24,9 +25,13 @@ use await_applied::ApplyWaits;
 pub use context::Context;
 use control::ControlCommands;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
+use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::peer::OperationBody;
 use orbweb_protocol::peer::{ControlCommand, ControlResult, Lane, PeerFrame, Query, RangeTerm};
+use orbweb_protocol::user::PositionField;
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
@@ -82,16 +87,22 @@ impl Router {
             RequestKind::Unsubscribe { client } => {
                 subscriptions.unsubscribe(to.slot, to.channel, client, queries, context);
             }
+            RequestKind::Operation(OperationBody::User(change))
+                if PositionField::of(&change).is_some()
+                    && context.protocol_version() < PROTOCOL_OF_SESSIONS =>
+            {
+                context.fail(id, ErrorCode::NotAvailable);
+            }
             RequestKind::Operation(body) => self.operations.submit(id, to, body, context),
             RequestKind::Subscribe { client, info, recover } => {
                 let info = info.or_else(|| client_info_for_webhooks(&to.channel, client, context));
                 let query = Query::Subscribe { info, recover };
                 subscriptions.subscribe(id, client, to, query, queries, context);
             }
-            RequestKind::Read(query @ Query::Values(_)) => {
+            RequestKind::Read(query @ (Query::Values(_) | Query::Received(_))) => {
                 queries.submit_or_fail(id, to, query, Purpose::Reply(id), context);
             }
-            RequestKind::Read(query) => self.reads.read(id, to, query, queries, context),
+            RequestKind::Read(query) => self.reads.read(Some(id), to, query, queries, context),
             RequestKind::Fanout(message) => {
                 // The owner responds once it has accepted the publication. The router resends it only if an owner has
                 // reported that it didn't accept it.
@@ -152,9 +163,7 @@ impl Router {
                 );
             }
             PeerFrame::Presence { slot, channel, info, joined } => {
-                let body =
-                    if joined { DeliveryBody::Join(info) } else { DeliveryBody::Leave(info) };
-                subscriptions.deliver_to_shards(slot, channel, body, context);
+                subscriptions.handle_presence(slot, channel, info, joined, context);
             }
             PeerFrame::UserChanged { slot, channel } => {
                 subscriptions.query_user_state(slot, &channel, queries, context);
@@ -169,7 +178,12 @@ impl Router {
             }
             PeerFrame::DigestResponse { slots } => {
                 for compared in slots {
+                    let stale = subscriptions.compare_members(from, &compared, context);
                     subscriptions.handle_digest_response(from, compared, queries, context);
+                    // These queries follow any interest that was just sent, so their responses include it.
+                    for to in stale {
+                        self.reads.read(None, to, Query::Presence, queries, context);
+                    }
                 }
             }
             PeerFrame::WaitApplied { number, user, channel } => {
@@ -236,7 +250,7 @@ impl Router {
         for slot in self.operations.slots().into_iter().filter(|slot| in_range(*slot)) {
             self.operations.retry(from, slot, OperationsToSend::From(0), context);
         }
-        let Subscriptions { interests, anti_entropy } = &self.subscriptions;
+        let Subscriptions { interests, anti_entropy, .. } = &self.subscriptions;
         anti_entropy.sync_new_owner(from, in_range, interests, context);
         self.queries.send_to(from, in_range, context);
     }
@@ -261,7 +275,8 @@ impl Router {
     pub fn tick(&mut self, context: &mut Context<'_>) {
         self.operations.tick(context);
         self.fail_queries(self.queries.timed_out(context.now), context);
-        let Subscriptions { interests, anti_entropy } = &mut self.subscriptions;
+        self.subscriptions.deliver_delayed_member_events(context);
+        let Subscriptions { interests, anti_entropy, .. } = &mut self.subscriptions;
         self.apply_waits.tick(interests, &mut self.queries, context);
         self.searches.tick(interests, context);
         self.control.tick(context);

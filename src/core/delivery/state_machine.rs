@@ -9,7 +9,7 @@ use orbweb_ownership::disk::DiskState;
 use orbweb_ownership::headroom::MemoryUsage;
 use orbweb_ownership::output::Output;
 use orbweb_ownership::owner::Ownership;
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::replication_report::ReplicationReport;
 use orbweb_ownership::validate::check;
 use orbweb_ownership::{IncomingPrepare, LocalInterest};
@@ -49,7 +49,7 @@ pub struct Settings {
     /// The replication factor, 1 to 5.
     pub copies: u8,
     /// When users count as offline, and when their records expire.
-    pub sessions: SessionTimeouts,
+    pub sessions: SessionSettings,
 }
 
 impl StateMachine {
@@ -334,10 +334,13 @@ impl StateMachine {
         self.ownership.set_value_settings(settings);
     }
 
-    /// The memory used by streams, records, and operations of local clients that wait for owners.
+    /// The memory used by streams, records, member lists, and operations of local clients that wait for owners.
     pub fn usage(&self) -> MemoryUsage {
         let mut usage = self.ownership.usage();
         usage.queued_bytes += self.router.operations.bytes() as u64;
+        let member_bytes = self.router.interests().member_bytes() as u64;
+        usage.stored_bytes += member_bytes;
+        usage.breakdown.presence += member_bytes;
         usage
     }
 

@@ -23,7 +23,7 @@ use super::slot::headroom::MemoryUsage;
 use super::slot::node_state::NodeState;
 use super::slot::output::Output;
 use super::slot::owned::OwnerState;
-use super::slot::presence::SessionTimeouts;
+use super::slot::presence::SessionSettings;
 use super::slot::state::{Role, SlotState};
 use crate::slot::registry::are_still_missing;
 use orbweb_protocol::backend::EventFilter;
@@ -62,7 +62,7 @@ impl Ownership {
         me: Incarnation,
         slots: u16,
         replication_factor: u8,
-        sessions: SessionTimeouts,
+        sessions: SessionSettings,
         seed: u64,
     ) -> Self {
         Self {

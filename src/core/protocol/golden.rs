@@ -8,6 +8,7 @@ mod collections;
 mod frames;
 mod parts;
 mod replicas;
+mod sessions;
 mod transfer;
 mod values;
 
@@ -120,6 +121,7 @@ fn peer_frames_match_released_versions() {
         transfer::frames(),
         backup::frames(),
         collections::frames(),
+        sessions::frames(),
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));

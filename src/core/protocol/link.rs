@@ -46,6 +46,13 @@ pub const PROTOCOL_MAX: u16 = 6;
 pub const PROTOCOL_OF_REVOKED_SNAPSHOTS: u16 = 6;
 /// The first version in which GatewayWorker nodes back up each client's user and worker, and exchange close reports.
 pub const PROTOCOL_OF_CLOSE_REPORTS: u16 = 6;
+/// The first version in which an owner sends the fingerprint of its member lists (`SlotComparison::members_digest`).
+pub const PROTOCOL_OF_MEMBER_DIGESTS: u16 = 6;
+/// The first version with positions in user records, with `UserState::Record`, and with the kinds of recovery that
+/// [`Recover::without_sessions`](crate::message::Recover::without_sessions) replaces.
+pub const PROTOCOL_OF_SESSIONS: u16 = 6;
+/// The first version with `Subscription::mutes_join_leave`.
+pub const PROTOCOL_OF_MUTED_JOINS: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

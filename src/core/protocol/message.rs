@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::ids::{ClientId, Incarnation, Position, StreamEpoch};
 use super::peer::FRAME_BYTES_MAX;
@@ -53,6 +54,13 @@ impl ClientInfo {
     /// An upper bound of the encoded size in bytes.
     pub fn size_bytes(&self) -> usize {
         self.user.len() + self.conn_info.len() + self.chan_info.len() + 48
+    }
+
+    /// The client's part of the fingerprint of a member list, which is the wrapping sum of all parts.
+    pub fn digest(&self) -> u64 {
+        let parts = [self.user.as_bytes(), &self.conn_info, &self.chan_info];
+        let client = xxh3_64(&self.client.0.to_le_bytes());
+        parts.into_iter().fold(client, |seed, part| xxh3_64_with_seed(part, seed))
     }
 
     /// The buffer capacity to reserve for a reply that lists these clients. See [`Publication::reply_capacity`].
@@ -132,6 +140,25 @@ pub enum Recover {
     Offset(u64),
     /// No node of this cluster issued the client's position, so nothing is recovered.
     Unknown,
+    // Version 6.
+    /// The client starts with the last publication.
+    Last,
+    /// A stored subscription began at this position. The client gets what the stream retains of the later publications.
+    Since(Position),
+    /// For an inbox: the client recovers from its position. If it has none, or that fails, it gets the retained
+    /// publications that no connection of its user has received.
+    Unread(Option<Position>),
+}
+
+impl Recover {
+    /// The closest kind that nodes before [`PROTOCOL_OF_SESSIONS`](crate::link::PROTOCOL_OF_SESSIONS) know.
+    pub fn without_sessions(self) -> Self {
+        match self {
+            Self::Last | Self::Unread(None) => Self::No,
+            Self::Since(position) | Self::Unread(Some(position)) => Self::From(position),
+            Self::No | Self::From(_) | Self::Offset(_) | Self::Unknown => self,
+        }
+    }
 }
 
 /// Which part of a stream to read.

@@ -263,6 +263,16 @@ rules! {
     ServeAfterExpiry = "serve-after-expiry",
     /// A pull lists where a stream's earlier epochs end, so an outdated replica doesn't send all of its publications.
     ListEarlierEpochs = "list-earlier-epochs",
+        /// A requester compares its member lists with the owners', and announces the joins and leaves that it has missed.
+    RepairMemberLists = "repair-member-lists",
+    /// A new connection gets the messages in its inbox that no connection of its user has received.
+    ReplayUnread = "replay-unread",
+    /// A message in an inbox counts as received only when the client has answered a later ping.
+    ReceiptNeedsPong = "receipt-needs-pong",
+    /// The owner of an inbox stores how far its user has received it.
+    StoreReceipts = "store-receipts",
+    /// A reconnecting client gets a stored subscription from the position at which it began.
+    StartStoredSubscription = "start-stored-subscription",
     /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
     RevokeSnapshot = "revoke-snapshot",
 }

@@ -34,7 +34,7 @@ pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
 pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
-pub use query::{Attribute, Query, Response, Subscribed};
+pub use query::{Attribute, Query, Replay, Response, Subscribed};
 pub use replicas::{KnownReplicaSet, Registration, ReplicaSet};
 pub use slots::{
     AckedOrphan, FollowAck, LastPosition, RangeTerm, SlotComparison, SlotDigest, SlotEpoch,

@@ -1,5 +1,6 @@
 //! The record that the cluster stores for a user in addition to the inbox, and its changes. A record stores the last
 //! change of each field.
+mod position;
 mod revocation;
 
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::channel::Channel;
-use super::ids::{ClientId, Epoch};
+use super::ids::{ClientId, Epoch, Position};
+use super::peer::Attribute;
+pub use position::PositionField;
 pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
 
 /// Maximum size of an attribute's key in bytes. A key is a name, not content.
@@ -19,8 +22,7 @@ pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;
 pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 4 * 1024;
 /// Maximum number of attributes of a user.
 pub const ATTRIBUTES_MAX: usize = 48;
-/// Maximum number of server-side subscriptions of a user. One connection has capacity for these, for the inbox, and for
-/// some subscriptions of its own.
+/// Maximum number of subscriptions in a user's record. They don't count towards the limit of a connection.
 pub const USER_SUBSCRIPTIONS_MAX: usize = 100;
 
 /// The logical timestamp of a change: the owner's epoch and the index of the change in it. No two changes of a slot
@@ -117,6 +119,37 @@ pub enum UserState {
         /// The tokens that the user's connections may not use.
         revoked: Vec<TokenRevocation>,
     },
+    // Version 6.
+    /// For an inbox, if the other variants can't carry all of its state.
+    Record(Box<RecordState>),
+}
+
+/// The part of a user's record that the user's connections get.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RecordState {
+    /// The channels that the user is subscribed to, in order.
+    pub channels: Vec<Channel>,
+    /// The tokens that the user's connections may not use.
+    pub revoked: Vec<TokenRevocation>,
+    /// Where these subscriptions began, as far as that is known, in channel order.
+    pub starts: Vec<(Channel, Position)>,
+    /// All attributes; `None` unless they are pushed to connections.
+    pub attributes: Option<Vec<Attribute>>,
+}
+
+impl From<RecordState> for UserState {
+    /// Chooses the oldest variant that can carry the state.
+    fn from(state: RecordState) -> Self {
+        match state {
+            _ if !state.starts.is_empty() || state.attributes.is_some() => {
+                Self::Record(Box::new(state))
+            }
+            RecordState { channels, revoked, .. } if revoked.is_empty() => {
+                Self::Subscriptions(channels)
+            }
+            RecordState { channels, revoked, .. } => Self::WithRevocations { channels, revoked },
+        }
+    }
 }
 
 impl UserState {
@@ -126,13 +159,31 @@ impl UserState {
             Self::Subscriptions(channels) | Self::WithRevocations { channels, .. } => {
                 Some(channels)
             }
+            Self::Record(record) => Some(&record.channels),
             Self::None | Self::Status(_) => None,
         }
     }
 
     /// The tokens that the user's connections may not use.
     pub fn revoked(&self) -> &[TokenRevocation] {
-        if let Self::WithRevocations { revoked, .. } = self { revoked } else { &[] }
+        match self {
+            Self::WithRevocations { revoked, .. } => revoked,
+            Self::Record(record) => &record.revoked,
+            Self::None | Self::Subscriptions(_) | Self::Status(_) => &[],
+        }
+    }
+
+    /// Where the user's subscription to a channel began, if that is known.
+    pub fn start(&self, channel: &Channel) -> Option<Position> {
+        let Self::Record(record) = self else { return None };
+        let index = record.starts.binary_search_by_key(&channel, |(channel, _)| channel).ok()?;
+        Some(record.starts[index].1)
+    }
+
+    /// The user's attributes, if they are pushed to connections.
+    pub fn attributes(&self) -> Option<&[Attribute]> {
+        let Self::Record(record) = self else { return None };
+        record.attributes.as_deref()
     }
 }
 
@@ -220,6 +271,16 @@ impl UserChange {
     /// Whether the size is zero, which is never true of a valid change.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// The limit that a record has reached if it refuses this change with `LimitExceeded`.
+    pub fn describe_limit(&self) -> String {
+        let (max, what) = match self {
+            Self::Subscribe(_) => (USER_SUBSCRIPTIONS_MAX, "stored subscriptions"),
+            Self::Set { key, .. } if is_reserved(key) => (REVOCATIONS_MAX, "revoked tokens"),
+            _ => (ATTRIBUTES_MAX, "attributes"),
+        };
+        format!("the user already has the maximum of {max} {what}")
     }
 
     /// Checks a change that a client or an API caller requests: keys and values are within their limits, and the key

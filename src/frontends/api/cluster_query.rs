@@ -168,11 +168,14 @@ object! {
 pub struct FindResponse {
     /// The user's latest incidents, newest first.
     pub incidents: Vec<UserIncident>,
+    /// The channel's latest incidents, newest first.
+    #[serde(default)]
+    pub channel_incidents: Vec<UserIncident>,
     /// A sample of the channel's subscribers on the node.
     pub subscribers: Vec<SubscribedClient>,
 }
 
-/// Something that went wrong for a user.
+/// Something that went wrong for a user or in a channel.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UserIncident {
     /// Milliseconds since it last happened.

@@ -35,7 +35,7 @@ pub(super) const CONTENT: &[FieldSpec] = &[
     ),
     optional("version_epoch", KEY, "Versions of different epochs aren't compared."),
 ];
-const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
+pub(super) const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
 
 /// A message and its deduplication keys.
 #[derive(Clone)]
@@ -68,9 +68,9 @@ pub(super) struct PublishFields<'a> {
 }
 
 impl<'a> PublishFields<'a> {
-    /// Creates content that has only a payload.
-    pub(super) fn from_data(data: &'a RawValue) -> Self {
-        Self { data: Some(data), ..Self::default() }
+    /// Creates content that has only a payload and its idempotency key.
+    pub(super) fn from_data(data: &'a RawValue, idempotency_key: Option<String>) -> Self {
+        Self { data: Some(data), idempotency_key, ..Self::default() }
     }
 
     pub(super) fn parse(mut fields: Params<'a>) -> Result<Self, ApiError> {

@@ -12,6 +12,7 @@ pub(super) mod missing_values;
 pub(super) mod monitoring;
 mod overview;
 mod rpc;
+mod sessions;
 mod subscriptions;
 mod tokens;
 pub(super) mod users;
@@ -27,9 +28,10 @@ use super::schema::FieldSpec;
 use orbweb_config::ApiRight;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 15] = [
+const METHODS: [&[ApiMethod]; 16] = [
     channels::METHODS,
     users::METHODS,
+    sessions::METHODS,
     values::METHODS,
     subscriptions::METHODS,
     connections::METHODS,

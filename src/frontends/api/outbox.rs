@@ -12,7 +12,7 @@ use super::{Api, call, methods};
 /// The caller's label in the metrics.
 const CALLER: &str = "outbox";
 /// The methods that a row may call, besides those that send messages. Nobody would see the results of other methods.
-const MUTATING_METHODS: [&str; 9] = [
+const MUTATING_METHODS: [&str; 10] = [
     "history_remove",
     "subscribe",
     "unsubscribe",
@@ -22,6 +22,7 @@ const MUTATING_METHODS: [&str; 9] = [
     "invalidate_user_tokens",
     "session_set",
     "session_delete",
+    "session_end",
 ];
 
 impl Api {

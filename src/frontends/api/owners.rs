@@ -9,11 +9,11 @@ use super::Requester;
 use super::error::ApiError;
 use super::results::ChangeResult;
 use orbweb_config::{Channels, Namespace};
-use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_delivery::event::{HistoryQuery, Reply, RequestKind};
 use orbweb_delivery::shared::Shared;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::peer::{
     ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, OperationBody, Query,
     Response,
@@ -73,13 +73,37 @@ impl OwnerClient {
     ) -> Result<ChangeResult, ApiError> {
         let (inbox, options) = self.inbox(user)?;
         change.check().map_err(|limit| ApiError::LimitExceeded(limit.to_string()))?;
-        match self
-            .requester
-            .request(inbox, options.options(), RequestKind::Operation(OperationBody::User(change)))
-            .await?
-        {
-            Reply::Changed { copies } => Ok(ChangeResult { copies: Some(copies) }),
-            reply => Err(unexpected_reply(&reply)),
+        self.apply_change(inbox, options, change).await
+    }
+
+    /// Changes a field of a user's record, which may be a reserved one.
+    pub(super) async fn apply_change(
+        &self,
+        inbox: Channel,
+        options: &Namespace,
+        change: UserChange,
+    ) -> Result<ChangeResult, ApiError> {
+        let kind = RequestKind::Operation(OperationBody::User(change.clone()));
+        match self.requester.request(inbox, options.options(), kind).await {
+            Ok(Reply::Changed { copies }) => Ok(ChangeResult { copies: Some(copies) }),
+            Ok(reply) => Err(unexpected_reply(&reply)),
+            Err(ApiError::Refused(ErrorCode::LimitExceeded)) => {
+                Err(ApiError::LimitExceeded(change.describe_limit()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the last position of a channel's stream.
+    pub(super) async fn latest_position(
+        &self,
+        channel: &Channel,
+        options: ChannelOptions,
+    ) -> Result<Position, ApiError> {
+        let position_only = HistoryQuery { limit: 0, since: None, reverse: false, bytes: u32::MAX };
+        match &*self.read(channel.clone(), options, Query::History(position_only)).await? {
+            Response::History { position, .. } => Ok(*position),
+            response => Err(unexpected_reply(response)),
         }
     }
 

@@ -44,6 +44,8 @@ pub struct Api {
     pub(super) backups: Backups,
     /// Maximum size of a publication in bytes.
     pub(super) message_bytes_max: usize,
+    /// Whether new connections get the messages that wait in their inbox.
+    pub(super) offline_messages: bool,
     /// The backends that handle `rpc` calls.
     pub(super) hooks: Hooks,
     pub(super) context: Arc<dyn NodeContext>,
@@ -86,6 +88,7 @@ impl Api {
             values: ApiValues(store),
             backups: Backups::new(config.slots),
             message_bytes_max: config.client_limits.message_bytes(),
+            offline_messages: config.session.offline_messages,
             hooks,
             drain_state: context.drain_state(),
             tracer: context.tracer(),
@@ -113,6 +116,7 @@ impl Api {
             values: self.values.clone(),
             backups: self.backups.clone(),
             message_bytes_max: config.client_limits.message_bytes(),
+            offline_messages: config.session.offline_messages,
             hooks,
             context: self.context.clone(),
             drain_state: self.drain_state.clone(),

@@ -19,6 +19,7 @@ use orbweb_client::mailbox::{EngineSender, ShardMessage, ShardSender};
 use orbweb_client::store::Store;
 use orbweb_config::{Channels, Config, Namespace, SecretString};
 use orbweb_delivery::event::{Event, Reply, RequestKind, ShardId};
+use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot, StreamEpoch};
 use orbweb_protocol::message::{ClientInfo, Message, Publication};
@@ -278,6 +279,10 @@ fn scripted_reply(channel: &str, kind: &RequestKind) -> Reply {
         ) => Reply::Changed { copies: 2 },
         (_, RequestKind::AwaitApplied(_)) => Reply::Applied,
         (_, RequestKind::Control(command)) => control::control_reply(command),
+        (inbox, RequestKind::Read(Query::User)) if inbox.starts_with('#') => {
+            let news = Channel::parse("chat:news").expect("a name");
+            read(Response::User(UserState::Subscriptions(vec![news])))
+        }
         (_, RequestKind::Read(Query::User)) => {
             read(Response::User(UserState::Status(Status::Offline(5))))
         }

@@ -143,12 +143,18 @@ pub struct SubscribeRequest<'a> {
     /// The channel; absent inside a connect request.
     #[serde(borrow, deserialize_with = "optional")]
     pub channel: Cow<'a, str>,
-    /// A token for this channel alone; not supported.
+    /// A token for this channel alone; empty = none.
     #[serde(borrow, deserialize_with = "optional")]
     pub token: Cow<'a, str>,
     /// Whether to recover from `epoch` and `offset`.
     #[serde(deserialize_with = "optional")]
     pub recover: bool,
+    /// Whether the client wants to recover after later reconnects.
+    #[serde(deserialize_with = "optional")]
+    pub recoverable: bool,
+    /// Whether the client wants join and leave events.
+    #[serde(deserialize_with = "optional")]
+    pub join_leave: bool,
     /// The epoch in which `offset` was assigned.
     #[serde(borrow, deserialize_with = "optional")]
     pub epoch: Cow<'a, str>,

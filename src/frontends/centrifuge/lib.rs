@@ -17,7 +17,7 @@ mod writer;
 
 pub use command::{Command, MalformedCommand, Method};
 pub use delta::compute_delta;
-pub use filter::{Filter, FilterNode};
+pub use filter::{Filter, FilterError, FilterNode};
 pub use frame::{Commands, json_commands, protobuf_commands};
 pub use protobuf::{EmulationRequest, byte_fields, first_message, message_len};
 pub use reply::{

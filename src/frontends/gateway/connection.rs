@@ -19,11 +19,13 @@ use orbweb_runtime::rate_limit::TokenBucket;
 
 mod commands;
 mod deadlines;
+mod receipt;
 mod setup;
 mod writing;
 
 pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub(super) use deadlines::Deadlines;
+pub(super) use receipt::Receipt;
 pub(super) use setup::ClientSetup;
 pub(super) use writing::WriteOutcome;
 
@@ -49,6 +51,8 @@ pub(super) struct Connection<S> {
     pub(super) pre_connect: Option<Box<PreConnectBuffer>>,
     /// Commands that wait for the replies to earlier ones.
     pub(super) deferred: DeferredCommands,
+    /// Set while the owner of the inbox doesn't know that the client has received its latest messages.
+    pub(super) receipt: Option<Box<Receipt>>,
     /// Limits the rate of commands.
     bucket: TokenBucket,
     /// The tick of the last command, or else of the handshake.
@@ -131,6 +135,7 @@ impl<S: Socket> Connection<S> {
             large_reads: None,
             pre_connect: None,
             deferred: DeferredCommands::default(),
+            receipt: None,
             bucket: TokenBucket::default(),
             last_command_at: now,
             queue_flags: QueueFlags::default(),

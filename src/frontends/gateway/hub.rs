@@ -46,6 +46,13 @@ impl<C: Eq + Hash, K: Copy + Eq + Hash, V> Hub<C, K, V> {
         found
     }
 
+    /// The value of a subscriber.
+    pub(super) fn get_mut(&mut self, channel: &C, key: K) -> Option<&mut V> {
+        let subscribers = self.channels.get_mut(channel)?;
+        let position = subscribers.find(key)?;
+        Some(&mut subscribers.list[position].1)
+    }
+
     /// The subscribers of a channel.
     pub(super) fn subscribers(&self, channel: &C) -> &[(K, V)] {
         self.channels.get(channel).map_or(&[], |subscribers| &subscribers.list)

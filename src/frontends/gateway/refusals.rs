@@ -121,6 +121,10 @@ pub struct Refusals {
     counts: Vec<AtomicU64>,
     throttle: Mutex<LogThrottle<Cause, Sample>>,
     incidents: Incidents,
+    /// The options that subscribers asked for in vain, by channel.
+    channel_incidents: Incidents,
+    /// Throttles the log lines about these options.
+    unset_options: Mutex<LogThrottle>,
     /// Throttles the log lines about JWT claims that have no effect.
     unused_claims: Mutex<LogThrottle>,
     /// The error patterns that have been logged, for any user.
@@ -164,6 +168,8 @@ impl Default for Refusals {
             counts: Cause::ALL.iter().map(|_| AtomicU64::new(0)).collect(),
             throttle: Mutex::new(LogThrottle::unbounded()),
             incidents: Incidents::default(),
+            channel_incidents: Incidents::default(),
+            unset_options: Mutex::default(),
             unused_claims: Mutex::default(),
             error_patterns: Mutex::default(),
         }
@@ -208,6 +214,29 @@ impl Refusals {
         }
     }
 
+    /// Logs that a subscriber doesn't get what it asked for because of a setting, and records that for operators who
+    /// look up the user or the channel. `wanted` is a noun, such as "deltas".
+    pub(crate) fn record_unmet_request(
+        &self,
+        user: &str,
+        channel: &str,
+        wanted: &str,
+        setting: &str,
+    ) {
+        if let Some(count) = lock(&self.unset_options).record(setting) {
+            tracing::warn!(count, channel, wanted, setting, "subscription.partly_served");
+        }
+        let text =
+            |subscriber| format!("gave {subscriber} no {wanted} in {channel}: see `{setting}`");
+        self.channel_incidents.record(channel, text("a subscriber"));
+        self.record_incident(user, || text(user));
+    }
+
+    /// The recent incidents of a channel on this node, newest first.
+    pub fn channel_incidents(&self, channel: &str) -> Vec<Incident> {
+        self.channel_incidents.about(channel)
+    }
+
     /// Records what this node did to a client, for operators who look up its user. `text` completes a sentence that
     /// starts with the node's name.
     pub fn record_incident(&self, user: &str, text: impl FnOnce() -> String) {
@@ -218,7 +247,7 @@ impl Refusals {
 
     /// The recent incidents of a user on this node, newest first.
     pub fn incidents(&self, user: &str) -> Vec<Incident> {
-        self.incidents.for_user(user)
+        self.incidents.about(user)
     }
 
     /// Logs a line for each cause that has suppressed refusals and whose interval has elapsed. A shard calls this

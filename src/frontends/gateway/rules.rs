@@ -7,10 +7,10 @@ use std::time::Duration;
 use thiserror::Error;
 
 use orbweb_client::traces::Tracer;
-use orbweb_config::ClientLimits;
 use orbweb_config::channels::{Channels, Namespace};
 use orbweb_config::network::Network;
 use orbweb_config::permissions::{Grantees, Permissions};
+use orbweb_config::{AttributeKeys, ClientLimits};
 use orbweb_hooks::Hooks;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
@@ -24,7 +24,7 @@ use super::origin::Origins;
 use super::refusals::Refusals;
 use super::token::{Key, LEEWAY_SECONDS, TokenVerifier};
 
-/// The default limit of channels per connection, including server-side subscriptions.
+/// The default limit of the channels that a connection subscribes to itself, including its inbox.
 pub const CHANNELS_MAX: usize = ClientLimits::DEFAULT.channels_max as usize;
 /// The default maximum size of a client command, in bytes. This includes the data of a publication.
 pub const COMMAND_BYTES_MAX: usize = ClientLimits::DEFAULT.message_max.0 as usize;
@@ -65,6 +65,12 @@ pub struct GatewayConfig {
     pub tokens: TokenVerifier,
     /// Permissions that the operator must grant explicitly. Default none.
     pub permissions: ClientPermissions,
+    /// The attributes that clients may read. Default all.
+    pub readable_attributes: AttributeKeys,
+    /// The readable attributes that clients may write. Default all.
+    pub writable_attributes: AttributeKeys,
+    /// Whether new connections get the messages in their inbox that no device has received. Default false.
+    pub offline_messages: bool,
     /// The allowed origins.
     pub origins: Origins,
     /// The host names under which clients may reach this node. Default all.
@@ -145,6 +151,9 @@ impl GatewayConfig {
             token_secret: None,
             tokens: TokenVerifier::default(),
             permissions: ClientPermissions::default(),
+            readable_attributes: AttributeKeys::default(),
+            writable_attributes: AttributeKeys::default(),
+            offline_messages: false,
             origins: Origins::default(),
             hosts: AllowedHosts::default(),
             proxies: Vec::new(),

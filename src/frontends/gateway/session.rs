@@ -15,7 +15,7 @@ use orbweb_delivery::event::Reply;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::peer::{Query, Subscribed};
+use orbweb_protocol::peer::Query;
 
 use super::dialect::Dialect;
 use super::forwarding::EmulationAddress;
@@ -25,6 +25,7 @@ use super::rules::Rules;
 use super::sse_cursor::SseCursor;
 
 mod assignments;
+mod attributes;
 mod auth;
 mod connect;
 mod control;
@@ -37,6 +38,7 @@ mod hooks;
 mod identity;
 mod one_way;
 mod publish;
+mod recovery;
 mod refresh;
 mod refusal;
 mod renewals;
@@ -60,12 +62,14 @@ pub(super) use effects::{
     BackendCall, CallSubject, Effects, ExpectedReply, NewSubscription, OutboundRequest,
 };
 use hook_state::HookState;
+pub(super) use recovery::PendingReplay;
+use recovery::Start;
 use refusal::{
     CommandRefusal, RefusalCode, limit_refusal, namespace_of, parse_channel, setting_disabled,
 };
 use requests::PendingRequests;
 pub(super) use subscription::SubscriptionKind;
-use subscription::{ClientSubscription, LastPublication, SubscribeParams, SubscriptionState};
+use subscription::{ClientSubscription, SubscribeParams, SubscriptionState};
 use subscriptions::ClientSubscriptions;
 
 /// The protocol state of one connection.
@@ -79,6 +83,10 @@ pub(super) struct Session {
     pub(super) subscriptions: ClientSubscriptions,
     /// The channels to which the token or the user's record subscribes the client.
     assignments: Assignments,
+    /// Whether the client has learned its user's stored subscriptions, on this connection or an earlier one.
+    knows_record: bool,
+    /// The fingerprint of the attributes that were last pushed; 0 = none, or an empty set.
+    pushed_attributes: u64,
     pub(super) requests: PendingRequests,
     pub(super) hooks: HookState,
     /// Whether the gateway sends WebSocket ping frames. The connect reply then announces no protocol pings.
@@ -134,6 +142,8 @@ impl Session {
             metadata: ConnectionMetadata::empty(),
             subscriptions: ClientSubscriptions::default(),
             assignments: Assignments::default(),
+            knows_record: false,
+            pushed_attributes: 0,
             requests: PendingRequests::default(),
             hooks: HookState::default(),
             frame_pings: false,
@@ -299,10 +309,10 @@ impl Session {
         self.requests.finish_one();
         match expected_reply {
             ExpectedReply::Subscribe(subscribe) => {
-                self.handle_subscribe_reply(subscribe, limit_recovery(reply, ctx), ctx, effects)
+                self.handle_subscribe_reply(subscribe, check_memory(reply, ctx), ctx, effects)
             }
             ExpectedReply::ServerSide { channel, attempt } => {
-                let reply = limit_recovery(reply, ctx);
+                let reply = check_memory(reply, ctx);
                 self.handle_server_side_reply(channel, attempt, reply, ctx, effects);
             }
             ExpectedReply::HistoryEpoch(since) => {
@@ -313,6 +323,7 @@ impl Session {
                     effects.refuse(id, refusal);
                 }
             }
+            ExpectedReply::Attributes(id) => effects.forward_attributes(id, reply, ctx),
             ExpectedReply::Publish { id, .. }
             | ExpectedReply::Large(id)
             | ExpectedReply::Small(id) => {
@@ -322,15 +333,9 @@ impl Session {
     }
 }
 
-/// Reports recovery as failed if the client missed more publications than the recovery limit. While slow consumers
-/// exhaust the memory budget, a client that missed any publication must retry.
-fn limit_recovery(reply: Reply, ctx: Context<'_>) -> Reply {
-    let max = ctx.rules.client_limits.recovery_max as usize;
+/// While slow consumers exhaust the memory budget, a client that missed any publication must retry.
+fn check_memory(reply: Reply, ctx: Context<'_>) -> Reply {
     match reply {
-        Reply::Subscribed(missed) if missed.publications.len() > max => {
-            let (recovered, publications) = (false, Vec::new());
-            Reply::Subscribed(Subscribed { recovered, publications, ..missed })
-        }
         Reply::Subscribed(missed)
             if !missed.publications.is_empty() && !ctx.rules.memory.has_unsent_capacity(0) =>
         {

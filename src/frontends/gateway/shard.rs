@@ -1,6 +1,7 @@
 //! A shard: a single-threaded event loop that serves a subset of the connections and owns the hub for their channels.
 //! It writes deliveries directly to their sockets. It never blocks on a client or on the state machines.
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use super::large_reads::LargeReads;
 use super::pending_input::PendingInput;
 use super::refusals::Cause;
 use super::rules::Rules;
-use super::session::{Context, Effects, ExpectedReply, Session};
+use super::session::{Context, Effects, ExpectedReply, NewSubscription, Session};
 use super::shard_load::ShardLoad;
 use super::socket::{Socket, Transport};
 use super::stats::GatewayStats;
@@ -40,6 +41,8 @@ mod outgoing;
 mod pending_members;
 mod queries;
 mod read;
+mod receipts;
+mod replay;
 mod requests;
 mod resubscribes;
 mod slow_consumers;
@@ -54,6 +57,7 @@ use drain::Drainer;
 use forwarding::ForwardingTable;
 use members::{MemberLists, PendingMember};
 pub(super) use queries::{slow_consumer_search, subscriber_lister};
+use replay::Replays;
 use requests::StateMachineClient;
 use resubscribes::ResubscribeQueue;
 use slow_consumers::LoadShedding;
@@ -86,7 +90,11 @@ pub(super) struct Shard<S> {
     subscriptions: ShardSubscriptions,
     /// The member lists of presence channels, for dialect clients. These members are users, not nodes.
     members: MemberLists,
+    /// The subscriptions that still get earlier publications.
+    replays: Replays,
     requests: StateMachineClient,
+    /// The connections whose receipts wait for a reply, by request number.
+    pending_receipts: HashMap<u64, ConnectionKey>,
     /// Finds the connections for commands from the emulation endpoint.
     forwarding: ForwardingTable,
     wheel: TimerWheel<ConnectionKey>,
@@ -187,7 +195,9 @@ impl<S: Socket> Shard<S> {
             connections: Connections::new(),
             subscriptions: ShardSubscriptions::new(rules),
             members: MemberLists::new(&rules.memory),
+            replays: Replays::default(),
             requests: StateMachineClient::new(*id, parts.engine.clone(), stats.clone()),
+            pending_receipts: HashMap::new(),
             forwarding: ForwardingTable::new(*id, *incarnation),
             wheel: TimerWheel::default(),
             queue: WriteQueue::default(),
@@ -245,12 +255,15 @@ impl<S: Socket> Shard<S> {
                 }
             }
         }
+        self.request_pages();
         self.send_resubscribes();
         self.write_batch();
     }
 
     fn handle_reply(&mut self, number: u64, reply: Reply) {
         let Some((key, mut expected_reply)) = self.requests.pending.remove(&number) else {
+            self.handle_page(number, &reply);
+            self.handle_receipt_reply(number, &reply);
             return self.handle_member_reply(number, &reply);
         };
         let is_large = LargeReads::applies_to(&expected_reply);
@@ -288,6 +301,8 @@ impl<S: Socket> Shard<S> {
         tracing::warn!(shard = self.requests.shard.0, connections, "shard.overflow");
         self.requests.pending.clear();
         self.members.pending_queries.clear();
+        self.replays = Replays::default();
+        self.pending_receipts.clear();
         self.resubscribes.waiting.clear();
         for key in self.connections.keys(|_| true) {
             self.close(key, DisconnectCode::InsufficientState, "");
@@ -317,21 +332,26 @@ impl<S: Socket> Shard<S> {
                 self.requests.send(connection, outbound, ctx, &mut effects);
             }
         }
-        let mut pending_members = Vec::new();
+        let (mut pending_members, mut unannounced_leaves) = (Vec::new(), Vec::new());
         for channel in &effects.unsubscribed {
             if let Some(sse_cursor) = &mut connection.session.sse_cursor {
                 sse_cursor.remove(channel);
             }
             self.subscriptions.remove(key.index, channel);
-            self.members.unsubscribe(key.index, channel);
+            self.replays.remove(key.index, channel);
+            let left = self.members.unsubscribe(key.index, connection.session.info.client, channel);
+            unannounced_leaves.extend(left.map(|info| (channel, info)));
         }
         for subscription in effects.subscribed {
             let dialect = connection.session.dialect.as_ref();
             if dialect.is_some_and(|dialect| dialect.has_members(&subscription.channel)) {
                 let trailing = effects.replies.to_vec();
                 effects.replies.clear();
+                // These clients have no positions, and miss publications while they wait for the list anyway.
+                let subscription = NewSubscription { replay: None, ..subscription };
                 pending_members.push(PendingMember { key, subscription, trailing });
             } else {
+                self.replays.replace(key, &subscription.channel, subscription.replay);
                 self.subscriptions.insert(key.index, connection.wire, subscription);
             }
         }
@@ -344,23 +364,29 @@ impl<S: Socket> Shard<S> {
                 self.unsent.account(&mut connection.backlog);
             }
         }
-        if effects.pong && !connection.closing {
-            // An unsolicited pong has no effect, but it counts as a command.
-            connection.deadlines.pong = 0;
-        }
+
         if effects.needs_retry {
             connection.schedule_retry(self.wheel.now());
         }
         if effects.needs_retry || effects.expiry_changed {
             connection.arm_timer(&mut self.wheel, &self.rules);
         }
+        if effects.pong {
+            self.handle_pong(key);
+        }
+        if let Some(position) = effects.inbox_position {
+            self.await_receipt(key, position);
+        }
+        for (channel, info) in unannounced_leaves {
+            self.announce_member(channel, &info, false);
+        }
         for call in effects.backend_calls {
             self.call_backend(key, call);
         }
         for pending_member in pending_members {
             let channel = pending_member.subscription.channel.clone();
-            match self.members.add_pending(pending_member, self.wheel.now()) {
-                true => self.activate_members(&channel, Vec::new()),
+            match self.members.add_pending(pending_member) {
+                true => self.activate_members(&channel),
                 false => self.members.request_lists(&mut self.requests, &self.rules),
             }
         }

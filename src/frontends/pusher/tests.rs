@@ -175,16 +175,16 @@ async fn the_last_event_arrives_even_if_published_while_subscribing() {
             (confirmation, next_event(&mut client).await)
         };
         let engine_task = async {
-            // The subscription and its last event take two requests, and the member list takes one.
-            for request in 0..3 {
+            // The subscription with its last event takes one request, and the member list another.
+            for request in 0..2 {
                 while harness.core.stalled_count() == 0 {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
-                if request == 2 {
+                if request == 1 {
                     harness.core.publish_tagged(name, "2", "event", "last");
                 }
                 harness.core.resume();
-                if request < 2 {
+                if request == 0 {
                     harness.core.stall(name);
                 }
             }

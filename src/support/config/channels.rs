@@ -36,6 +36,9 @@ declare_settings! {
             allowed("a duration from 0s to 30days"), check(|ttl| *ttl <= HISTORY_TTL_MAX);
         /// Whether reconnecting clients receive the publications that they missed. Requires `history_size`.
         pub recovery: bool = false;
+                /// The publications that a subscriber recovers. stream: all that it missed. cache: only the last one, which a
+        /// new subscriber gets, too; for channels whose publications carry the whole state. Requires `recovery`.
+        pub recovery_mode: RecoveryMode;
         /// Whether the channel's owner tracks who is subscribed. Adds a small cost to every subscribe.
         pub presence: bool = false;
         /// Whether subscribers are notified when others join and leave. Every subscriber receives a message each time,
@@ -99,6 +102,21 @@ keywords! {
     }
 }
 
+/// The publications that a subscriber recovers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecoveryMode {
+    /// All that it missed.
+    #[default]
+    Stream,
+    /// The last one, unless it has that already.
+    Cache,
+}
+
+keywords! {
+    RecoveryMode: "stream or cache" { "stream" = Stream, "cache" = Cache }
+}
+
 impl Namespace {
     /// The options that the owner of a channel's slot needs.
     pub fn options(&self) -> ChannelOptions {
@@ -141,7 +159,7 @@ pub enum Table<'a> {
     Named(&'a str),
     /// The table `[inbox]`.
     Inbox,
-    /// Status channels have no table: `client.allow_status` is their only option.
+    /// Status channels have no table: their options are in `[client]`.
     Status,
 }
 

@@ -8,7 +8,7 @@ use super::channels::{NAMESPACE_NAME_ALLOWED, is_namespace_name};
 use super::error::Problem;
 use super::permissions::Permissions;
 use super::web_origin::OriginPattern;
-use super::{Config, GatewayWorkerConfig, ListenerProtocol, Namespace, SlowConsumerPolicy};
+use super::{Config, GatewayWorkerConfig, ListenerProtocol, Namespace, RecoveryMode, SlowConsumerPolicy};
 
 mod events;
 mod hooks;
@@ -159,6 +159,13 @@ impl Config {
     }
 
     fn client_conflicts(&self, problems: &mut Vec<String>) {
+        let Namespace { recovery, recovery_mode, slow_reader, .. } = self.channels.inbox;
+        let delivers_all = recovery
+            && recovery_mode == RecoveryMode::Stream
+            && slow_reader == SlowConsumerPolicy::Disconnect;
+        if self.session.offline_messages && !delivers_all {
+            problems.push("`session.offline_messages` needs an inbox that drops nothing: `inbox.recovery`, with the defaults of `inbox.recovery_mode` and `inbox.slow_reader`".to_owned());
+        }
         let (client, listen) = (&self.client, self.listen);
         if let Some(admin) = self.admin_listen.filter(|admin| addresses_overlap(*admin, listen)) {
             problems.push(format!(
@@ -310,6 +317,12 @@ fn channel_conflicts(table: &str, options: &Namespace, problems: &mut Vec<String
     let (history, presence) = (options.rights.history, options.rights.presence);
     for (key, set, required_key, is_satisfied) in [
         ("recovery", options.recovery, "history_size", has_size),
+        (
+            "recovery_mode",
+            options.recovery_mode == RecoveryMode::Cache,
+            "recovery",
+            options.recovery,
+        ),
         ("allow_history", options.allow_history, "history_size", has_size),
         ("allow_history_for_client", history.clients, "history_size", has_size),
         ("allow_history_for_subscriber", history.subscribers, "history_size", has_size),

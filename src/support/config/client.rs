@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use super::attribute_keys::AttributeKeys;
 use super::declaration::declare_settings;
 use super::hook::HookName;
 use super::network::Network;
@@ -17,8 +18,24 @@ declare_settings! {
         /// Whether non-anonymous clients may store attributes for their own user, with the RPC methods `session_set`,
         /// `session_get` and `session_delete`. The server API always may. Enabled by `dev`.
         pub allow_sessions: bool = false => reloadable, cluster_wide;
+                /// The attributes that clients may read; only the server API sees the others. An entry that ends with `*`
+        /// matches all keys with that prefix.
+        pub readable_attributes: Vec<String> = AttributeKeys::all() =>
+            allowed("a list of keys, or of prefixes followed by *"),
+            check(|keys| AttributeKeys::are_valid(keys)),
+            reloadable,
+            cluster_wide;
+        /// The readable attributes that clients may also set and delete. Leave out those that your backend relies on,
+        /// such as a user's plan or role.
+        pub writable_attributes: Vec<String> = AttributeKeys::all() =>
+            allowed("a list of keys, or of prefixes followed by *"),
+            check(|keys| AttributeKeys::are_valid(keys)),
+            reloadable,
+            cluster_wide;
         /// Whether clients may subscribe to `@USER`, which reports whether that user is connected. Enabled by `dev`.
         pub allow_status: bool = false => reloadable, cluster_wide;
+        /// Whether `client.allow_status` also applies to anonymous clients.
+        pub allow_status_for_anonymous: bool = true => reloadable, cluster_wide;
         /// Web origins whose pages may connect, in addition to the node's own. In an origin, `*` is a wildcard and
         /// `{a,b}` matches either alternative; "*" alone allows all origins. Letter case, default ports and the
         /// encoding of international domain names are ignored. Local files have the origin "file://", sandboxed pages
@@ -87,6 +104,9 @@ declare_settings! {
         pub connect_hook: HookName => reloadable, cluster_wide;
         /// When a connection expires, the node asks this hook, instead of the client, whether to extend it.
         pub refresh_hook: HookName => reloadable, cluster_wide;
+                /// The hook that decides whether a client may subscribe to `@USER`, instead of `client.allow_status`. It is
+        /// called like a `subscribe_hook`.
+        pub status_hook: HookName => reloadable, cluster_wide;
         /// The hook that handles RPC calls from clients, except for the node's built-in methods.
         pub rpc_hook: HookName => reloadable, cluster_wide;
         /// The hook that receives one-way messages (`send`). Without it, such a message closes the connection with code
@@ -119,7 +139,7 @@ declare_settings! {
 }
 
 declare_settings! {
-    /// How long the cluster remembers disconnected users.
+    /// The state of a user that outlives connections.
     #[derive(Clone, PartialEq, Debug)]
     pub struct SessionConfig in "session." {
         /// How long a user may be disconnected before they count as offline; must be the same on all nodes. A longer
@@ -135,5 +155,12 @@ declare_settings! {
             allowed("a duration from 10s to 7days"),
             check(|t| (Duration::from_secs(10)..=Duration::from_secs(7 * 24 * 3600)).contains(t)),
             cluster_wide;
+        /// Whether a new connection gets the messages in its user's inbox that no device has received. They wait for as
+        /// long as `inbox.history_ttl` and `inbox.history_size` allow. Each batch of received messages costs a ping and
+        /// a replicated write. Requires `inbox.recovery`.
+        pub offline_messages: bool = false => reloadable, cluster_wide;
+        /// Whether a user's connections get the readable attributes when they connect and after each change, as a
+        /// publication in the inbox; must be the same on all nodes.
+        pub push_attributes: bool = false => cluster_wide;
     }
 }

@@ -79,7 +79,10 @@ impl Config {
     fn derive_channel_options(&mut self) {
         self.channels.dev = self.dev;
         self.channels.private_prefix = self.private_prefix().unwrap_or_default().to_owned();
-        self.channels.status.allow_subscribe = self.client.allow_status;
+        let (status, client) = (&mut self.channels.status, &self.client);
+        status.allow_subscribe = client.allow_status && client.allow_status_for_anonymous;
+        status.rights.subscribe.clients = client.allow_status;
+        status.subscribe_hook = client.status_hook.clone();
         self.channels.uncached = self.uncached_channel_options();
         if self.dev {
             self.channels.namespaces.entry("chat".to_owned()).or_insert_with(Channels::dev_chat);

@@ -12,8 +12,9 @@ declare_settings! {
     /// The limits per connection and per publication.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub struct ClientLimits in "client.", const defaults {
-        /// Maximum number of subscriptions per connection, including the user's inbox; excess subscriptions get
-        /// error 106. A client resubscribes to all its channels whenever it connects, so thousands of clients with
+        /// Maximum number of subscriptions that a connection makes itself, plus one for the user's inbox; excess
+        /// subscriptions get error 106. A token may list as many further channels, and a user may have 100 stored
+        /// subscriptions. A client resubscribes to all its channels whenever it connects, so thousands of clients with
         /// hundreds of channels take long to reconnect.
         pub channels_max: u32 = 128 =>
             allowed("a whole number from 2 to 1000"), check(|n| (2..=1000).contains(n)), reloadable;
@@ -38,9 +39,12 @@ declare_settings! {
         pub history_max: u32 = 300 =>
             allowed("a whole number from 1 to 300"), check(|n| (1..=300).contains(n)), reloadable;
         /// Maximum number of missed publications per channel that a reconnecting client can recover. If it missed more,
-        /// it receives none and `recovered: false`, and reloads its state.
+        /// it receives none and `recovered: false`, and reloads its state. Beyond 300, the node reads the history in
+        /// pages, as fast as the client receives them.
         pub recovery_max: u32 = 300 =>
-            allowed("a whole number from 1 to 300"), check(|n| (1..=300).contains(n)), reloadable;
+            allowed("a whole number from 1 to 100000"),
+            check(|n| (1..=100_000).contains(n)),
+            reloadable;
         /// Maximum bytes of publications queued for a slow consumer, but at least twice `message_max`; the channel
         /// option `slow_reader` decides what happens beyond that. A lower limit saves memory when many clients are
         /// slow, but disconnects briefly stalled clients sooner. A change applies only to new connections.
@@ -49,7 +53,7 @@ declare_settings! {
             check(|size| (64 << 10..=1 << 20).contains(&size.0)), reloadable;
         /// Maximum size of a publication through the server API and of a client command; a client's publication is part
         /// of a command. Larger ones get error 106. Many queues for clients and other nodes are limited in bytes, so
-        /// they hold fewer publications if these are larger; a reconnecting client recovers at most 22 MiB.
+        /// they hold fewer publications if these are larger.
         pub message_max: ByteSize = ByteSize(64 << 10) =>
             key("message_max"), allowed("a size from 1KiB to 256KiB, or a number of bytes"),
             check(|size| (1 << 10..=256 << 10).contains(&size.0)), reloadable, cluster_wide;

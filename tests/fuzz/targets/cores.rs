@@ -6,7 +6,7 @@ use bytes::Bytes;
 use orbweb_delivery::event::{Event, HistoryQuery, Recover, RequestKind, TICK_MS};
 use orbweb_delivery::mesh::{Mesh, MeshConfig, SentFrame};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::validate::check;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -23,7 +23,7 @@ const NODES: [Incarnation; 3] = [Incarnation(1), Incarnation(2), Incarnation(3)]
 const SETTINGS: Settings = Settings {
     slots: SLOTS,
     copies: 2,
-    sessions: SessionTimeouts { offline_after_ms: 500, ttl_ms: 2_000 },
+    sessions: SessionSettings { offline_after_ms: 500, ttl_ms: 2_000, pushes_attributes: true },
 };
 const OPTIONS: ChannelOptions =
     ChannelOptions { history_size: 10, history_ttl_ms: 2_000, presence: true, join_leave: true };

@@ -5,7 +5,7 @@ use super::*;
 use crate::mailbox::ShardSender;
 use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_ownership::placement::Placement;
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_protocol::ids::{Incarnation, NodeId};
@@ -19,7 +19,7 @@ const NOW: Millis = Millis(1_000);
 /// The state machine of a node that owns all slots.
 fn sole_owner() -> SharedStateMachine {
     let id = NodeId { name: "a".parse().expect("a valid name"), incarnation: Incarnation(1) };
-    let settings = Settings { slots: SLOTS, copies: 1, sessions: SessionTimeouts::default() };
+    let settings = Settings { slots: SLOTS, copies: 1, sessions: SessionSettings::default() };
     let (mut machine, live) =
         (StateMachine::new(id.incarnation, settings, 1), [id.incarnation].into());
     let names = [(id.incarnation, id.name.clone())].into();

@@ -68,6 +68,11 @@ impl Context<'_> {
         self.ownership.cluster_state().is_live(node) && !is_disabled(Rule::InquireBeforeResending)
     }
 
+    /// The lowest protocol version of any member.
+    pub(super) fn protocol_version(&self) -> u16 {
+        self.ownership.cluster_state().protocol_version
+    }
+
     pub(super) fn reply(&mut self, to: RequestId, reply: Reply) {
         self.actions.push(Action::Reply { to, reply });
     }

@@ -10,7 +10,9 @@ use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
+use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::message::Recover;
+use orbweb_protocol::peer::Subscribed;
 use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueQuery;
@@ -36,7 +38,7 @@ const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
 /// Why a query was sent, with the state that is needed to handle its response.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// All these requests get the same response.
+    /// All these requests get the same response. There is none if the router itself reads.
     Read(Vec<RequestId>),
     /// The response starts a client's subscription.
     Subscribe {
@@ -88,9 +90,14 @@ impl PendingQuery {
         self.unanswered_since = Some(context.now);
         self.epoch = context.ownership.promised(self.to.slot);
         let Destination { slot, channel, options } = self.to.clone();
-        let (epoch, query) = (self.epoch, self.query.clone());
+        let (epoch, query) = (self.epoch, self.query.for_version(context.protocol_version()));
         let frame = PeerFrame::Query { number, slot, epoch, channel, options, query };
         context.out.send(owner, Lane::Data, frame);
+    }
+
+    /// The node to which the query was last sent, if it hasn't refused it, and when.
+    pub(super) fn last_sent(&self) -> (Option<Incarnation>, Millis) {
+        (self.sent_to, self.unanswered_since.unwrap_or(self.started_at))
     }
 
     /// Whether the query or its response may still be in transit, or wait at the owner.
@@ -118,10 +125,36 @@ impl PendingQuery {
     pub(super) fn start_at(&mut self, position: Option<Position>) {
         if let Purpose::Subscribe { started, .. } = &mut self.purpose
             && let Query::Subscribe { recover, .. } = &mut self.query
+// These start before the first response in any case.
+&& !matches!(recover, Recover::Since(_) | Recover::Unread(_))
+
             && let Some(position) = position
         {
             (*started, *recover) = (true, Recover::From(position));
         }
+    }
+
+    /// Continues a query for the last publication that an owner got in the form of an earlier protocol version. The
+    /// response then only has the position. Returns whether the query was sent again.
+    pub(super) fn ask_for_last(
+        &mut self,
+        number: u64,
+        from: Incarnation,
+        response: &Response,
+        context: &mut Context<'_>,
+    ) -> bool {
+        if context.protocol_version() < PROTOCOL_OF_SESSIONS
+            && let Query::Subscribe { recover: recover @ Recover::Last, .. } = &mut self.query
+            && let Response::Subscribed(Subscribed {
+                position: Some(last), recovered: false, ..
+            }) = response
+            && let Some(offset) = last.offset.checked_sub(1)
+        {
+            *recover = Recover::From(Position { offset, ..*last });
+            self.send(number, from, context);
+            return true;
+        }
+        false
     }
 
     /// Whether a retry is due. `links_down` lists the nodes to which this node has no link.
@@ -259,8 +292,8 @@ impl Queries {
         let Some(PendingQuery { purpose: Purpose::Read(requests), .. }) = pending else {
             return false;
         };
+        self.coalesced += usize::from(!requests.is_empty());
         requests.push(request);
-        self.coalesced += 1;
         true
     }
 
@@ -268,7 +301,7 @@ impl Queries {
         let pending = self.pending.remove(&number)?;
         self.bytes -= pending.query.size_bytes();
         if let Purpose::Read(requests) = &pending.purpose {
-            self.coalesced -= requests.len() - 1;
+            self.coalesced -= requests.len().saturating_sub(1);
         }
         debug_assert!(
             !self.pending.is_empty() || (self.bytes, self.coalesced) == (0, 0),

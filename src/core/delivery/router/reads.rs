@@ -158,10 +158,11 @@ fn cost(response: &Response) -> usize {
 }
 
 impl Reads {
-    /// Starts a read. The query is sent after this call, so the response is never older than the read.
+    /// Starts a read. The query is sent after this call, so the response is never older than the read. Without a
+    /// `request`, only the router uses the response, and tries again later if there is none.
     pub(super) fn read(
         &mut self,
-        request: RequestId,
+        request: Option<RequestId>,
         to: Destination,
         query: Query,
         queries: &mut Queries,
@@ -169,18 +170,19 @@ impl Reads {
     ) {
         let (channel, key) =
             (to.channel.clone(), ReadKey { options: to.options, query: query.clone() });
-        if let Some(number) = self.unsent_query(&channel, &key) {
-            if !queries.join(number, request) {
-                context.fail(request, ErrorCode::TooManyRequests);
-            }
-            return;
-        }
-        match queries.defer(to, query, Purpose::Read(vec![request]), context.now) {
-            Some(number) => {
-                self.push(&channel, key, number);
-                self.send(&channel, queries, context);
-            }
-            None => context.fail(request, ErrorCode::TooManyRequests),
+        let is_accepted = if let Some(number) = self.unsent_query(&channel, &key) {
+            request.is_none_or(|request| queries.join(number, request))
+        } else if let Some(number) =
+            queries.defer(to, query, Purpose::Read(Vec::from_iter(request)), context.now)
+        {
+            self.push(&channel, key, number);
+            self.send(&channel, queries, context);
+            true
+        } else {
+            false
+        };
+        if let Some(request) = request.filter(|_| !is_accepted) {
+            context.fail(request, ErrorCode::TooManyRequests);
         }
     }
 

@@ -16,13 +16,16 @@ impl Router {
         let Some(pending) = self.queries.match_response(number, from, &response, context) else {
             return;
         };
-        if let Response::Subscribed(Subscribed { position, recovered, .. }) = &response
+        if pending.ask_for_last(number, from, &response, context) {
+            return;
+        }
+        if let Response::Subscribed(Subscribed { position, recovered, replay, .. }) = &response
             && matches!(pending.purpose, Purpose::Subscribe { .. })
             && !self.subscriptions.can_start_at(&pending.to, *position)
         {
             // The other local subscribers are at a different position. They must catch up first.
             pending.retry_soon(context.now);
-            pending.start_at(position.filter(|_| !recovered));
+            pending.start_at(position.filter(|_| !recovered && replay.is_none()));
             let (slot, channel) = (pending.to.slot, pending.to.channel.clone());
             return self.subscriptions.catch_up(slot, &channel, &mut self.queries, context);
         }
@@ -56,6 +59,7 @@ impl Router {
         let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
         match pending.purpose {
             Purpose::Read(_) => {
+                let response = subscriptions.sync_members(&pending, response, context);
                 self.reads.handle_response(number, pending, response, queries, context);
             }
             Purpose::Subscribe { client, started } => {

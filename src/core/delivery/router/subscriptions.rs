@@ -1,6 +1,8 @@
 //! The subscriptions of local clients. Each subscribe queries the channel's owner, unless it needs no state from the
 //! owner and the channel already has local subscribers. [`positions`](super::positions) and [`users`](super::users)
 //! deliver later updates to the subscribers.
+use std::collections::BTreeSet;
+
 use super::Context;
 use super::anti_entropy::AntiEntropy;
 use super::queries::{Purpose, Queries};
@@ -13,6 +15,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::message::Recover;
+use orbweb_protocol::peer::Replay;
 use orbweb_protocol::peer::{
     Lane, PeerFrame, Query, Response, SlotComparison, SlotInterest, Subscribed, UNSOLICITED,
 };
@@ -25,6 +28,8 @@ pub(super) struct Subscriptions {
     pub(super) interests: Interests,
     /// Keeps the owners in sync with `interests`.
     pub(super) anti_entropy: AntiEntropy,
+    /// The channels whose join and leave events wait for the next tick.
+    pub(super) delayed_member_events: BTreeSet<(Slot, Channel)>,
 }
 
 impl Subscriptions {
@@ -45,9 +50,7 @@ impl Subscriptions {
         let existing = self.interests.get_mut(slot, &channel).filter(|_| is_stateless);
         if let Some(interest) = existing.filter(|interest| !interest.subscribers.is_empty()) {
             interest.add(client, Subscriber { shard: request.shard, info: None });
-            let (publications, user) = (vec![], UserState::None);
-            let subscribed = Subscribed { position: None, recovered: false, publications, user };
-            return context.reply(request, Reply::Subscribed(subscribed));
+            return context.reply(request, Reply::Subscribed(Subscribed::default()));
         }
         let info = match &query {
             Query::Subscribe { info, .. } => info.clone().map(Box::new),
@@ -60,6 +63,10 @@ impl Subscriptions {
         self.anti_entropy.mark_reported(slot);
         let interest = self.interests.entry(slot, &channel);
         interest.options = options;
+        if let Some(subscriber) = interest.subscribers.get_mut(&client).filter(|_| info.is_some()) {
+            // The client's info has changed. Anti-entropy reports the new one, even if this query fails.
+            subscriber.info.clone_from(&info);
+        }
         if let Some(previous) =
             interest.pending.insert(client, PendingSubscriber { query_id, request, info })
         {
@@ -109,7 +116,10 @@ impl Subscriptions {
         }
         interest.add(client, Subscriber { shard: request.shard, info });
         self.update_user_state(slot, &channel, subscribed.user.clone(), queries, context);
-        subscribed.recovered &= !started;
+        if started {
+            subscribed.recovered = false;
+            subscribed.replay = subscribed.replay.map(|it| Replay { is_complete: false, ..it });
+        }
         context.reply(request, Reply::Subscribed(subscribed));
     }
 
@@ -138,7 +148,7 @@ impl Subscriptions {
     pub(super) fn handle_digest_response(
         &mut self,
         from: Incarnation,
-        SlotComparison { slot, equal, positions_digest }: SlotComparison,
+        SlotComparison { slot, equal, positions_digest, .. }: SlotComparison,
         queries: &mut Queries,
         context: &mut Context<'_>,
     ) {

@@ -69,16 +69,9 @@ impl Subscriptions {
             return;
         }
         let body = match user {
-            UserState::Subscriptions(channels) => DeliveryBody::Subscriptions(channels),
-            UserState::WithRevocations { channels, revoked } => {
-                self.deliver_to_shards(
-                    slot,
-                    channel.clone(),
-                    DeliveryBody::Revoked(revoked),
-                    context,
-                );
-                DeliveryBody::Subscriptions(channels)
-            }
+            UserState::Subscriptions(_)
+            | UserState::WithRevocations { .. }
+            | UserState::Record(_) => DeliveryBody::Record(user),
             UserState::Status(status) => {
                 let data = status.to_json().into();
                 DeliveryBody::ephemeral(Arc::new(Message { data, ..Message::default() }))

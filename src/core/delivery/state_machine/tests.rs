@@ -12,6 +12,7 @@ mod handover;
 mod idempotency;
 mod journal;
 mod locks;
+mod members;
 mod memory;
 mod moves;
 mod operations;
@@ -21,6 +22,7 @@ mod regressions;
 mod removal;
 mod replicas;
 mod replication_factor;
+mod sessions;
 mod slow_links;
 mod status;
 mod subscriptions;
@@ -58,7 +60,8 @@ use orbweb_protocol::user::{
 };
 
 const SLOTS: u16 = 16;
-const SESSIONS: SessionTimeouts = SessionTimeouts { offline_after_ms: 10_000, ttl_ms: 120_000 };
+const SESSIONS: SessionSettings =
+    SessionSettings { offline_after_ms: 10_000, ttl_ms: 120_000, pushes_attributes: false };
 const SETTINGS: Settings = Settings { slots: SLOTS, copies: 2, sessions: SESSIONS };
 const OPTIONS: ChannelOptions =
     ChannelOptions { history_size: 10, history_ttl_ms: 60_000, presence: false, join_leave: false };
@@ -79,8 +82,12 @@ impl Mesh {
     }
 
     fn with_copies(copies: u8) -> Self {
-        let (nodes, settings) = ([1, 2, 3].map(Incarnation), Settings { copies, ..SETTINGS });
-        let mut mesh = Self::start(&nodes, MeshConfig { settings, options: OPTIONS, tick_ms: 20 });
+        Self::with_settings(Settings { copies, ..SETTINGS }, OPTIONS)
+    }
+
+    fn with_settings(settings: Settings, options: ChannelOptions) -> Self {
+        let nodes = [1, 2, 3].map(Incarnation);
+        let mut mesh = Self::start(&nodes, MeshConfig { settings, options, tick_ms: 20 });
         mesh.set_view(&nodes);
         mesh.run(500);
         mesh
@@ -180,6 +187,12 @@ impl Mesh {
             Reply::Subscribed(_) => vec![],
             other => panic!("not subscribed: {other:?}"),
         }
+    }
+
+    /// Makes all nodes use a protocol version, as if a member had no later one.
+    fn use_protocol(&mut self, version: u16) {
+        self.protocol_version = version;
+        self.set_view(&self.machines.keys().copied().collect::<Vec<_>>());
     }
 
     /// Crashes a node, removes it from all views, and lets the others fail over.

@@ -2,6 +2,7 @@
 //! field is a last-writer-wins register ordered by stamp, and a deleted field leaves a tombstone. This module only does
 //! the bookkeeping for a slot's data.
 mod expiry;
+mod positions;
 
 use std::cmp::Ordering;
 
@@ -15,14 +16,14 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Attribute, FieldSnapshot, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{
-    ATTRIBUTES_MAX, REVOCATIONS_MAX, RecordField, StampedChange, Status, TokenRevocation,
-    USER_SUBSCRIPTIONS_MAX, UserChange, UserState, is_reserved,
+    ATTRIBUTES_MAX, PositionField, REVOCATIONS_MAX, RecordField, RecordState, StampedChange,
+    Status, TokenRevocation, USER_SUBSCRIPTIONS_MAX, UserChange, UserState, is_reserved,
 };
 
 /// Minimum TTL of a user record, even if inboxes and sessions are configured to expire sooner.
 pub const RECORD_TTL_MIN_MS: u64 = 120_000;
 /// Maximum number of fields in a record, including tombstones. Above it, new fields are refused until tombstones are
-/// purged.
+/// purged. Positions are counted separately, with the same limit.
 pub const FIELDS_MAX: usize = 1_024;
 /// Fields per snapshot chunk, chosen so that a chunk fits in one snapshot part.
 const FIELDS_PER_CHUNK: usize = 48;
@@ -65,6 +66,17 @@ pub enum UserNotification {
     Connections,
     /// The user has come online or gone offline.
     Status,
+    /// An attribute has changed.
+    Attributes,
+}
+
+/// The optional parts of the state that a user's connections get.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StateParts {
+    /// Where the subscriptions began. They don't affect the state's fingerprint.
+    pub starts: bool,
+    /// The attributes with their values.
+    pub attributes: bool,
 }
 
 /// The replicated state of one user: subscriptions, attributes and online status.
@@ -163,6 +175,10 @@ impl UserRecord {
             false => Visible::Earlier(Box::new(stamped.clone())),
         };
         match &state.last.change.field() {
+            _ if PositionField::of(&stamped.change).is_some() => UserNotification::None,
+            RecordField::Attribute(key) if !is_reserved(key) && (existed || exists) => {
+                UserNotification::Attributes
+            }
             RecordField::Attribute(key) if exists && is_reserved(key) => {
                 UserNotification::Connections
             }
@@ -213,6 +229,12 @@ impl UserRecord {
         if known.is_some_and(|known| change.is_tombstone() || !known.change.is_tombstone()) {
             return None;
         }
+        let is_position = |change: &UserChange| PositionField::of(change).is_some();
+        let positions = self.changes().filter(|last| is_position(&last.change)).count();
+        if is_position(change) {
+            return (known.is_none() && positions >= FIELDS_MAX)
+                .then_some(ErrorCode::LimitExceeded);
+        }
         let max = match change {
             UserChange::Subscribe(_) => USER_SUBSCRIPTIONS_MAX,
             UserChange::Set { key, .. } if is_reserved(key) => REVOCATIONS_MAX,
@@ -224,7 +246,7 @@ impl UserRecord {
             return Some(ErrorCode::LimitExceeded);
         }
         // This error is temporary, because tombstones are purged automatically.
-        let full = known.is_none() && self.fields.len() >= FIELDS_MAX;
+        let full = known.is_none() && self.fields.len() - positions >= FIELDS_MAX;
         full.then_some(ErrorCode::TooManyRequests)
     }
 
@@ -267,15 +289,17 @@ impl UserRecord {
     }
 
     /// The part of the record that is sent to the user's connections.
-    pub fn state(&self) -> UserState {
+    pub fn state(&self, parts: StateParts) -> UserState {
         let channels = self.subscriptions();
         let revoked = self
             .committed_changes()
             .filter_map(|change| Some(TokenRevocation::from_change(change)?.0));
-        match revoked.collect::<Vec<_>>() {
-            none if none.is_empty() => UserState::Subscriptions(channels),
-            revoked => UserState::WithRevocations { channels, revoked },
-        }
+        let starts = channels.iter().filter(|_| parts.starts).filter_map(|channel| {
+            Some((channel.clone(), self.position(PositionField::start_of(channel))?))
+        });
+        let (revoked, starts) = (revoked.collect(), starts.collect());
+        let attributes = parts.attributes.then(|| self.attributes(None));
+        RecordState { channels, revoked, starts, attributes }.into()
     }
 
     /// Whether the user is connected.
@@ -331,6 +355,7 @@ fn shares_limit(one: &UserChange, other: &UserChange) -> bool {
         |change: &UserChange| matches!(change, UserChange::Set { key, .. } if is_reserved(key));
     std::mem::discriminant(one) == std::mem::discriminant(other)
         && is_revocation(one) == is_revocation(other)
+        && PositionField::of(one).is_none()
 }
 
 // Snapshots.
@@ -388,34 +413,33 @@ impl UserRecord {
 
 /// The fingerprint that requesters and owners use to compare a user's state, or 0 if the state is empty.
 pub fn user_digest(state: &UserState) -> u64 {
-    match state {
-        UserState::Subscriptions(channels) if !channels.is_empty() => {
-            hash_channels(channels).digest()
-        }
-        UserState::WithRevocations { channels, revoked } => {
-            let mut hash = hash_channels(channels);
-            for revoked in revoked {
-                match revoked {
-                    TokenRevocation::Token(id) => hash.update(id.as_bytes()),
-                    TokenRevocation::IssuedBefore(time) => hash.update(&time.to_le_bytes()),
-                }
-                hash.update(&[1]);
-            }
-            hash.digest()
-        }
+    if let UserState::Status(status) = state {
         // The time since the user went offline is excluded, because it changes constantly.
-        UserState::Status(status) => u64::from(status.is_online()),
-        UserState::Subscriptions(_) | UserState::None => 0,
+        return u64::from(status.is_online());
     }
-}
-
-fn hash_channels(channels: &[Channel]) -> Xxh3 {
+    let (channels, revoked) = (state.channels().unwrap_or_default(), state.revoked());
+    let attributes = state.attributes().unwrap_or_default();
+    if channels.is_empty() && revoked.is_empty() && attributes.is_empty() {
+        return 0;
+    }
     let mut hash = Xxh3::new();
     for channel in channels {
         hash.update(channel.as_str().as_bytes());
         hash.update(&[0]);
     }
-    hash
+    for revoked in revoked {
+        match revoked {
+            TokenRevocation::Token(id) => hash.update(id.as_bytes()),
+            TokenRevocation::IssuedBefore(time) => hash.update(&time.to_le_bytes()),
+        }
+        hash.update(&[1]);
+    }
+    for Attribute { key, value } in attributes {
+        for part in [key.as_bytes(), &[2], value, &[3]] {
+            hash.update(part);
+        }
+    }
+    hash.digest()
 }
 
 /// Combines the fingerprints of user states, sorted by channel, with the fingerprint of the streams' last positions.

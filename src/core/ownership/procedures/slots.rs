@@ -227,7 +227,7 @@ impl Slots {
         cx: &mut SlotContext<'_>,
     ) {
         let compared = slots.iter().filter_map(|remote| {
-            Some(self.owned(remote.slot)?.compare_interest(requester, remote.digest, cx.now))
+            Some(self.owned(remote.slot)?.compare_interest(requester, remote.digest, cx))
         });
         let slots: Vec<_> = compared.collect();
         if !slots.is_empty() {
@@ -335,12 +335,12 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slot::presence::SessionTimeouts;
+    use crate::slot::presence::SessionSettings;
 
     #[test]
     fn the_expiry_scan_wraps_around() {
         let (mut slots, mut out) = (Slots::new(8), Output::default());
-        let mut node = NodeState::new(Incarnation(1), SessionTimeouts::default());
+        let mut node = NodeState::new(Incarnation(1), SessionSettings::default());
         let with_data = [1, 3, 6].map(Slot);
         let mut visited = Vec::new();
         for _ in 0..4 {

@@ -216,7 +216,7 @@ mod tests {
     use crate::cluster::serving::Serving;
     use crate::cluster::state::ClusterState;
     use crate::cluster::view::{Member, View};
-    use crate::slot::presence::SessionTimeouts;
+    use crate::slot::presence::SessionSettings;
     use orbweb_protocol::ids::NodeId;
     use orbweb_protocol::peer::PeerFrame;
 
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn a_claimant_pulls_no_snapshot_from_the_previous_owner() {
         let [me, owner] = [1, 2].map(Incarnation);
-        let mut ownership = Ownership::new(me, 1, 1, SessionTimeouts::default(), 0);
+        let mut ownership = Ownership::new(me, 1, 1, SessionSettings::default(), 0);
         ownership.set_cluster_state(cluster_state(&[me, owner]), Millis(1), &mut Output::default());
         let request = FollowRequest {
             slot: Slot(0),

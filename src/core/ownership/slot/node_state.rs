@@ -13,7 +13,7 @@ use crate::slot::output::Output;
 use crate::slot::parked::{OwnerRequest, Parked};
 use crate::slot::pending::PendingWork;
 use crate::slot::pending_replies::PendingReplies;
-use crate::slot::presence::SessionTimeouts;
+use crate::slot::presence::SessionSettings;
 use crate::slot::refusals::RefusedOperations;
 use crate::slot::registry::ReplicaSetRegistry;
 use crate::slot::transit::Transit;
@@ -42,7 +42,7 @@ pub(crate) struct NodeState {
     pub(crate) cluster: Arc<ClusterState>,
     /// The nodes that this node saw leave or become unreachable.
     pub(crate) departures: Departures,
-    pub(crate) sessions: SessionTimeouts,
+    pub(crate) sessions: SessionSettings,
     /// The webhook events that the backend subscribes to.
     pub(crate) webhook_filter: EventFilter,
     pub(crate) memory: SlotMemory,
@@ -67,7 +67,7 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// Creates the state of a node that has just started.
-    pub(crate) fn new(me: Incarnation, sessions: SessionTimeouts) -> Self {
+    pub(crate) fn new(me: Incarnation, sessions: SessionSettings) -> Self {
         Self {
             me,
             cluster: Arc::default(),

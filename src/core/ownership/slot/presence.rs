@@ -15,16 +15,18 @@ use orbweb_protocol::user::UserChange;
 
 /// When users count as offline, and when their data is deleted. This must be the same on all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SessionTimeouts {
+pub struct SessionSettings {
     /// How long a user may be without a connection before the owner marks the user offline, in milliseconds.
     pub offline_after_ms: u64,
     /// How long subscriptions and attributes outlive the last connection, in milliseconds.
     pub ttl_ms: u64,
+    /// Whether a user's connections get the attributes whenever these change.
+    pub pushes_attributes: bool,
 }
 
-impl Default for SessionTimeouts {
+impl Default for SessionSettings {
     fn default() -> Self {
-        Self { offline_after_ms: 10_000, ttl_ms: 120_000 }
+        Self { offline_after_ms: 10_000, ttl_ms: 120_000, pushes_attributes: false }
     }
 }
 
@@ -136,12 +138,14 @@ impl PresenceTracker<'_, '_> {
         }
     }
 
-    /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations.
+    /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations and
+    /// positions.
     pub(super) fn expire_sessions(&mut self, cx: &mut SlotContext<'_>) {
         let ttl_ms = cx.node.sessions.ttl_ms;
         let records = self.slot.data().into_iter().flat_map(|data| data.users());
         let expired = records.flat_map(|(user, record)| {
             let mut changes = record.expired_revocations(cx.now);
+            changes.extend(record.expired_positions(cx.now));
             if !self.slot.state.has_subscribers(user) {
                 changes.extend(record.expiry_changes(ttl_ms, cx.now));
             }

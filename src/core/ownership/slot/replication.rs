@@ -107,7 +107,7 @@ impl OwnedSlot<'_> {
                 Outcome::Published { position: Some(entry.publication.position()), replicas }
             }
             (Change::User { user, .. }, Committed::Record(notification)) => {
-                self.notify_user_change(user, notification, cx.out);
+                self.notify_user_change(user, notification, cx);
                 Outcome::Changed { replicas }
             }
             (Change::IdempotencyKey { channel, .. }, _) if let Some(message) = transient => {

@@ -5,6 +5,7 @@ mod interest;
 mod operations;
 mod queries;
 mod removal;
+mod subscribe;
 mod transient;
 
 use std::sync::Arc;

@@ -5,7 +5,7 @@ mod channel;
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use crate::data::slot_data::hash_position;
 pub use channel::{ChannelSubscribers, PresenceStats};
@@ -88,8 +88,8 @@ impl Subscribers {
         })
     }
 
-    /// Adds a requester to a channel, and a client to its presence. Returns the join event to broadcast, if the client is
-    /// new and the channel has join and leave events.
+    /// Adds a requester to a channel, and a client to its presence. Returns the join event to broadcast, if the client or
+    /// its info is new, and the channel has join and leave events.
     pub fn subscribe(
         &mut self,
         requester: Incarnation,
@@ -104,8 +104,8 @@ impl Subscribers {
         }
         let info = info?;
         let before = subscribers.bytes();
-        let was_present = subscribers.remove(info.client).is_some();
-        let announced = (join_leave && !was_present).then(|| info.clone());
+        let is_changed = subscribers.remove(info.client).as_ref() != Some(&info);
+        let announced = (join_leave && is_changed).then(|| info.clone());
         let is_listed = subscribers.add(requester, info);
         self.bytes = self.bytes + subscribers.bytes() - before;
         announced.filter(|_| is_listed).map(|info| subscribers.presence_change(channel, info))
@@ -232,6 +232,15 @@ impl Subscribers {
         }))
     }
 
+    /// The fingerprint of the members of a requester's channels with join and leave events.
+    pub fn members_digest(&self, requester: Incarnation) -> u64 {
+        let channels = self
+            .channels
+            .iter()
+            .filter(|(_, it)| it.join_leave && it.requesters.contains(&requester));
+        members_digest(channels.map(|(channel, it)| (channel, it.present_digest())))
+    }
+
     /// The requesters that subscribe to any channel, possibly with duplicates.
     pub fn all_requesters(&self) -> impl Iterator<Item = Incarnation> {
         self.channels.values().flat_map(|subscribers| subscribers.requesters.iter().copied())
@@ -316,6 +325,14 @@ pub fn interest_digest<'a>(channels: impl Iterator<Item = (&'a Channel, Vec<Clie
         }
     }
     hash.digest()
+}
+
+/// Combines the fingerprints of member lists, in any order. Empty lists don't count.
+pub fn members_digest<'a>(lists: impl Iterator<Item = (&'a Channel, u64)>) -> u64 {
+    let lists = lists.filter(|(_, digest)| *digest != 0);
+    let digests =
+        lists.map(|(channel, digest)| xxh3_64_with_seed(channel.as_str().as_bytes(), digest));
+    digests.fold(0, u64::wrapping_add)
 }
 
 /// The fingerprint of the last positions of streams. The channels must be sorted.

@@ -59,7 +59,7 @@ impl OwnedSlot<'_> {
 }
 
 /// Adds the interest from a requester's response to a claim. No joins are broadcast, because these clients were already
-/// present.
+/// present. Each requester compares its own member lists with the result.
 fn add_interest(subscribers: &mut Subscribers, requester: Incarnation, interest: ChannelInterest) {
     let ChannelInterest { channel, options, present, .. } = interest;
     subscribers.subscribe(requester, &channel, options.join_leave, None);

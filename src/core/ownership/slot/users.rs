@@ -1,7 +1,13 @@
 //! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
 use super::log::Waiters;
+use super::node_state::NodeState;
 use super::node_state::SlotContext;
-use super::output::Output;
+use crate::data::user::StateParts;
+use orbweb_protocol::ids::Position;
+use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::user::PositionField;
+
 use super::owned::OwnedSlot;
 use super::requests::SequencedOperation;
 use crate::data::slot_data::SlotData;
@@ -39,6 +45,10 @@ impl OwnedSlot<'_> {
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
         }
+        let change = match self.data().and_then(|data| data.user(&user)) {
+            Some(record) => record.keep_start(change),
+            None => change,
+        };
         self.propose_user_change(Some(id), user, ttl_ms, change, cx).operations.push(id);
         None
     }
@@ -53,6 +63,41 @@ impl OwnedSlot<'_> {
         let can_append = self.state.can_append(cx.node);
         if can_append {
             self.propose_user_change(None, user.clone(), 0, change, cx);
+        }
+        can_append
+    }
+
+    /// The offset up to which a connection has received a user's inbox; 0 if that is unknown.
+    pub(super) fn received_offset(&self, user: &Channel) -> u64 {
+        let received = self.data().and_then(|data| {
+            let position = data.user(user)?.position(PositionField::inbox())?;
+            data.stream(user)?.seen_up_to(position)
+        });
+        received.map_or(0, |position| position.offset)
+    }
+
+    /// Records that a connection has received a user's inbox up to a position. Returns false if that isn't possible
+    /// yet.
+    pub(super) fn record_receipt(
+        &mut self,
+        user: &Channel,
+        position: Position,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        let is_supported = cx.node.cluster.protocol_version >= PROTOCOL_OF_SESSIONS
+            && !is_disabled(Rule::StoreReceipts);
+        let stream = self.data().and_then(|data| data.stream(user));
+        let Some(stream) = stream.filter(|_| is_supported && user.inbox_user().is_some()) else {
+            return true;
+        };
+        let (seen, ttl_ms) = (stream.seen_up_to(position), stream.options().history_ttl_ms);
+        let Some(seen) = seen.filter(|it| it.offset > self.received_offset(user)) else {
+            return true;
+        };
+        let can_append = self.state.can_append(cx.node);
+        if can_append {
+            let change = PositionField::inbox().set(seen, ttl_ms);
+            self.propose_user_change(None, user.clone(), ttl_ms, change, cx);
         }
         can_append
     }
@@ -130,17 +175,18 @@ impl OwnedSlot<'_> {
         &self,
         user: &Channel,
         notification: UserNotification,
-        out: &mut Output,
+        cx: &mut SlotContext<'_>,
     ) {
         let channel = match notification {
             UserNotification::None => return,
-            UserNotification::Connections => user.clone(),
+            UserNotification::Attributes if !cx.node.sessions.pushes_attributes => return,
+            UserNotification::Connections | UserNotification::Attributes => user.clone(),
             // Only the backend is notified of whether a channel has subscribers.
             UserNotification::Status if user.inbox_user().is_none() => return,
             UserNotification::Status => user.to_status_channel(),
         };
         let requesters = self.state.requesters(&channel);
-        out.send_all(&requesters, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
+        cx.out.send_all(&requesters, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
     }
 
     /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node
@@ -148,9 +194,10 @@ impl OwnedSlot<'_> {
     pub(super) fn user_state(
         &self,
         channel: &Channel,
-        now: Millis,
+        cx: &SlotContext<'_>,
     ) -> Result<UserState, ErrorCode> {
-        match self.data().and_then(|data| known_user_state(data, channel, now)) {
+        let (parts, now) = (state_parts(cx.node), cx.now);
+        match self.data().and_then(|data| known_user_state(data, channel, parts, now)) {
             Some(state) => Ok(state),
             None if channel.user().is_some() && self.state.may_miss_replica(now) => {
                 Err(ErrorCode::Internal)
@@ -166,11 +213,18 @@ impl OwnedSlot<'_> {
 pub(super) fn known_user_state(
     data: &SlotData,
     channel: &Channel,
+    parts: StateParts,
     now: Millis,
 ) -> Option<UserState> {
     if channel.status_user().is_some() {
         let record = data.user(&channel.to_inbox())?;
         return Some(UserState::Status(record.status(now)));
     }
-    data.user(channel).filter(|_| channel.inbox_user().is_some()).map(UserRecord::state)
+    data.user(channel).filter(|_| channel.inbox_user().is_some()).map(|record| record.state(parts))
+}
+
+/// The parts of a user's state that requesters get, as far as all nodes support them.
+pub(super) fn state_parts(node: &NodeState) -> StateParts {
+    let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_SESSIONS;
+    StateParts { starts: is_supported, attributes: is_supported && node.sessions.pushes_attributes }
 }

@@ -67,8 +67,13 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         PeerFrame::Applied { number: 8 },
         PeerFrame::DigestResponse {
             slots: vec![
-                SlotComparison { slot, equal: true, positions_digest: UNSOLICITED },
-                SlotComparison { slot, equal: false, positions_digest: 9 },
+                SlotComparison {
+                    slot,
+                    equal: true,
+                    positions_digest: UNSOLICITED,
+                    members_digest: None,
+                },
+                SlotComparison { slot, equal: false, positions_digest: 9, members_digest: None },
             ],
         },
     ]);
@@ -92,6 +97,7 @@ pub(super) fn control_commands() -> Vec<PeerFrame> {
             expires: Some(1_700_000_000),
             hidden: false,
             recovery: Some(true),
+            mutes_join_leave: false,
         })),
         ConnectionAction::Refresh(Some(1_700_000_000)),
         ConnectionAction::Renew { expires: None, info: Bytes::from_static(b"{}") },

@@ -89,6 +89,7 @@ pub(super) fn responses() -> Vec<Response> {
             recovered: true,
             publications: vec![publication()],
             user,
+            replay: None,
         })
     };
     let codes = [

@@ -103,6 +103,9 @@ pub struct Subscription {
     pub hidden: bool,
     /// Whether the client can recover from a position; `None` = use the channel's options.
     pub recovery: Option<bool>,
+    /// Whether the client gets no join and leave events (version 6).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mutes_join_leave: bool,
 }
 
 impl Subscription {
@@ -116,6 +119,7 @@ impl Subscription {
             expires: None,
             hidden: false,
             recovery: None,
+            mutes_join_leave: false,
         }
     }
 }

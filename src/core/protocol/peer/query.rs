@@ -6,9 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Lane;
 use crate::backup::{Entry, ExportPage, ExportQuery};
 use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Position};
+use crate::link::PROTOCOL_OF_SESSIONS;
 use crate::message::{ClientInfo, HistoryQuery, Message, Publication, Recover};
 use crate::user::UserState;
 use crate::value::{ValueQuery, ValueResponse};
@@ -50,12 +52,28 @@ pub enum Query {
     // Version 5.
     /// A page of a slot's data, for a backup. The channel is ignored.
     Export(Box<ExportQuery>),
+    // Version 6.
+    /// A connection has received the user's inbox up to this position.
+    Received(Position),
 }
 
 impl Query {
     /// Whether the requester must not retry the query, because the owner may have acted on it.
     pub fn is_at_most_once(&self) -> bool {
         matches!(self, Self::Fanout(_))
+    }
+
+    /// The query in a form that nodes of this protocol version can decode.
+    pub fn for_version(&self, version: u16) -> Self {
+        match self {
+            _ if version >= PROTOCOL_OF_SESSIONS => self.clone(),
+            Self::Subscribe { info, recover } => {
+                Self::Subscribe { info: info.clone(), recover: recover.without_sessions() }
+            }
+            // These nodes store no positions. Any query without an effect gets the requester its response.
+            Self::Received(_) => Self::PresenceStats,
+            _ => self.clone(),
+        }
     }
 
     /// The approximate size in bytes.
@@ -68,6 +86,7 @@ impl Query {
             Self::Requesters
             | Self::Export(_)
             | Self::Resume(_)
+            | Self::Received(_)
             | Self::History(_)
             | Self::Presence
             | Self::PresenceStats
@@ -105,7 +124,7 @@ pub enum Response {
     Failed(ErrorCode),
 
     // Version 2.
-    /// The response to `Fanout`: the publication is being sent to all subscribers.
+    /// The response to `Fanout`: the publication is being sent to all subscribers. Also the response to `Received`.
     #[serde(rename = "Taken")]
     Accepted,
     /// The response to `Requesters`.
@@ -122,7 +141,7 @@ pub enum Response {
 }
 
 /// The start of a subscription. Later deliveries continue from `position`.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Subscribed {
     /// The stream's last committed position; `None` for ephemeral channels.
     pub position: Option<Position>,
@@ -132,6 +151,18 @@ pub struct Subscribed {
     pub publications: Vec<Publication>,
     /// The state of the user, if this is an inbox or a status channel.
     pub user: UserState,
+    /// Retained publications that the client should get, although `recovered` is false (version 6).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<Replay>,
+}
+
+/// Publications up to the start of a subscription, which the requester reads from the history in pages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replay {
+    /// The offset before the first of them.
+    pub after: u64,
+    /// Whether they are everything after the client's own position.
+    pub is_complete: bool,
 }
 
 /// One attribute in a user's record.
@@ -143,7 +174,17 @@ pub struct Attribute {
     pub value: Bytes,
 }
 
+/// Larger responses to reads use the bulk lane, so that they don't block deliveries.
+const BULK_THRESHOLD_BYTES: usize = 64 << 10;
+
 impl Response {
+    /// The lane that carries the response. Deliveries must arrive after the response to a subscription, so that one
+    /// stays in their lane.
+    pub fn lane(&self) -> Lane {
+        let is_read = matches!(self, Self::History { .. } | Self::Presence(_) | Self::Export(_));
+        if is_read && self.size_bytes() > BULK_THRESHOLD_BYTES { Lane::Bulk } else { Lane::Data }
+    }
+
     /// The approximate size in bytes of the channel content in the response.
     pub fn size_bytes(&self) -> usize {
         match self {

@@ -71,6 +71,9 @@ pub struct SlotComparison {
     /// A fingerprint of the last positions of the slot's streams and of the state of its users, or
     /// [`UNSOLICITED`](super::UNSOLICITED).
     pub positions_digest: u64,
+    /// A fingerprint of the members of those channels in the interest that have join and leave events (version 6).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members_digest: Option<u64>,
 }
 
 /// An owner's response to a node that reported its replica of a slot.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::UserChange;
+use super::{PositionField, UserChange};
 
 /// Maximum number of revocations of a user. Beyond it, the caller must revoke all of the user's tokens, which needs
 /// only one.
@@ -13,7 +13,7 @@ pub const REVOCATIONS_MAX: usize = 64;
 /// Maximum size of a token id in bytes. It equals the gateway's limit.
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
-/// Keys of revocations start with this character.
+/// Keys of revocations and of positions start with this character.
 const RESERVED: char = '\0';
 const ISSUED_BEFORE_KEY: &str = "\0made before";
 
@@ -58,7 +58,7 @@ impl TokenRevocation {
     /// The tokens that a change revokes, and for how many milliseconds; `None` if it revokes nothing.
     pub fn from_change(change: &UserChange) -> Option<(Self, u64)> {
         let UserChange::Set { key, value } = change else { return None };
-        if !is_reserved(key) {
+        if !is_reserved(key) || PositionField::of(change).is_some() {
             return None;
         }
         let RevocationAttribute { ttl_ms, revoked } = serde_json::from_slice(value).ok()?;

@@ -316,14 +316,8 @@ impl OwnerClient {
             let epoch = since.epoch.parse().map_err(|_| ApiError::UnknownPosition)?;
             return Ok(Position { epoch, offset: since.offset });
         }
-        let position_only = HistoryQuery { limit: 0, since: None, reverse: false, bytes: u32::MAX };
-        let position_only = Query::History(position_only);
-        match &*self.read(channel.clone(), options.options(), position_only).await? {
-            Response::History { position: latest, .. } => {
-                Ok(Position { epoch: latest.epoch, offset: since.offset })
-            }
-            response => Err(unexpected_reply(response)),
-        }
+        let latest = self.latest_position(channel, options.options()).await?;
+        Ok(Position { offset: since.offset, ..latest })
     }
 
     fn channel_with_presence(

@@ -206,6 +206,7 @@ impl Api {
             self.context.query(query, QueryTarget::All),
         );
         let (responses, _) = responses.parse::<FindResponse>();
+        let has_user_incidents = responses.iter().any(|(_, it)| !it.incidents.is_empty());
         let (incidents, subscribers) = merge_responses(responses);
         let mut hints = hints::for_owner(&placement, &nodes);
         hints.extend(incidents.iter().map(|(node, incident)| hints::for_incident(node, incident)));
@@ -221,11 +222,16 @@ impl Api {
             (None, Vec::new())
         });
         hints.extend(hints::for_missing_nodes(&missing));
-        let is_known = |it: &UserDetails| it.is_known() || !incidents.is_empty();
+        let is_known = |it: &UserDetails| it.is_known() || has_user_incidents;
         let found_user = found_user.filter(is_known);
         if let Some(user) = found_user.as_ref().filter(|_| describe_error.is_none()) {
             let has_history = self.owners.channels.inbox.options().is_stream();
-            hints.extend(hints::for_user(&user.user, &user.connections, has_history));
+            hints.extend(hints::for_user(
+                &user.user,
+                &user.connections,
+                has_history,
+                self.offline_messages,
+            ));
         }
         let unused = found_channel.take_if(|channel| !channel.is_used()).is_some();
         match &mut found_channel {
@@ -368,7 +374,13 @@ fn merge_responses(
 ) -> (Vec<(NodeName, UserIncident)>, Vec<SubscribedClient>) {
     let (mut incidents, mut subscribers) = (Vec::new(), Vec::new());
     for (node, responses) in responses {
-        incidents.extend(responses.incidents.into_iter().map(|incident| (node.clone(), incident)));
+        incidents.extend(
+            responses
+                .incidents
+                .into_iter()
+                .chain(responses.channel_incidents)
+                .map(|incident| (node.clone(), incident)),
+        );
         subscribers.extend(responses.subscribers);
     }
     incidents.sort_by_key(|(_, incident)| incident.ms_ago);

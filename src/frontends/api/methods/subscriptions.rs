@@ -7,16 +7,17 @@ use super::connections::{CONNECTION_FILTER, parse_selection};
 use super::{ApiMethod, run};
 use crate::content::{client_payload, from_base64};
 use crate::error::ApiError;
-use crate::owners::{OwnerClient, unexpected_reply};
+use crate::owners::OwnerClient;
 use crate::params::Params;
 use crate::results::{CHANGE_RESULT, ChangeResult};
 use crate::schema::*;
 use orbweb_config::ApiRight::Manage;
 use orbweb_config::Namespace;
-use orbweb_delivery::event::{HistoryQuery, Recover};
+use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response, Subscription};
-use orbweb_protocol::user::UserChange;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Subscription};
+use orbweb_protocol::user::{PositionField, UserChange};
 
 pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
@@ -49,6 +50,11 @@ const OVERRIDES: &[FieldSpec] = &[
     optional("presence", Object(BOOL_VALUE), "Whether others see the client in the channel."),
     optional("join_leave", Object(BOOL_VALUE), "Has the same effect as `presence`."),
     optional(
+        "force_push_join_leave",
+        Object(BOOL_VALUE),
+        "Whether the client gets join and leave events.",
+    ),
+    optional(
         "force_recovery",
         Object(BOOL_VALUE),
         "Whether the client recovers missed publications.",
@@ -67,27 +73,37 @@ struct SubscriptionOptions {
     hidden: bool,
     /// Overrides the channel's option `recovery`.
     recovery: Option<bool>,
+    /// Whether the client gets no join and leave events.
+    mutes_join_leave: bool,
 }
 
 impl SubscriptionOptions {
     fn parse(fields: &mut Params<'_>) -> Result<Self, ApiError> {
-        let (presence, join_leave, recovery) = match fields.optional::<Params<'_>>("override")? {
-            Some(mut overrides) => {
-                let mut flag = |name: &str| -> Result<Option<bool>, ApiError> {
-                    let flag: Option<Params<'_>> = overrides.optional(name)?;
-                    let value = flag.map(|mut it| it.optional::<bool>("value")).transpose()?;
-                    Ok(value.map(Option::unwrap_or_default))
-                };
-                (flag("presence")?, flag("join_leave")?, flag("force_recovery")?)
-            }
-            None => (None, None, None),
-        };
+        fields.reject_unsupported(&["server_tags_filter"])?;
+        let [presence, join_leave, pushes_join_leave, recovery] =
+            match fields.optional::<Params<'_>>("override")? {
+                Some(mut overrides) => {
+                    let mut flag = |name: &str| -> Result<Option<bool>, ApiError> {
+                        let flag: Option<Params<'_>> = overrides.optional(name)?;
+                        let value = flag.map(|mut it| it.optional::<bool>("value")).transpose()?;
+                        Ok(value.map(Option::unwrap_or_default))
+                    };
+                    [
+                        flag("presence")?,
+                        flag("join_leave")?,
+                        flag("force_push_join_leave")?,
+                        flag("force_recovery")?,
+                    ]
+                }
+                None => [None; 4],
+            };
         Ok(Self {
             info: payload(fields, "info", "b64info")?,
             data: payload(fields, "data", "b64data")?,
             expire_at: fields.optional("expire_at")?,
             hidden: presence == Some(false) || join_leave == Some(false),
             recovery,
+            mutes_join_leave: pushes_join_leave == Some(false),
         })
     }
 }
@@ -127,7 +143,7 @@ impl OwnerClient {
         let options = SubscriptionOptions::parse(&mut fields)?;
         let since = fields.optional("recover_since")?.map(PositionParam::parse).transpose()?;
         let Target { user, channel, selection } = Target::parse(fields)?;
-        let (channel, _) = self.channel(&channel)?;
+        let (channel, namespace) = self.channel(&channel)?;
         if channel.inbox_user().is_some() {
             let text =
                 "`channel` is an inbox: its user is always subscribed, and nobody else can be";
@@ -143,7 +159,8 @@ impl OwnerClient {
             || user.is_empty()
             || options.expire_at.is_some();
         if current_only || recover != Recover::No || options != SubscriptionOptions::default() {
-            let SubscriptionOptions { info, data, expire_at, hidden, recovery } = options;
+            let SubscriptionOptions { info, data, expire_at, hidden, recovery, mutes_join_leave } =
+                options;
             let subscription = Subscription {
                 channel: channel.clone(),
                 recover,
@@ -152,6 +169,7 @@ impl OwnerClient {
                 expires: expire_at,
                 hidden,
                 recovery,
+                mutes_join_leave,
             };
             self.control_connections(
                 &user,
@@ -163,6 +181,7 @@ impl OwnerClient {
         if current_only {
             return Ok(ChangeResult { copies: None });
         }
+        self.store_start(&user, &channel, namespace).await?;
         let result = self.change_user(&user, UserChange::Subscribe(channel.clone())).await?;
         self.wait_until_applied(&user, channel).await?;
         Ok(result)
@@ -200,14 +219,29 @@ impl OwnerClient {
         if !options.is_stream() {
             return Ok(Recover::No);
         }
-        let position_only = HistoryQuery { limit: 0, since: None, reverse: false, bytes: u32::MAX };
-        match &*self.read(channel.clone(), options, Query::History(position_only)).await? {
-            Response::History { position, .. } => {
-                let current_epoch = position.epoch.to_string();
-                let is_current_epoch = since.epoch.is_empty() || since.epoch == current_epoch;
-                Ok(if is_current_epoch { Recover::Offset(since.offset) } else { Recover::Unknown })
-            }
-            response => Err(unexpected_reply(response)),
+        let current_epoch = self.latest_position(channel, options).await?.epoch.to_string();
+        let is_current_epoch = since.epoch.is_empty() || since.epoch == current_epoch;
+        Ok(if is_current_epoch { Recover::Offset(since.offset) } else { Recover::Unknown })
+    }
+
+    /// Stores where a user's subscription begins, so that a device that is reconnecting misses nothing.
+    async fn store_start(
+        &self,
+        user: &str,
+        channel: &Channel,
+        namespace: &Namespace,
+    ) -> Result<(), ApiError> {
+        let options = namespace.options();
+        if !namespace.recovery || !options.is_stream() {
+            return Ok(());
+        }
+        let (inbox, inbox_options) = self.inbox(user)?;
+        let position = self.latest_position(channel, options).await?;
+        let change = PositionField::start_of(channel).set(position, options.history_ttl_ms);
+        match self.apply_change(inbox, inbox_options, change).await {
+            // The cluster is being upgraded, or the user has changed channels very often.
+            Err(ApiError::Refused(ErrorCode::NotAvailable) | ApiError::LimitExceeded(_)) => Ok(()),
+            result => result.map(drop),
         }
     }
 }

@@ -3,13 +3,12 @@ use super::connections::{CONNECTION_FILTER, parse_descriptions, parse_selection}
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::error::ApiError;
-use crate::owners::{OwnerClient, unexpected_reply};
+use crate::owners::OwnerClient;
 use crate::params::Params;
 use crate::results::{CHANGE_RESULT, ChangeResult};
 use crate::schema::*;
 use orbweb_config::ApiRight::Manage;
-use orbweb_delivery::event::{Reply, RequestKind};
-use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, OperationBody};
+use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
 use orbweb_protocol::user::{TOKEN_ID_BYTES_MAX, TokenRevocation};
 
 /// The TTL of a revocation in seconds if the caller gives no expiry time: 30 days.
@@ -102,7 +101,7 @@ impl Api {
     }
 
     /// Revokes tokens until `expire_at`, and waits until the user's connections have applied the revocation.
-    async fn revoke(
+    pub(super) async fn revoke(
         &self,
         user: &str,
         revoked: TokenRevocation,
@@ -116,15 +115,10 @@ impl Api {
         };
         let ttl_ms = (remaining.min(REVOCATION_TTL_SECONDS_MAX) + LEEWAY_SECONDS) * 1000;
         let (inbox, options) = self.owners.inbox(user)?;
-        let kind = RequestKind::Operation(OperationBody::User(revoked.into_change(ttl_ms)));
-        let copies =
-            match self.owners.requester.request(inbox.clone(), options.options(), kind).await {
-                Ok(Reply::Changed { copies }) => copies,
-                Ok(reply) => return Err(unexpected_reply(&reply)),
-                Err(error) => return Err(error),
-            };
+        let result =
+            self.owners.apply_change(inbox.clone(), options, revoked.into_change(ttl_ms)).await?;
         self.owners.wait_until_applied(user, inbox).await?;
-        Ok(ChangeResult { copies: Some(copies) })
+        Ok(result)
     }
 
     pub(crate) fn unix_seconds(&self) -> u64 {

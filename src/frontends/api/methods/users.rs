@@ -1,5 +1,5 @@
-//! Server API methods for users and the data that outlives their connections. Each sends its request to the owner of
-//! the user's inbox.
+//! Server API methods that send to users and report whether they are online. Each sends its request to the owner of the
+//! user's inbox.
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -8,16 +8,16 @@ use serde_json::value::RawValue;
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::concurrency::run_buffered;
-use crate::content::{MessageWithKeys, PublishFields, client_payload};
+use crate::content::{KEY, MessageWithKeys, PublishFields};
 use crate::error::{ApiError, ErrorBody};
 use crate::owners::{OwnerClient, unexpected_reply};
 use crate::params::{Params, missing_field};
-use crate::results::{AttributesResult, CHANGE_RESULT, ChangeResult, PublishResult, to_raw};
+use crate::results::{PublishResult, to_raw};
 use crate::schema::*;
-use orbweb_config::ApiRight::{Manage, Publish, Read};
+use orbweb_config::ApiRight::{Publish, Read};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Query, Response};
-use orbweb_protocol::user::{UserChange, UserState};
+use orbweb_protocol::user::UserState;
 
 /// Maximum number of users in one call.
 pub const USERS_MAX: usize = 1000;
@@ -27,7 +27,17 @@ pub(super) const METHODS: &[ApiMethod] = &[
         name: "send",
         right: Publish,
         summary: "Publishes to the inboxes of users.",
-        params: &[USERS_PARAM, &[required("data", Json, "The payload.")]],
+        params: &[
+            USERS_PARAM,
+            &[
+                required("data", Json, "The payload."),
+                optional(
+                    "idempotency_key",
+                    KEY,
+                    "A user who already has a message with this key doesn't get it again.",
+                ),
+            ],
+        ],
         result: &[required("users", Map(&OrError(SEND_OUTCOME)), "The results, by user id.")],
         run: run!(send),
     },
@@ -47,34 +57,9 @@ pub(super) const METHODS: &[ApiMethod] = &[
         result: STATUS,
         run: run!(owners.user_status),
     },
-    ApiMethod {
-        name: "session_get",
-        right: Read,
-        summary: "Reads the attributes of a user.",
-        params: &[USER_PARAM, &[optional("key", Text, "Only the attribute with this name.")]],
-        result: &[required("attributes", Map(&Json), "The attributes, by name.")],
-        run: run!(owners.session_get),
-    },
-    ApiMethod {
-        name: "session_set",
-        right: Manage,
-        summary: "Sets an attribute of a user.",
-        params: &[USER_PARAM, ATTRIBUTE, &[required("value", Json, "The value of the attribute.")]],
-        result: CHANGE_RESULT,
-        run: run!(owners.session_set),
-    },
-    ApiMethod {
-        name: "session_delete",
-        right: Manage,
-        summary: "Removes an attribute of a user.",
-        params: &[USER_PARAM, ATTRIBUTE],
-        result: CHANGE_RESULT,
-        run: run!(owners.session_delete),
-    },
 ];
 const USERS_PARAM: &[FieldSpec] =
     &[required("users", List(&USER, USERS_MAX), "The ids of the users.")];
-const ATTRIBUTE: &[FieldSpec] = &[required("key", Text, "The name of the attribute.")];
 const STATUS: &[FieldSpec] = &[
     required("online", Bool, "Whether the user is connected."),
     optional("last_seen_ms_ago", Unsigned, "Milliseconds since the user was last online."),
@@ -181,32 +166,6 @@ impl OwnerClient {
         self.status_of(&user).await
     }
 
-    async fn session_set(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
-        let (user, key): (String, String) = (fields.required("user")?, fields.required("key")?);
-        let value = fields.payload("value").ok_or_else(|| missing_field("value"))?;
-        fields.reject_unknown()?;
-        let value = client_payload("value", value)?;
-        self.change_user(&user, UserChange::Set { key: key.into(), value }).await
-    }
-
-    async fn session_delete(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
-        let (user, key): (String, String) = (fields.required("user")?, fields.required("key")?);
-        fields.reject_unknown()?;
-        self.change_user(&user, UserChange::Delete { key: key.into() }).await
-    }
-
-    async fn session_get(&self, mut fields: Params<'_>) -> Result<AttributesResult, ApiError> {
-        let user: String = fields.required("user")?;
-        let key: Option<String> = fields.optional("key")?;
-        fields.reject_unknown()?;
-        let (inbox, options) = self.inbox(&user)?;
-        let query = Query::Attributes(key.map(Into::into));
-        match &*self.read(inbox, options.options(), query).await? {
-            Response::Attributes(attributes) => Ok(attributes.as_slice().into()),
-            response => Err(unexpected_reply(response)),
-        }
-    }
-
     pub(super) async fn status_of(&self, user: &str) -> Result<Box<RawValue>, ApiError> {
         let (inbox, _) = self.inbox(user)?;
         let options = self.channels.status.options();
@@ -225,9 +184,10 @@ pub(crate) fn parse_send_params(
 ) -> Result<(Vec<String>, PublishFields<'_>), ApiError> {
     let users: Vec<String> = fields.required("users")?;
     let data = fields.payload("data").ok_or_else(|| missing_field("data"))?;
+    let idempotency_key = fields.optional("idempotency_key")?;
     fields.reject_unknown()?;
     check_user_count(&users)?;
-    Ok((users, PublishFields::from_data(data)))
+    Ok((users, PublishFields::from_data(data, idempotency_key)))
 }
 
 fn check_user_count(users: &[String]) -> Result<(), ApiError> {

@@ -2,7 +2,7 @@
 use super::*;
 
 /// The methods that rows may call. All others, including future ones, must be refused.
-const ALLOWED: [&str; 12] = [
+const ALLOWED: [&str; 13] = [
     "publish",
     "broadcast",
     "send",
@@ -15,6 +15,7 @@ const ALLOWED: [&str; 12] = [
     "invalidate_user_tokens",
     "session_set",
     "session_delete",
+    "session_end",
 ];
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Tests of the API's methods for data that outlives a user's connections.
 use super::*;
-use orbweb_protocol::channel::Channel;
+
 use orbweb_protocol::user::UserChange;
 
 fn last_change(node: &Node) -> (String, UserChange) {
@@ -56,6 +56,7 @@ async fn invalid_calls_about_users_are_refused() {
         ("subscribe", json!({"user": "a", "channel": "nope:x"}), 102, "`nope:x`"),
         ("subscribe", json!({"user": "a", "channel": "#b"}), 107, "inbox"),
         ("session_get", json!({"user": ""}), 107, "`user`"),
+        ("session_end", json!({"user": ""}), 107, "`user`"),
         ("subscribe", json!({"user": "u".repeat(255), "channel": "plain"}), 107, "`user`"),
         ("unsubscribe", json!({"user": "a", "channel": "#a"}), 107, "inbox"),
         ("session_set", json!({"user": "a", "key": "k"}), 107, "missing field `value`"),
@@ -76,4 +77,32 @@ async fn invalid_calls_about_users_are_refused() {
         );
     }
     assert_eq!(node.take_requests().len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ending_a_session_closes_its_connections_before_it_deletes_anything() {
+    let node = node();
+    let listed = node.call("session_subscriptions", json!({"user": "alice"})).await;
+    assert_eq!(listed["result"], json!({"channels": ["chat:news"]}));
+    node.take_requests();
+    let ended = node.call("session_end", json!({"user": "alice"})).await;
+    assert_eq!(
+        (&ended["result"]["attributes"], &ended["result"]["subscriptions"]),
+        (&json!(1), &json!(1))
+    );
+    let requests = node.take_requests();
+    assert!(matches!(requests[0].1, RequestKind::Control(_)), "{requests:?}");
+    let operations = requests.into_iter().filter_map(|(_, kind)| match kind {
+        RequestKind::Operation(body) => Some(body),
+        _ => None,
+    });
+    let changes = [
+        UserChange::Delete { key: "k".into() },
+        UserChange::Unsubscribe(Channel::parse("chat:news").expect("a name")),
+    ];
+    let expected = changes
+        .map(peer::OperationBody::User)
+        .into_iter()
+        .chain([peer::OperationBody::RemoveHistory]);
+    assert_eq!(operations.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }

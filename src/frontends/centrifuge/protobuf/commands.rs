@@ -176,6 +176,8 @@ decode! { SubscribeRequest<'a>, self, value:
     3 => self.recover = value.flag("recover")?,
     6 => self.epoch = value.string("epoch")?,
     7 => self.offset = value.number("offset")?,
+    10 => self.recoverable = value.flag("recoverable")?,
+    11 => self.join_leave = value.flag("join_leave")?,
     12 => self.delta = value.string("delta")?,
     13 => {
         let mut filter = FilterDecoder { depth_left: FILTER_LEVELS_MAX, ..FilterDecoder::default() };

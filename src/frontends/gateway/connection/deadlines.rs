@@ -44,7 +44,9 @@ impl<S> Connection<S> {
             let next = self.session.next_renewal(rules);
             renewal = next.map(|at| tick_after(at.saturating_sub(unix_secs).max(1)));
         }
-        let deadlines = self.deadlines.earliest().into_iter().chain(expiry).chain(renewal);
+        let receipt = self.receipt.as_ref().and_then(|receipt| receipt.timer);
+        let deadlines =
+            self.deadlines.earliest().into_iter().chain(expiry).chain(renewal).chain(receipt);
         let Some(next) = deadlines.min() else { return };
         let tick = wheel.clamp_to_horizon(next);
         if self.deadlines.armed != tick {

@@ -1,5 +1,5 @@
-//! Recent incidents by user: refusals, and connections that this node closed. Operators see them when they look up a
-//! user. They are kept in memory, and the oldest is evicted first.
+//! Recent incidents by user or channel: refusals, and connections that this node closed. Operators see them when they
+//! look up that name. They are kept in memory, and the oldest is evicted first.
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl Incidents {
     }
 
     /// The recent incidents of a user, newest first.
-    pub(super) fn for_user(&self, user: &str) -> Vec<Incident> {
+    pub(super) fn about(&self, user: &str) -> Vec<Incident> {
         let all = lock(&self.0);
         let mut matching: Vec<&IncidentRecord> =
             all.iter().filter(|it| *it.user == *user).collect();
@@ -91,12 +91,12 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         let listed: Vec<_> =
-            incidents.for_user("alice").into_iter().map(|it| (it.text, it.times)).collect();
+            incidents.about("alice").into_iter().map(|it| (it.text, it.times)).collect();
         let expected =
             [("refused command 2", 2), ("refused command 1", 4), ("refused command 0", 4)];
         assert_eq!(listed, expected.map(|(text, times)| (text.to_owned(), times)));
-        assert_eq!(incidents.for_user("bob")[0].ago, Duration::from_secs(1));
-        assert!(incidents.for_user("").is_empty() && incidents.for_user("al").is_empty());
+        assert_eq!(incidents.about("bob")[0].ago, Duration::from_secs(1));
+        assert!(incidents.about("").is_empty() && incidents.about("al").is_empty());
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
         for number in 0..=INCIDENTS_MAX {
             incidents.record(&format!("user {number}"), "ä".repeat(TEXT_BYTES_MAX));
         }
-        assert!(incidents.for_user("user 0").is_empty());
-        assert_eq!(incidents.for_user("user 1")[0].text.len(), TEXT_BYTES_MAX);
+        assert!(incidents.about("user 0").is_empty());
+        assert_eq!(incidents.about("user 1")[0].text.len(), TEXT_BYTES_MAX);
     }
 }

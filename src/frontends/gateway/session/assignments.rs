@@ -18,6 +18,8 @@ struct AssignedChannels {
     /// Channels listed in the token, with their grants; `None` = only the subscription. Excludes the inbox. For a
     /// one-way client, it also has the channels listed in the connect request.
     by_token: BTreeMap<Channel, Option<Box<Grant>>>,
+    /// The channels in `by_token` that a one-way client has requested.
+    requested: BTreeSet<Channel>,
     /// Channels that the token lists but the server API has suppressed.
     suppressed_in_token: BTreeSet<Channel>,
     /// Channels listed in the record, whether or not the token lists them.
@@ -34,6 +36,21 @@ impl Assignments {
         let assigned = self.0.get_or_insert_default();
         assigned.client_positions.remove(&channel);
         assigned.by_token.insert(channel, grant);
+    }
+
+    /// Adds a channel that a one-way client has requested.
+    pub(super) fn add_requested(&mut self, channel: Channel, grant: Option<Box<Grant>>) {
+        self.0.get_or_insert_default().requested.insert(channel.clone());
+        self.add_from_token(channel, grant);
+    }
+
+    /// Whether the token or the record lists a channel.
+    pub(super) fn is_from_server(&self, channel: &Channel) -> bool {
+        let by_token = self
+            .0
+            .as_ref()
+            .is_some_and(|it| it.by_token.contains_key(channel) && !it.requested.contains(channel));
+        by_token || self.is_in_record(channel)
     }
 
     /// Stores the client's positions in channels that its user's record may list.

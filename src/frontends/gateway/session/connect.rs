@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::recovery::Recovery;
 use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_centrifuge::{ClientReply, ConnectResult, Content, Push, SubscribeResult};
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::message::Message;
+use orbweb_protocol::user::USER_SUBSCRIPTIONS_MAX;
 
 use super::control::ConnectionMetadata;
-use super::one_way::{last_publication_mode, start_position};
+use super::one_way::{requested_start, start_position};
 use super::server_side::ServerSideResult;
-use super::subscribe::{position_before, recovery_position, split_for_frame};
+use super::subscribe::{recovery_position, split_for_frame};
 use super::{
     CommandRefusal, Context, Effects, Phase, RefusalCode, Session, SubscriptionState, limit_refusal,
 };
@@ -37,6 +40,8 @@ pub(super) struct Connecting {
     pub(super) refused: Vec<(Channel, CommandRefusal)>,
     /// Whether the client requested the last publication of any channel.
     pub(super) wants_last: bool,
+    /// The user's attributes, to push after the reply.
+    pub(super) attributes: Option<Message>,
 }
 
 impl Connecting {
@@ -81,7 +86,8 @@ impl Session {
             self.metadata.session = address.session;
         }
         let (pending, ready, refused) = (0, Vec::new(), Vec::new());
-        let connecting = Connecting { id, data, pending, ready, refused, wants_last: false };
+        let connecting =
+            Connecting { id, data, pending, ready, refused, wants_last: false, attributes: None };
         self.phase = Phase::Connecting(Box::new(connecting));
         for (channel, grant) in channels {
             let grant = grant.into_non_default();
@@ -90,11 +96,12 @@ impl Session {
             }
             let subscribe_request = request.subs.get(channel.as_str());
             let from = start_position(self.sse_cursor.as_deref(), &channel, subscribe_request);
-            let last_publication = last_publication_mode(
+            let start = requested_start(
                 subscribe_request.filter(|_| effects.wire.is_unidirectional()),
                 from,
             );
-            self.start_server_side(&channel, grant, from, last_publication, ctx, effects);
+            self.knows_record |= channel.inbox_user().is_some() && from != Recover::No;
+            self.start_server_side(&channel, grant, from, start, ctx, effects);
         }
         // A connect hook has already seen the requested channels and selected among them.
         if effects.wire.is_unidirectional() && !by_backend {
@@ -125,12 +132,16 @@ impl Session {
         let mut subs: Vec<(&str, SubscribeResult<'_>)> = Vec::new();
         let mut remaining = Vec::new();
         for ready in &connecting.ready {
-            let (in_reply, rest) = split_for_frame(&ready.publications, &mut capacity);
+            let Recovery { position, was_recovering, recovered, ref publications, .. } =
+                ready.recovery;
+            // SDKs read the publications of a reply only if it reports a recovery.
+            let capacity = if recovered { &mut capacity } else { &mut 0 };
+            let (in_reply, rest) = split_for_frame(publications, capacity);
             remaining.push((&ready.channel, rest));
             let result = SubscribeResult {
-                position: position_before(ready.position, &ready.publications),
-                was_recovering: ready.was_recovering,
-                recovered: ready.recovered,
+                position,
+                was_recovering,
+                recovered,
                 publications: in_reply,
                 data: &ready.data,
                 ..SubscribeResult::default()
@@ -176,6 +187,9 @@ impl Session {
         for (channel, publications) in remaining {
             effects.push_all(channel, publications, Content::Full);
         }
+        if let Some(attributes) = &connecting.attributes {
+            effects.push_attributes(&self.info.user, attributes);
+        }
         for (channel, refusal) in &connecting.refused {
             // The user's record may have subscribed the client to this channel, or may still do so.
             let may_be_assigned = self.subscriptions.all.get(channel).is_some()
@@ -218,7 +232,7 @@ fn client_positions(
         let is_server_side = server_side.iter().any(|(server_side, _)| *server_side == channel);
         (!is_server_side).then(|| (channel, recovery_position(subscribe)))
     });
-    channels.take(ctx.rules.client_limits.channels()).collect()
+    channels.take(ctx.rules.client_limits.channels() + USER_SUBSCRIPTIONS_MAX).collect()
 }
 
 /// Returns the user's inbox and the channels that a token or a backend lists, deduplicated, with their grants. The
@@ -243,7 +257,10 @@ pub(super) fn server_side_channels(
         }
         let max = ctx.rules.client_limits.channels();
         if channels.len() > max {
-            return Err(format!("there are more than {} server-side subscriptions", max - 1));
+            return Err(format!(
+                "there are more than {} server-side subscriptions: see `client.channels_max`",
+                max - 1
+            ));
         }
     }
     Ok(channels)

@@ -13,7 +13,7 @@ use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Subscription};
 use orbweb_protocol::user::TokenRevocation;
 
 use super::auth::REVOKED;
-use super::{Context, Effects, LastPublication, Session};
+use super::{Context, Effects, Session, Start};
 use crate::refusals::Cause;
 use crate::token::{Grant, Lifetime};
 use crate::wire::WireFormat;
@@ -95,7 +95,7 @@ struct TokenDescription<'a> {
 impl Session {
     /// Applies the user's token revocations. Closes the connection if its connect token is revoked, and ends the
     /// subscriptions whose tokens are revoked.
-    pub(crate) fn apply_revocations(
+    pub(super) fn apply_revocations(
         &mut self,
         revoked: &[TokenRevocation],
         ctx: Context<'_>,
@@ -172,17 +172,11 @@ impl Session {
             data: subscription.data.clone(),
             hidden: subscription.hidden,
             recovery: subscription.recovery,
+            mutes_join_leave: subscription.mutes_join_leave,
             ..Grant::default()
         };
         let grant = grant.tracked(&ctx.rules.memory).into_non_default();
-        self.start_server_side(
-            channel,
-            grant,
-            subscription.recover,
-            LastPublication::No,
-            ctx,
-            effects,
-        );
+        self.start_server_side(channel, grant, subscription.recover, Start::Client, ctx, effects);
     }
 
     fn describe(&self, unread_bytes: usize, wire: WireFormat, ctx: Context<'_>) -> Bytes {

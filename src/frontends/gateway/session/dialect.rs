@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::assignments::Assignments;
 use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel};
 use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_delivery::event::Recover;
@@ -13,9 +14,8 @@ use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use super::control::ConnectionMetadata;
 use super::refusal::hook_unsupported;
 use super::{
-    ClientSubscription, CommandRefusal, Context, Effects, LastPublication, NewSubscription, Phase,
-    RefusalCode, Session, SubscribeParams, SubscriptionKind, SubscriptionState, limit_refusal,
-    namespace_of,
+    ClientSubscription, CommandRefusal, Context, Effects, NewSubscription, Phase, RefusalCode,
+    Session, Start, SubscriptionKind, SubscriptionState, limit_refusal, namespace_of,
 };
 
 impl Session {
@@ -125,6 +125,7 @@ impl Session {
                     channel,
                     kind: SubscriptionKind::ServerSide,
                     delivery_options: None,
+                    replay: None,
                 });
             }
             return Ok(());
@@ -141,17 +142,15 @@ impl Session {
                 .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         }
         ctx.check_memory(grant.bytes())?;
-        self.subscriptions.check_can_add(&channel, false, ctx.rules.client_limits.channels())?;
+        self.subscriptions.check_can_add(&channel, &Assignments::default(), ctx)?;
         let grant = grant.tracked(&ctx.rules.memory).into_non_default();
-        let last_publication =
-            if last_publication { LastPublication::Wanted } else { LastPublication::No };
+        let start = if last_publication { Start::Last } else { Start::Client };
         if self.quota.count_subscription(channel.as_str()).is_ok() {
-            self.start_server_side(&channel, grant, Recover::No, last_publication, ctx, effects);
+            self.start_server_side(&channel, grant, Recover::No, start, ctx, effects);
             return Ok(());
         }
         // The client wouldn't ask again, so the session retries until the rate limit allows the subscription.
-        let params =
-            SubscribeParams { from: Recover::No, delivery_options: None, last_publication };
+        let params = self.server_side_params(&channel, grant.as_deref(), Recover::No, start, ctx);
         let state = SubscriptionState::NotReady { params: Box::new(params) };
         let kind = SubscriptionKind::ServerSide;
         self.subscriptions.all.insert(channel, ClientSubscription { state, kind, grant });
@@ -182,7 +181,7 @@ impl Session {
         self.info.user = user;
         self.info.conn_info = ctx.rules.memory.track_client_bytes(info);
         if let Ok(inbox) = Channel::inbox(&self.info.user) {
-            self.start_server_side(&inbox, None, Recover::No, LastPublication::No, ctx, effects);
+            self.start_server_side(&inbox, None, Recover::No, Start::Client, ctx, effects);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
-use super::{Context, DeliveryOptions, SubscriptionKind};
+use super::{Context, DeliveryOptions, PendingReplay, SubscriptionKind};
 use crate::dialect::{Dialect, Rejection};
 use crate::scratch::ScratchBuffer;
 use crate::wire::WireFormat;
@@ -17,6 +17,7 @@ use orbweb_delivery::event::RequestKind;
 use orbweb_hooks::{Backend, HookCall};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::DisconnectCode;
+use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::{ClientInfo, Publication};
 
 /// Says how to handle the reply to a request to the state machines.
@@ -36,6 +37,8 @@ pub(crate) enum ExpectedReply {
     },
     /// The current epoch, for a history request that has only an offset.
     HistoryEpoch(HistorySince),
+    /// The reply to an RPC on the attributes of the client's user.
+    Attributes(u32),
     /// A potentially large reply (history or presence) to the command with this id.
     Large(u32),
     /// Any other reply to the command with this id.
@@ -49,7 +52,7 @@ pub(crate) struct PendingSubscribe {
     pub(super) id: u32,
     /// The number of this subscribe request on its connection. It tells the reply from those to earlier requests.
     pub(super) attempt: u64,
-    pub(super) was_recovering: bool,
+
     /// Whether the client wants an error if its position can't be recovered.
     pub(super) reject_unrecovered: bool,
 }
@@ -99,6 +102,8 @@ pub(crate) struct NewSubscription {
     pub(crate) channel: Channel,
     pub(crate) kind: SubscriptionKind,
     pub(crate) delivery_options: Option<Box<DeliveryOptions>>,
+    /// The earlier publications that the shard sends first.
+    pub(crate) replay: Option<PendingReplay>,
 }
 
 /// The side effects of one call into a session. The shard applies them before the next call.
@@ -123,6 +128,8 @@ pub(crate) struct Effects {
     pub(crate) needs_retry: bool,
     /// A token changed the expiry of the connection or of a subscription.
     pub(crate) expiry_changed: bool,
+    /// The replies bring the client to this position in its inbox.
+    pub(crate) inbox_position: Option<Position>,
     /// The client sent a pong.
     pub(crate) pong: bool,
     /// The connect reply is among the replies.
@@ -194,7 +201,7 @@ impl Effects {
     }
 
     /// Pushes missed publications as if they were live.
-    pub(super) fn push_all(
+    pub(crate) fn push_all(
         &mut self,
         channel: &Channel,
         publications: &[Publication],

@@ -1,17 +1,19 @@
 //! Subscriptions of one-way (receive-only) clients. They can't send subscribe commands, so their connect request lists
 //! the channels.
+use std::sync::Arc;
+
+use super::delivery_options::{combined_filter, record_unmet_requests};
 use orbweb_centrifuge::command::{ConnectRequest, SubscribeRequest};
 use orbweb_config::channels::Namespace;
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::Position;
 use orbweb_protocol::user::USER_SUBSCRIPTIONS_MAX;
 
 use super::subscribe::recovery_position;
 use super::subscription::can_recover;
 use super::{
-    CommandRefusal, Context, Effects, LastPublication, Phase, Session, limit_refusal, parse_channel,
+    CommandRefusal, Context, Effects, Phase, Session, Start, limit_refusal, parse_channel,
 };
 use crate::sse_cursor::SseCursor;
 use crate::token::Grant;
@@ -24,8 +26,8 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
-        // The most channels that a connection can have had, including those in its user's record.
-        let max = ctx.rules.client_limits.channels() + USER_SUBSCRIPTIONS_MAX;
+        // The most channels that a connection can have had, including those in its token and its user's record.
+        let max = 2 * ctx.rules.client_limits.channels() + USER_SUBSCRIPTIONS_MAX;
         if request.subs.len() > max {
             let reason = format!("the request lists more than {max} channels");
             return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
@@ -37,9 +39,9 @@ impl Session {
             }
             let allowed = self.quota.count_subscription(name);
             allowed.map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))?;
-            match self.authorize_requested(&channel, &subscribe_request.token, ctx) {
+            match self.authorize_requested(&channel, subscribe_request, ctx) {
                 Ok((namespace, grant)) => {
-                    self.assignments.add_from_token(channel.clone(), grant.clone());
+                    self.assignments.add_requested(channel.clone(), grant.clone());
                     let from = match can_recover(grant.as_deref(), &namespace) {
                         true => start_position(
                             self.sse_cursor.as_deref(),
@@ -48,8 +50,8 @@ impl Session {
                         ),
                         false => Recover::No,
                     };
-                    let last_publication = last_publication_mode(Some(subscribe_request), from);
-                    self.start_server_side(&channel, grant, from, last_publication, ctx, effects);
+                    let start = requested_start(Some(subscribe_request), from);
+                    self.start_server_side(&channel, grant, from, start, ctx, effects);
                 }
                 Err(refusal) => {
                     if let Phase::Connecting(connecting) = &mut self.phase {
@@ -61,33 +63,24 @@ impl Session {
         Ok(())
     }
 
-    /// Restarts a new subscription from the position before the last publication. Returns false if there is none.
-    pub(super) fn request_last_publication(
-        &mut self,
-        channel: &Channel,
-        latest: Option<Position>,
-        ctx: Context<'_>,
-        effects: &mut Effects,
-    ) -> bool {
-        let Some(latest) = latest.filter(|latest| latest.offset > 0) else { return false };
-        let from = Recover::From(Position { offset: latest.offset - 1, ..latest });
-        self.request_server_side(channel, from, LastPublication::Requested, ctx, effects).is_ok()
-    }
-
-    /// Authorizes a requested channel. Returns its namespace, and the grant of the subscription token.
+    /// Authorizes a requested channel. Returns its namespace, and the grant of the subscription token with the
+    /// client's filter.
     fn authorize_requested(
         &mut self,
         channel: &Channel,
-        token: &str,
+        request: &SubscribeRequest<'_>,
         ctx: Context<'_>,
     ) -> Result<(Namespace, Option<Box<Grant>>), CommandRefusal> {
-        let grant = self.verify_subscription_token(channel, token, ctx)?;
+        let grant = self.verify_subscription_token(channel, &request.token, ctx)?;
         if grant.is_none() && ctx.subscribe_backend(channel).is_some() {
             let reason = "the subscribe hook isn't called for one-way clients: return the channel from the connect hook";
             return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
         }
         let namespace = self.authorize_subscribe(channel, grant.is_some(), ctx)?;
-        Ok((namespace, grant.and_then(Grant::into_non_default)))
+        let filter = combined_filter(request, channel, &namespace, grant.as_ref(), ctx)?;
+        record_unmet_requests(request, channel, &namespace, grant.as_ref(), &self.info.user, ctx);
+        let grant = Grant { filter: filter.map(Arc::new), ..grant.unwrap_or_default() };
+        Ok((namespace, grant.into_non_default()))
     }
 }
 
@@ -102,12 +95,11 @@ pub(super) fn start_position(
     position.map_or_else(|| subscribe_request.map_or(Recover::No, recovery_position), Recover::From)
 }
 
-/// Whether a subscriber that starts at this position wants the most recent earlier publication.
-pub(super) fn last_publication_mode(
+/// Where a one-way client starts: with the last publication if it asks for that and has no position.
+pub(super) fn requested_start(
     subscribe_request: Option<&SubscribeRequest<'_>>,
     from: Recover,
-) -> LastPublication {
-    let is_wanted = from == Recover::No
-        && subscribe_request.is_some_and(|subscribe_request| subscribe_request.last);
-    if is_wanted { LastPublication::Wanted } else { LastPublication::No }
+) -> Start {
+    let wants_last = from == Recover::No && subscribe_request.is_some_and(|it| it.last);
+    if wants_last { Start::Last } else { Start::Client }
 }

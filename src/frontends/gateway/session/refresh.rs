@@ -7,8 +7,7 @@ use orbweb_protocol::codes::ErrorCode;
 
 use super::connect::server_side_channels;
 use super::{
-    CommandRefusal, Context, Effects, LastPublication, RefusalCode, Session, SubscriptionKind,
-    parse_channel,
+    CommandRefusal, Context, Effects, RefusalCode, Session, Start, SubscriptionKind, parse_channel,
 };
 use crate::refusals::Cause;
 use crate::rules::VERSION;
@@ -57,14 +56,20 @@ impl Session {
         for (channel, grant) in channels {
             match self.subscriptions.all.get_mut(&channel) {
                 Some(client_side) if client_side.kind != SubscriptionKind::ServerSide => {}
-                Some(subscription) => subscription.set_grant(grant.into_non_default(), effects),
+                Some(_) => self.subscriptions.update_grant(
+                    &channel,
+                    grant.into_non_default(),
+                    self.info.client,
+                    ctx,
+                    effects,
+                ),
                 None => {
                     let grant = grant.into_non_default();
                     self.start_server_side(
                         &channel,
                         grant,
                         Recover::No,
-                        LastPublication::No,
+                        Start::Client,
                         ctx,
                         effects,
                     );
@@ -102,11 +107,15 @@ impl Session {
         };
         let ttl = grant.lifetime.ttl(false, ctx.unix_seconds());
         let presence_before = self.subscriptions.presence_infos(&self.info, ctx);
-        if let Some(subscription) = self.subscriptions.all.get_mut(&channel) {
-            subscription.set_grant(grant.into_non_default(), effects);
-        }
-        self.subscriptions.update_presence(&presence_before, &self.info, ctx, effects);
         effects.reply(id, &ClientReply::SubRefresh { ttl });
+        self.subscriptions.update_grant(
+            &channel,
+            grant.into_non_default(),
+            self.info.client,
+            ctx,
+            effects,
+        );
+        self.subscriptions.update_presence(&presence_before, &self.info, ctx, effects);
         Ok(())
     }
 

@@ -154,6 +154,9 @@ pub(super) fn setting_disabled(
                 "{channel} reports whether a user is connected, and client.allow_status isn't set"
             )
         }
+        Table::Status if setting == "allow_subscribe_for_anonymous" => {
+            "client.allow_status_for_anonymous isn't set".to_owned()
+        }
         Table::Status => format!("{channel} only reports whether a user is connected"),
         table => format!("{table}.{setting} isn't set"),
     };

@@ -9,8 +9,8 @@ use orbweb_protocol::codes::DisconnectCode;
 use super::hooks::check_hook_result;
 use super::{BackendCall, CallSubject, Context, Effects, Session};
 use crate::rules::Rules;
-use crate::token::TokenError;
 use crate::token::hook_results::{RefreshHookResult, parse_refresh_result};
+use crate::token::{Grant, TokenError};
 
 /// The extension that applies when a refresh hook fails and is configured to be skipped on failure.
 const GRACE_SECONDS: u64 = 60;
@@ -114,6 +114,17 @@ impl Session {
     ) {
         let presence_before =
             renewal.info.is_some().then(|| self.subscriptions.presence_infos(&self.info, ctx));
+        if let Some((channel, filter)) = channel.zip(renewal.filter) {
+            let grant = self.subscriptions.all.get(channel).and_then(|it| it.grant.as_deref());
+            let grant = Grant { filter: Some(filter), ..grant.cloned().unwrap_or_default() };
+            self.subscriptions.update_grant(
+                channel,
+                Some(Box::new(grant)),
+                self.info.client,
+                ctx,
+                effects,
+            );
+        }
         let (lifetime, info) = match channel {
             Some(channel) => {
                 let subscription = self.subscriptions.all.get_mut(channel);

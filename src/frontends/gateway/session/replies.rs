@@ -9,7 +9,7 @@ use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::Response;
 
 use super::refusal::error_code;
-use super::user_record::attributes_json;
+
 use super::{Context, Effects};
 
 /// The largest reply that Python SDKs before 0.7 can read, minus space for the reply's prefix. They close the
@@ -27,20 +27,13 @@ impl Effects {
         is_python_sdk: bool,
         ctx: Context<'_>,
     ) {
-        let (code, json);
         let reply = match &reply {
             Reply::Published { .. } => ClientReply::Publish,
-            Reply::Changed { copies } => {
-                json = serde_json::json!({ "copies": copies }).to_string();
-                ClientReply::Rpc(json.as_bytes())
-            }
+
             Reply::Read(response) => {
                 return self.forward_response(id, response, is_python_sdk, ctx);
             }
-            failure => {
-                code = error_code(failure);
-                ClientReply::Error(code)
-            }
+            failure => ClientReply::Error(error_code(failure)),
         };
         self.reply(id, &reply);
     }
@@ -79,9 +72,7 @@ impl Effects {
             &Response::PresenceStats { clients, users } => {
                 self.reply(id, &ClientReply::PresenceStats { clients, users });
             }
-            Response::Attributes(attributes) => {
-                self.reply(id, &ClientReply::Rpc(attributes_json(attributes).as_bytes()));
-            }
+
             other => {
                 tracing::error!(?other, "client.answer.mismatched");
                 self.reply(id, &ClientReply::Error(ErrorCode::Internal));

@@ -130,6 +130,11 @@ impl RequestBuilder<'_> {
             ));
         }
         self.check_permission(Permission::History, &channel, &namespace)?;
+        if self.subscriptions.all.get(&channel).is_some_and(|it| it.filter().is_some()) {
+            let reason =
+                "the subscription has a server_tags_filter, which the history would bypass";
+            return Err(CommandRefusal::new(ErrorCode::PermissionDenied, reason));
+        }
         let max = self.ctx.rules.client_limits.history_max;
         let limit = u32::try_from(request.limit.0).map_or(max, |n| n.min(max));
         let (offset, epoch) =

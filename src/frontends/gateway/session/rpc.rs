@@ -6,8 +6,8 @@ use orbweb_centrifuge::command::RpcRequest;
 use orbweb_hooks::{Backend, HookRequest};
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 
+use super::attributes::{METHODS, attributes_request};
 use super::hooks::NO_HOOK_RESPONSE;
-use super::user_record::{METHODS, attributes_request};
 use super::{CommandRefusal, Context, Effects, Session};
 use crate::refusals::Cause;
 use crate::token::hook_results::parse_rpc_result;

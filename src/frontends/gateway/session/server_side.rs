@@ -2,19 +2,18 @@
 //! API.
 use bytes::Bytes;
 
+use crate::rules::Rules;
 use orbweb_centrifuge::{Content, Push, SubscribeResult};
 use orbweb_delivery::event::{Recover, Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::DisconnectCode;
-use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::Publication;
-use orbweb_protocol::peer::Subscribed;
 
-use super::subscribe::position_before;
+use super::recovery::Recovery;
+use super::subscribe::REPLACED;
 use super::subscription::{can_recover, has_expiry};
 use super::{
-    ClientSubscription, CommandRefusal, Context, Effects, ExpectedReply, LastPublication,
-    NewSubscription, OutboundRequest, Phase, Session, SubscribeParams, SubscriptionKind,
+    ClientSubscription, CommandRefusal, Context, DeliveryOptions, Effects, ExpectedReply,
+    NewSubscription, OutboundRequest, Phase, Session, Start, SubscribeParams, SubscriptionKind,
     SubscriptionState, namespace_of,
 };
 use crate::token::Grant;
@@ -24,10 +23,7 @@ use crate::token::Grant;
 pub(super) struct ServerSideResult {
     pub(super) channel: Channel,
     pub(super) from: Recover,
-    pub(super) position: Option<Position>,
-    pub(super) was_recovering: bool,
-    pub(super) recovered: bool,
-    pub(super) publications: Vec<Publication>,
+    pub(super) recovery: Recovery,
     pub(super) data: Bytes,
 }
 
@@ -35,23 +31,23 @@ impl ServerSideResult {
     /// Notifies the client of a subscription that became ready after the connect reply.
     fn send_late(&self, effects: &mut Effects) {
         let channel = self.channel.as_str();
+        let Recovery { position, recovered, ref publications, .. } = self.recovery;
         let is_announced = match self.from {
-            Recover::From(_) if !self.recovered => {
+            Recover::From(_) if !recovered => {
                 // The connect reply wrongly reported that the client had missed nothing.
                 effects.close = Some(DisconnectCode::InsufficientState);
                 return;
             }
-            Recover::From(from) => self.position.is_some_and(|latest| latest.epoch == from.epoch),
-            Recover::No | Recover::Offset(_) | Recover::Unknown => false,
+            Recover::From(from) => position.is_some_and(|it| it.epoch == from.epoch),
+            _ => false,
         };
         if !is_announced {
-            let position = position_before(self.position, &self.publications);
-            let (data, publications) = (&*self.data, &*self.publications);
+            let data = &*self.data;
             let result =
                 SubscribeResult { position, data, publications, ..SubscribeResult::default() };
             effects.push(&Push::Subscribe { channel, result });
         }
-        effects.push_all(&self.channel, &self.publications, Content::Full);
+        effects.push_all(&self.channel, publications, Content::Full);
     }
 }
 
@@ -63,7 +59,7 @@ impl Session {
         channel: &Channel,
         grant: Option<Box<Grant>>,
         from: Recover,
-        last_publication: LastPublication,
+        start: Start,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
@@ -72,42 +68,71 @@ impl Session {
             return;
         }
         effects.expiry_changed |= has_expiry(grant.as_deref());
-        let state = SubscriptionState::NotReady {
-            params: Box::new(SubscribeParams { from, delivery_options: None, last_publication }),
-        };
+        let params = Box::new(self.server_side_params(channel, grant.as_deref(), from, start, ctx));
+        let state = SubscriptionState::NotReady { params };
         let subscription = ClientSubscription { state, kind: SubscriptionKind::ServerSide, grant };
         self.subscriptions.all.insert(channel.clone(), subscription);
-        if self.request_server_side(channel, from, last_publication, ctx, effects).is_err() {
+        if self.request_server_side(channel, ctx, effects).is_err() {
             effects.needs_retry = true;
         } else if let Phase::Connecting(connecting) = &mut self.phase {
             connecting.pending += 1;
-            connecting.wants_last |= last_publication == LastPublication::Wanted;
+            connecting.wants_last |= start == Start::Last;
         }
     }
 
-    /// Requests a server-side subscription that recovers from `from`.
-    pub(super) fn request_server_side(
+    /// Combines the start that the client or the record asks for with the channel's options and the grant.
+    pub(super) fn server_side_params(
+        &self,
+        channel: &Channel,
+        grant: Option<&Grant>,
+        from: Recover,
+        start: Start,
+        ctx: Context<'_>,
+    ) -> SubscribeParams {
+        let delivery_options = DeliveryOptions::from_grant(grant, ctx);
+        if from == Recover::From(REPLACED) {
+            return SubscribeParams { from: Recover::No, delivery_options, start: Start::Client };
+        }
+        let recoverable = ctx.rules.channels.of(channel).filter(|it| can_recover(grant, it));
+        let start = match recoverable.map(Start::default_in) {
+            None => Start::Client,
+            Some(_) if self.dialect.is_some() && start != Start::Last => Start::Client,
+            Some(Start::Last) => Start::Last,
+            Some(_) if self.confirms_receipts(channel, ctx.rules) => Start::Unread,
+            Some(_) => start,
+        };
+        SubscribeParams { from, delivery_options, start }
+    }
+
+    /// Whether the channel is an inbox whose messages wait until a connection like this one has received them.
+    pub(crate) fn confirms_receipts(&self, channel: &Channel, rules: &Rules) -> bool {
+        rules.offline_messages && self.dialect.is_none() && channel.inbox_user().is_some()
+    }
+
+    /// Requests a server-side subscription that isn't ready.
+    fn request_server_side(
         &mut self,
         channel: &Channel,
-        from: Recover,
-        last_publication: LastPublication,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         let namespace = namespace_of(channel, ctx)?;
         let attempt = self.subscriptions.next_attempt();
-        let Some(subscription) = self.subscriptions.all.get_mut(channel) else { return Ok(()) };
+        let subscription =
+            self.subscriptions.all.get_mut(channel).expect("the caller has the subscription");
+        let SubscriptionState::NotReady { params } = &subscription.state else {
+            unreachable!("the subscription was requested already: {subscription:?}");
+        };
         let request_kind = RequestKind::Subscribe {
             client: self.info.client,
             info: subscription.presence_info(&self.info, &namespace),
-            recover: from,
+            recover: params.recover(),
         };
         let expected_reply = Some(ExpectedReply::ServerSide { channel: channel.clone(), attempt });
         let (channel, options) = (channel.clone(), namespace.options());
         let outbound = OutboundRequest { channel, options, kind: request_kind, expected_reply };
         self.requests.send(outbound, &ctx.rules.client_limits, effects)?;
-        let params = Box::new(SubscribeParams { from, delivery_options: None, last_publication });
-        subscription.state = SubscriptionState::Pending { attempt, params };
+        subscription.state = SubscriptionState::Pending { attempt, params: params.clone() };
         Ok(())
     }
 
@@ -123,12 +148,11 @@ impl Session {
         let SubscriptionState::Pending { attempt: current, params } = &subscription.state else {
             return;
         };
-        let (mut from, last_publication) = (params.from, params.last_publication);
+
         if *current != attempt {
             return;
         }
-        let Reply::Subscribed(Subscribed { position, recovered, publications, user }) = reply
-        else {
+        let Reply::Subscribed(mut subscribed) = reply else {
             // The subscription isn't ready, or its outcome is unknown. The client keeps its position until the retry.
             subscription.state = SubscriptionState::NotReady { params: params.clone() };
             effects.needs_retry = true;
@@ -137,54 +161,44 @@ impl Session {
         let namespace = ctx.rules.namespace(&channel);
         let recoverable =
             namespace.is_some_and(|it| can_recover(subscription.grant.as_deref(), &it));
-        let position = position.filter(|_| recoverable);
-        if last_publication == LastPublication::Wanted
-            && self.request_last_publication(&channel, position, ctx, effects)
-        {
-            return;
-        }
-        if last_publication == LastPublication::Requested {
-            // The client sees this as a new subscription, not as a recovery.
-            from = Recover::No;
-        }
-        let Some(subscription) = self.subscriptions.all.get_mut(&channel) else { return };
-        subscription.state = SubscriptionState::Active;
-        let data = subscription.data(&user);
-        let new_subscription = NewSubscription {
+        subscribed.position.take_if(|_| !recoverable);
+        let (from, user) = (params.from, std::mem::take(&mut subscribed.user));
+        let recovery = params.recovery(subscribed, &channel, &self.info.user, ctx);
+        effects.subscribed.push(NewSubscription {
             channel: channel.clone(),
             kind: SubscriptionKind::ServerSide,
-            delivery_options: None,
-        };
-        effects.subscribed.push(new_subscription);
-        if let Some(channels) = user.channels()
-            && Channel::inbox(&self.info.user).as_ref() == Ok(&channel)
-        {
-            self.apply_revocations(user.revoked(), ctx, effects);
+            delivery_options: params.delivery_options.clone(),
+            replay: recovery.replay,
+        });
+        subscription.state = SubscriptionState::Active;
+        let data = subscription.data(&user);
+        let is_own_inbox = Channel::inbox(&self.info.user).as_ref() == Ok(&channel);
+        if is_own_inbox {
+            self.apply_subscriptions(&user, ctx, effects);
             if effects.close.is_some() {
                 return;
             }
-            self.apply_record(channels, ctx, effects);
         }
-        let was_recovering = from != Recover::No;
-        let recovered = recovered && was_recovering;
         // After the connect reply, a gap closes the connection. The client must reconnect with its old position, so
         // that it learns about the gap.
-        let is_late_gap = matches!(from, Recover::From(_)) && !recovered && !self.is_connecting();
-        if let Some((sse_cursor, position)) = self.sse_cursor.as_mut().zip(position)
-            && !is_late_gap
-        {
-            sse_cursor.insert(&channel, position);
+        let is_late_gap =
+            matches!(from, Recover::From(_)) && !recovery.recovered && !self.is_connecting();
+        if let Some(reached) = recovery.reached.filter(|_| !is_late_gap) {
+            if let Some(sse_cursor) = &mut self.sse_cursor {
+                sse_cursor.insert(&channel, reached);
+            }
+            if !recovery.publications.is_empty() && self.confirms_receipts(&channel, ctx.rules) {
+                effects.inbox_position = Some(reached);
+            }
         }
-        let subscribed = ServerSideResult {
-            channel,
-            from,
-            position,
-            was_recovering,
-            recovered,
-            publications,
-            data,
-        };
-        self.complete_server_side(Some(subscribed), ctx, effects);
+        self.complete_server_side(
+            Some(ServerSideResult { channel, from, recovery, data }),
+            ctx,
+            effects,
+        );
+        if is_own_inbox {
+            self.apply_attributes(&user, ctx, effects);
+        }
     }
 
     /// Adds the result of a server-side subscription to the connect reply, or pushes it if that reply was already sent.
@@ -205,17 +219,12 @@ impl Session {
 
     /// Retries the server-side subscriptions that weren't ready.
     pub(crate) fn retry_not_ready(&mut self, ctx: Context<'_>, effects: &mut Effects) {
-        let not_ready =
-            self.subscriptions.not_ready().map(|(it, params)| (it.clone(), params.clone()));
-        for (channel, SubscribeParams { from, last_publication, .. }) in
-            not_ready.collect::<Vec<_>>()
-        {
+        let not_ready: Vec<Channel> = self.subscriptions.not_ready().cloned().collect();
+        for channel in not_ready {
             // The clients of a dialect request these subscriptions themselves, so rate limits apply.
             let is_limited =
                 self.dialect.is_some() && self.quota.count_subscription(channel.as_str()).is_err();
-            if is_limited
-                || self.request_server_side(&channel, from, last_publication, ctx, effects).is_err()
-            {
+            if is_limited || self.request_server_side(&channel, ctx, effects).is_err() {
                 effects.needs_retry = true;
             }
         }

@@ -2,6 +2,7 @@
 //! `unsubscribe.rs` ends subscriptions.
 use std::sync::Arc;
 
+use super::recovery::Recovery;
 use orbweb_centrifuge::command::{
     FLAG_CHANNEL_COMPACTION, FLAG_REJECT_UNRECOVERED, SubscribeRequest,
 };
@@ -12,7 +13,7 @@ use orbweb_delivery::event::{Recover, Reply, RequestKind};
 use orbweb_hooks::{Backend, HookRequest};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::Position;
+use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::Subscribed;
 
@@ -22,12 +23,16 @@ use super::subscription::{can_recover, has_expiry};
 use super::subscriptions::WaitingCommands;
 use super::{
     ClientSubscription, CommandRefusal, Context, DeliveryOptions, Effects, ExpectedReply,
-    LastPublication, NewSubscription, OutboundRequest, Session, SubscribeParams, SubscriptionKind,
+    NewSubscription, OutboundRequest, Session, Start, SubscribeParams, SubscriptionKind,
     SubscriptionState, namespace_of, parse_channel,
 };
 use crate::token::hook_results::parse_subscribe_result;
 use crate::token::{Grant, TokenError};
 use crate::wire::FRAME_BYTES;
+
+/// The position in a server-side subscription that a client-side one has replaced. After a reconnect, it shows that the
+/// client knows the subscription, and needs no earlier publications from it.
+pub(super) const REPLACED: Position = Position { epoch: StreamEpoch::NONE, offset: 0 };
 
 impl Session {
     pub(super) fn subscribe(
@@ -60,23 +65,31 @@ impl Session {
             grant = decision.parse(backend, |result| ctx.grant_from_hook(&channel, result))?;
         }
         let namespace = self.authorize_subscribe(&channel, grant.is_some(), ctx)?;
-        let delivery_options = DeliveryOptions::from_request(request, &channel, &namespace, ctx)?;
+        let delivery_options = DeliveryOptions::from_request(
+            request,
+            &channel,
+            &namespace,
+            grant.as_ref(),
+            &self.info.user,
+            ctx,
+        )?;
+        let is_filtered = delivery_options.as_ref().is_some_and(|it| it.filter.is_some());
         let grant = grant.and_then(Grant::into_non_default);
         let recoverable = can_recover(grant.as_deref(), &namespace);
         let kind = match (recoverable, self.metadata.uses_sdk("js")) {
             (false, _) => SubscriptionKind::Plain,
             // A filter could drop the publication that carries the new epoch.
-            (true, true) if request.flag & FLAG_CHANNEL_COMPACTION != 0 && request.tf.is_none() => {
+            (true, true) if request.flag & FLAG_CHANNEL_COMPACTION != 0 && !is_filtered => {
                 SubscriptionKind::EpochAware
             }
             (true, _) => SubscriptionKind::Resubscribing,
         };
-        let from = if recoverable { recovery_position(request) } else { Recover::No };
-        let params = Box::new(SubscribeParams {
-            from,
-            delivery_options,
-            last_publication: LastPublication::No,
-        });
+        let (from, start) = match recoverable {
+            true => (recovery_position(request), Start::default_in(&namespace)),
+            false => (Recover::No, Start::Client),
+        };
+        let params = Box::new(SubscribeParams { from, delivery_options, start });
+        let recover = params.recover();
         let max = ctx.rules.client_limits.requests();
         if self.subscriptions.coalesce(id, &channel, kind, &params, max)? {
             if let Some(subscription) = self.subscriptions.all.get_mut(&channel) {
@@ -95,13 +108,13 @@ impl Session {
             channel: channel.clone(),
             id,
             attempt,
-            was_recovering: from != Recover::No,
+
             reject_unrecovered: request.flag & FLAG_REJECT_UNRECOVERED != 0,
         };
         let request_kind = RequestKind::Subscribe {
             client: self.info.client,
             info: subscription.presence_info(&self.info, &namespace),
-            recover: from,
+            recover,
         };
         let expected_reply = Some(ExpectedReply::Subscribe(pending));
         let outbound = OutboundRequest {
@@ -115,8 +128,8 @@ impl Session {
         if recoverable
             && previous.is_some_and(|previous| previous.kind == SubscriptionKind::ServerSide)
         {
-            // Clear the client's position in the server-side subscription, which would never advance again.
-            let result = SubscribeResult::default();
+            // The client's position in the server-side subscription would never advance again.
+            let result = SubscribeResult { position: Some(REPLACED), ..SubscribeResult::default() };
             effects.push(&Push::Subscribe { channel: channel.as_str(), result });
         }
         Ok(())
@@ -130,9 +143,7 @@ impl Session {
         granted: bool,
         ctx: Context<'_>,
     ) -> Result<Namespace, CommandRefusal> {
-        let is_replaceable = self.assignments.is_replaceable(channel);
-        let max = ctx.rules.client_limits.channels();
-        self.subscriptions.check_can_add(channel, is_replaceable, max)?;
+        self.subscriptions.check_can_add(channel, &self.assignments, ctx)?;
         let namespace = namespace_of(channel, ctx)?;
         if granted && channel.inbox_user().is_none() {
             return Ok(namespace);
@@ -156,33 +167,16 @@ impl Session {
         let waiting = self.subscriptions.resolve_attempt(&pending, effects);
         let Some(WaitingCommands { ids, cancelled }) = waiting else { return };
         let channel = &pending.channel;
-        let result = match reply {
-            Reply::Subscribed(response)
-                if !response.recovered && pending.reject_unrecovered && pending.was_recovering =>
-            {
-                Err(ErrorCode::UnrecoverablePosition)
+        let error = match (reply, self.subscriptions.all.get_mut(channel)) {
+            (Reply::Subscribed(response), Some(subscription)) => {
+                subscription.activate(&ids, &pending, response, &self.info.user, ctx, effects).err()
             }
-            Reply::Subscribed(response) => Ok(response),
-            failure => Err(error_code(&failure)),
+            (failure, _) => Some(error_code(&failure)),
         };
-        let error = result.as_ref().err().copied();
-        match (result, self.subscriptions.all.get_mut(channel)) {
-            (Ok(response), Some(subscription)) => {
-                subscription.activate(
-                    &ids,
-                    channel,
-                    pending.was_recovering,
-                    response,
-                    ctx,
-                    effects,
-                );
+        if let Some(code) = error {
+            for id in &ids {
+                effects.reply(*id, &ClientReply::Error(code));
             }
-            (Err(code), _) => {
-                for id in &ids {
-                    effects.reply(*id, &ClientReply::Error(code));
-                }
-            }
-            (Ok(_), None) => {}
         }
         if cancelled || error.is_some() {
             let will_retry = !cancelled && error.is_some_and(ErrorCode::is_temporary);
@@ -202,40 +196,40 @@ impl ClientSubscription {
     fn activate(
         &mut self,
         ids: &[u32],
-        channel: &Channel,
-        was_recovering: bool,
+        pending: &PendingSubscribe,
         response: Subscribed,
+        user: &str,
         ctx: Context<'_>,
         effects: &mut Effects,
-    ) {
-        let Subscribed { position, recovered, publications, user } = response;
-        let previous = std::mem::replace(&mut self.state, SubscriptionState::Active);
+    ) -> Result<(), ErrorCode> {
         let (SubscriptionState::Pending { params, .. }
-        | SubscriptionState::Cancelled { params, .. }) = previous
+        | SubscriptionState::Cancelled { params, .. }) = &self.state
         else {
-            return;
+            unreachable!("only a pending subscription gets a reply: {:?}", self.state);
         };
-        let (delivery_options, kind) = (params.delivery_options, self.kind);
-        let delta =
-            delivery_options.as_ref().is_some_and(|delivery_options| delivery_options.delta);
-        let filtered = delivery_options
-            .as_ref()
-            .and_then(|delivery_options| delivery_options.apply_filter(&publications));
-        let publications = filtered.as_ref().unwrap_or(&publications);
+        let (channel, kind, data) = (&pending.channel, self.kind, self.data(&response.user));
+        let Recovery { position, was_recovering, recovered, publications, replay, .. } =
+            params.recovery(response, channel, user, ctx);
+        if pending.reject_unrecovered && was_recovering && !recovered {
+            return Err(ErrorCode::UnrecoverablePosition);
+        }
+        let delivery_options = params.delivery_options.clone();
+        self.state = SubscriptionState::Active;
+        let delta = delivery_options.as_ref().is_some_and(|it| it.delta);
         effects.subscribed.push(NewSubscription {
             channel: channel.clone(),
             kind,
             delivery_options,
+            replay,
         });
-        let data = self.data(&user);
-        let (in_reply, remaining) = split_for_frame(publications, &mut { FRAME_BYTES });
+
+        // Not every SDK reads the publications of a reply that recovers nothing.
+        let mut capacity = if recovered { FRAME_BYTES } else { 0 };
+        let (in_reply, remaining) = split_for_frame(&publications, &mut capacity);
         let result = SubscribeResult {
-            position: position_before(
-                position.filter(|_| kind != SubscriptionKind::Plain),
-                publications,
-            ),
+            position: position.filter(|_| kind != SubscriptionKind::Plain),
             was_recovering,
-            recovered: was_recovering && recovered,
+            recovered,
             publications: in_reply,
             delta,
             data: &data,
@@ -251,6 +245,7 @@ impl ClientSubscription {
         }
         let content = if delta { Content::DeltaBase } else { Content::Full };
         effects.push_all(channel, remaining, content);
+        Ok(())
     }
 }
 
@@ -261,7 +256,8 @@ impl<'a> Context<'a> {
         let namespace = self.rules.channels.of(channel)?;
         let backend = self.rules.hooks.get(&namespace.subscribe_hook)?;
         let name = channel.as_str();
-        let skips_hook = name.contains('#') || self.rules.tokens.is_private(name);
+        let lists_users = name.contains('#') && channel.status_user().is_none();
+        let skips_hook = lists_users || self.rules.tokens.is_private(name);
         (!skips_hook).then_some(backend)
     }
 
@@ -299,15 +295,4 @@ pub(super) fn split_for_frame<'a>(
         remaining.is_some()
     });
     publications.split_at(fitting.count())
-}
-
-/// The position just before the publications of a reply. Each publication advances the client's position, so a client
-/// that disconnects partway recovers correctly. The client has seen every earlier publication on the current epoch's
-/// branch; otherwise the reply would include it.
-pub(super) fn position_before(
-    position: Option<Position>,
-    publications: &[Publication],
-) -> Option<Position> {
-    let first = publications.first().map(|publication| publication.offset.saturating_sub(1));
-    position.map(|latest| Position { offset: first.unwrap_or(latest.offset), ..latest })
 }

@@ -1,8 +1,9 @@
 //! The session's state for one subscription.
 use bytes::Bytes;
 
-use super::DeliveryOptions;
+use super::{DeliveryOptions, Start};
 use crate::token::Grant;
+use orbweb_centrifuge::Filter;
 use orbweb_config::channels::Namespace;
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::message::ClientInfo;
@@ -33,20 +34,10 @@ pub(super) struct ClientSubscription {
 /// Selects the publications that a subscription delivers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SubscribeParams {
+    /// The client's own position.
     pub(super) from: Recover,
     pub(super) delivery_options: Option<Box<DeliveryOptions>>,
-    pub(super) last_publication: LastPublication,
-}
-
-/// Whether a new subscriber wants the most recent earlier publication.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum LastPublication {
-    #[default]
-    No,
-    /// It does. The session must first learn the stream's position.
-    Wanted,
-    /// The session has requested recovery from the position before that publication.
-    Requested,
+    pub(super) start: Start,
 }
 
 /// The lifecycle state of a subscription. The parameters are boxed, because most subscriptions are active and have
@@ -97,6 +88,11 @@ impl ClientSubscription {
         let hidden = self.grant.as_ref().is_some_and(|grant| grant.hidden);
         let is_visible = (namespace.presence || namespace.join_leave) && !hidden;
         is_visible.then(|| self.info(client))
+    }
+
+    /// The filter that a token or a backend has set.
+    pub(super) fn filter(&self) -> Option<&Filter> {
+        self.grant.as_ref()?.filter.as_deref()
     }
 
     /// The JSON data for the subscribe reply: a user's status, or the data of the grant.

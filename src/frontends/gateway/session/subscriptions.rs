@@ -2,10 +2,11 @@
 //! numbered subscribe request to the state machines.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::assignments::Assignments;
 use orbweb_centrifuge::Push;
 use orbweb_delivery::event::{Recover, RequestKind};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
-use orbweb_protocol::codes::{ErrorCode, UnsubscribeCode};
+use orbweb_protocol::codes::{DisconnectCode, ErrorCode, UnsubscribeCode};
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -18,7 +19,7 @@ use super::{
     SubscriptionKind, SubscriptionState,
 };
 use crate::rules::Rules;
-use crate::token::Lifetime;
+use crate::token::{Grant, Lifetime};
 
 /// See [`ClientSubscriptions::presence_infos`].
 type PresenceInfos = BTreeMap<Channel, (ClientInfo, ChannelOptions)>;
@@ -88,14 +89,16 @@ impl ClientSubscriptions {
             .is_some_and(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
     }
 
-    /// Refuses a client-side subscription if the client is already subscribed, or has `max` other subscriptions. If
-    /// `is_replaceable`, an existing server-side subscription is no obstacle.
+    /// Refuses a subscription that the client requests if it is already subscribed, or has reached its limit. The channels
+    /// that the server assigns have their own limits, so that they take no place that the client needs after a reconnect.
     pub(super) fn check_can_add(
         &mut self,
         channel: &Channel,
-        is_replaceable: bool,
-        max: usize,
+        assignments: &Assignments,
+        ctx: Context<'_>,
     ) -> Result<(), CommandRefusal> {
+        let (is_replaceable, max) =
+            (assignments.is_replaceable(channel), ctx.rules.client_limits.channels());
         match self.all.get(channel) {
             // The owner no longer counts the client as subscribed, so it may subscribe again.
             Some(subscription) if !subscription.state.is_known_to_owner() => {}
@@ -108,13 +111,15 @@ impl ClientSubscriptions {
                 ..
             }) if *kind != SubscriptionKind::ServerSide => {}
             Some(_) => return Err(CommandRefusal::new(ErrorCode::AlreadySubscribed, "")),
-            None if self.count() >= max => {
+            None if self.count(assignments) >= max => {
                 // Evict the entries for which the client never resubscribed.
                 self.all.retain(|_, subscription| {
                     subscription.state != SubscriptionState::AwaitingResubscribe
                 });
-                if self.count() >= max {
-                    let reason = format!("the client already has {max} channels");
+                if self.count(assignments) >= max {
+                    let reason = format!(
+                        "the client already has {max} channels, which is `client.channels_max`"
+                    );
                     return Err(CommandRefusal::new(ErrorCode::LimitExceeded, reason));
                 }
             }
@@ -123,12 +128,13 @@ impl ClientSubscriptions {
         Ok(())
     }
 
-    /// The server-side subscriptions that must be retried.
-    pub(super) fn not_ready(&self) -> impl Iterator<Item = (&Channel, &SubscribeParams)> {
-        self.all.iter().filter_map(|(channel, subscription)| match &subscription.state {
-            SubscriptionState::NotReady { params } => Some((channel, &**params)),
-            _ => None,
-        })
+    /// The channels of the server-side subscriptions that must be retried.
+    pub(super) fn not_ready(&self) -> impl Iterator<Item = &Channel> {
+        let not_ready = self
+            .all
+            .iter()
+            .filter(|(_, it)| matches!(it.state, SubscriptionState::NotReady { .. }));
+        not_ready.map(|(channel, _)| channel)
     }
 
     /// Whether any server-side subscription must be retried.
@@ -149,12 +155,10 @@ impl ClientSubscriptions {
         })
     }
 
-    /// Counts the channels to which the client is subscribed or is about to be.
-    fn count(&self) -> usize {
-        self.all
-            .values()
-            .filter(|it| !matches!(it.state, SubscriptionState::Cancelled { .. }))
-            .count()
+    /// Counts the channels to which the client is subscribed or is about to be, except those that the server assigns.
+    fn count(&self, assignments: &Assignments) -> usize {
+        let own = self.all.iter().filter(|(channel, _)| !assignments.is_from_server(channel));
+        own.filter(|(_, it)| !matches!(it.state, SubscriptionState::Cancelled { .. })).count()
     }
 
     /// Attaches a command to a pending request for the same subscription, so that both share one reply. Returns false
@@ -175,7 +179,7 @@ impl ClientSubscriptions {
             return Ok(false);
         };
         // The delivery options may differ, because they only select what the client gets from the reply.
-        if previous.from != params.from {
+        if previous.recover() != params.recover() {
             return Ok(false);
         }
         let duplicates = &mut self.racing.get_or_insert_default().duplicates;
@@ -262,6 +266,32 @@ impl ClientSubscriptions {
             subscription.state = SubscriptionState::AwaitingResubscribe;
             let reason = UnsubscribeCode::InsufficientState;
             effects.push(&Push::Unsubscribe { channel: channel.as_str(), reason });
+        }
+    }
+
+    /// Replaces the grant of a subscription. If that changes what the client may receive, the client starts again from
+    /// its position.
+    pub(super) fn update_grant(
+        &mut self,
+        channel: &Channel,
+        grant: Option<Box<Grant>>,
+        client: ClientId,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let Some(subscription) = self.all.get_mut(channel) else { return };
+        let restrictions = |grant: &Option<Box<Grant>>| {
+            grant.as_ref().map_or((None, false), |it| (it.filter.clone(), it.mutes_join_leave))
+        };
+        let is_changed = restrictions(&subscription.grant) != restrictions(&grant);
+        subscription.set_grant(grant, effects);
+        match subscription.kind {
+            _ if !is_changed || !subscription.state.is_known_to_owner() => {}
+            SubscriptionKind::ServerSide => effects.close = Some(DisconnectCode::InsufficientState),
+            _ => {
+                self.invalidate(channel, client, ctx, effects);
+                self.send_resubscribe(channel, effects);
+            }
         }
     }
 

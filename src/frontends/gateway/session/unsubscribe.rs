@@ -6,8 +6,8 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::{ErrorCode, UnsubscribeCode};
 
 use super::{
-    ClientSubscription, CommandRefusal, Context, Effects, HookState, LastPublication, Phase,
-    Session, SubscriptionKind, SubscriptionState, parse_channel,
+    ClientSubscription, CommandRefusal, Context, Effects, HookState, Phase, Session, Start,
+    SubscriptionKind, SubscriptionState, parse_channel,
 };
 
 impl Session {
@@ -69,7 +69,7 @@ impl Session {
     ) {
         let Some(subscription) = self.subscriptions.all.get(channel) else { return };
         if subscription.kind == SubscriptionKind::ServerSide {
-            // The server API created this subscription with an expiry.
+            // The server API, a token or a backend created this subscription with an expiry.
             return self.force_unsubscribe(channel, ctx, effects);
         }
         if subscription.state != SubscriptionState::AwaitingResubscribe {
@@ -83,7 +83,7 @@ impl Session {
     fn remove_client_side(&mut self, channel: &Channel, ctx: Context<'_>, effects: &mut Effects) {
         self.subscriptions.remove(channel, self.info.client, ctx, effects);
         if let Some(grant) = self.assignments.grant(channel) {
-            self.start_server_side(channel, grant, Recover::No, LastPublication::No, ctx, effects);
+            self.start_server_side(channel, grant, Recover::No, Start::Client, ctx, effects);
         }
     }
 

@@ -15,7 +15,7 @@ use super::latency::LatencySample;
 use super::outgoing::OutgoingPush;
 use super::subscriptions::{HubSubscriber, ShardSubscriptions};
 use super::{Shard, large_channels};
-use crate::connection::{Connection, WriteOutcome};
+use crate::connection::{Connection, ConnectionKey, WriteOutcome};
 use crate::session::SubscriptionKind;
 use crate::socket::Socket;
 use crate::wire::WireFormat;
@@ -32,6 +32,7 @@ impl<S: Socket> Shard<S> {
             } => {
                 let span = self.rules.tracer.start_child_span(message, SpanKind::Deliver, channel);
                 let subscribers = if new_epoch_after.is_some() && !is_disabled(Rule::ReportEpoch) {
+                    self.restart_replays(channel);
                     self.deliver_new_epoch(channel, message, *position)
                 } else {
                     let drop_policy = self.subscriptions.drop_policy(channel, &self.rules);
@@ -48,6 +49,8 @@ impl<S: Socket> Shard<S> {
                     })
                 };
                 self.members.record_event(channel, message, position.is_some());
+                self.replays.record_delivery(channel, *position);
+                self.await_receipts(channel, *position);
                 if subscribers > 0 {
                     self.subscriptions.filters.update_delta_base(channel, message);
                     let sample = LatencySample { received_ms: message.time_ms, span };
@@ -56,6 +59,7 @@ impl<S: Socket> Shard<S> {
                 }
             }
             DeliveryBody::PositionAdvanced(position) => {
+                self.restart_replays(channel);
                 let push = position_push(channel, Some(*position));
                 self.fan_out(channel, Some(*position), |it| {
                     (it.kind == SubscriptionKind::ServerSide).then_some((&push, DropPolicy::KEEP))
@@ -63,6 +67,7 @@ impl<S: Socket> Shard<S> {
                 self.invalidate_subscriptions(channel, |kind| {
                     kind == SubscriptionKind::Resubscribing
                 });
+                self.await_receipts(channel, Some(*position));
             }
             DeliveryBody::Join(info) | DeliveryBody::Leave(info) => {
                 let name = channel.as_str();
@@ -74,30 +79,16 @@ impl<S: Socket> Shard<S> {
                 let is_join = matches!(delivery.body, DeliveryBody::Join(_));
                 let user_changed = self.members.apply_change(channel, info, is_join);
                 self.fan_out(channel, None, |it| {
-                    (user_changed || it.wire != WireFormat::Dialect)
+                    (!it.mutes_join_leave && (user_changed || it.wire != WireFormat::Dialect))
                         .then_some((&push, DropPolicy::KEEP))
                 });
             }
-            // Update the subscriptions of the user's connections to match the user's record.
-            DeliveryBody::Subscriptions(channels) => {
+            DeliveryBody::Record(user) => {
                 for key in self
                     .connections
                     .subscriber_keys(self.subscriptions.hub.subscribers(channel), |_| true)
                 {
-                    self.with_session(key, |it, ctx, effects| {
-                        it.apply_record(channels, ctx, effects);
-                    });
-                }
-            }
-            // Close the user's connections whose tokens are revoked.
-            DeliveryBody::Revoked(revoked) => {
-                for key in self
-                    .connections
-                    .subscriber_keys(self.subscriptions.hub.subscribers(channel), |_| true)
-                {
-                    self.with_session(key, |it, ctx, effects| {
-                        it.apply_revocations(revoked, ctx, effects)
-                    });
+                    self.with_session(key, |it, ctx, effects| it.apply_record(user, ctx, effects));
                 }
             }
             // The state machines expect a response to a control command, even if the connections have just closed.
@@ -193,11 +184,16 @@ impl<S: Socket> Shard<S> {
         for key in
             self.connections.subscriber_keys(self.subscriptions.hub.subscribers(channel), predicate)
         {
-            self.with_session(key, |session, ctx, effects| {
-                session.subscriptions.invalidate(channel, session.info.client, ctx, effects);
-            });
-            self.resubscribes.push(key, channel.clone());
+            self.invalidate_subscription(key, channel);
         }
+    }
+
+    /// Invalidates a client-side subscription, so that its client resubscribes.
+    pub(super) fn invalidate_subscription(&mut self, key: ConnectionKey, channel: &Channel) {
+        self.with_session(key, |session, ctx, effects| {
+            session.subscriptions.invalidate(channel, session.info.client, ctx, effects);
+        });
+        self.resubscribes.push(key, channel.clone());
     }
 
     /// Queues the selected push for each subscriber, framed for its transport. The shard writes the frames at the end
@@ -216,6 +212,9 @@ impl<S: Socket> Shard<S> {
         let (count, size_class) =
             (subscribers.len(), large_channels::size_class_of(subscribers.len()));
         for (index, subscriber) in subscribers {
+            if subscriber.is_replaying && position.is_some() {
+                continue;
+            }
             let Some((push, drop_policy)) = push(subscriber) else { continue };
             let Some(connection) = self.connections.slab.get_mut(*index) else { continue };
             let HubSubscriber { wire, filter_id, .. } = *subscriber;

@@ -11,8 +11,9 @@ use super::outgoing::OutgoingPush;
 use crate::backlog::DropPolicy;
 use crate::session::{DeliveryOptions, TrackedFilter};
 use crate::wire::WireFormat;
+use orbweb_centrifuge::Content;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::message::Message;
+use orbweb_protocol::message::{Message, Publication};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
 /// Identifies a filtered subscriber within a shard.
@@ -114,6 +115,22 @@ impl FilteredSubscribers {
             push.delta_frame(client_base.and_then(|base| base.message.as_ref()), wire),
             DropPolicy::KEEP,
         ))
+    }
+
+    /// Returns the publications of a page of the history that a subscriber gets, and their form.
+    pub(super) fn select_page(
+        &mut self,
+        filter_id: FilterId,
+        page: &[Publication],
+    ) -> (Vec<Publication>, Content<'static>) {
+        let subscriber = &mut self.subscribers[slab_index(filter_id)];
+        let Some(filter) = &subscriber.filter else {
+            // The page replaces the client's base.
+            subscriber.base_number = 0;
+            return (page.to_vec(), Content::DeltaBase);
+        };
+        let matching = page.iter().filter(|it| filter.filter.matches(&it.message.tags));
+        (matching.cloned().collect(), Content::Full)
     }
 
     /// Makes a publication the channel's delta base, after it was queued for all subscribers.

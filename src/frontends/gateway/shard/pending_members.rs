@@ -1,7 +1,7 @@
 //! Activates subscriptions that wait for a channel's member list, and notifies subscribers when users join or leave.
 use super::Shard;
 use super::deliver::publication_push;
-use super::members::{MemberChange, PendingMember, PendingMembers, SyncedList};
+use super::members::{PendingMember, PendingMembers};
 use super::outgoing::OutgoingPush;
 use super::subscriptions::HubSubscriber;
 use crate::backlog::DropPolicy;
@@ -11,37 +11,38 @@ use crate::ws;
 use orbweb_centrifuge::Push;
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::message::ClientInfo;
 
 impl<S: Socket> Shard<S> {
-    /// Handles the reply to a presence query for a member list.
+    /// Handles a reply, if it is a member list.
     pub(super) fn handle_member_reply(&mut self, request_number: u64, reply: &Reply) {
-        let synced = self.members.handle_reply(request_number, reply, self.wheel.now());
-        self.members.request_lists(&mut self.requests, &self.rules);
-        if let Some(SyncedList { channel, missed }) = synced {
-            self.activate_members(&channel, missed);
+        if let Some(channel) = self.members.handle_reply(request_number, reply) {
+            self.activate_members(&channel);
         }
     }
 
-    /// Activates the pending members of a channel. Existing subscribers are notified of `changes` and of the new users.
+    /// Notifies the subscribers that use a dialect of a join or a leave that the state machines haven't delivered.
+    pub(super) fn announce_member(&mut self, channel: &Channel, info: &ClientInfo, is_join: bool) {
+        let push = match is_join {
+            true => Push::Join { channel: channel.as_str(), info },
+            false => Push::Leave { channel: channel.as_str(), info },
+        };
+        let push = OutgoingPush::new(push, 0);
+        self.fan_out(channel, None, |it: &HubSubscriber| {
+            (it.wire == WireFormat::Dialect).then_some((&push, DropPolicy::KEEP))
+        });
+    }
+
+    /// Activates the pending members of a channel. Existing subscribers are notified of the new users.
     /// The new subscribers get the full list.
-    pub(super) fn activate_members(&mut self, channel: &Channel, mut changes: Vec<MemberChange>) {
+    pub(super) fn activate_members(&mut self, channel: &Channel) {
         let PendingMembers { waiting, last_event } = self.members.activate_pending(channel);
         for pending_member in &waiting {
             let Some(connection) = self.connections.get_open(pending_member.key) else { continue };
             let info = connection.session.subscriptions.info_in(channel, &connection.session.info);
-            if self.members.apply_change(channel, &info, true) {
-                changes.push(MemberChange { info, is_join: true });
+            if self.members.add_subscriber(channel, &info) {
+                self.announce_member(channel, &info, true);
             }
-        }
-        for MemberChange { info, is_join } in &changes {
-            let push = match is_join {
-                true => Push::Join { channel: channel.as_str(), info },
-                false => Push::Leave { channel: channel.as_str(), info },
-            };
-            let push = OutgoingPush::new(push, 0);
-            self.fan_out(channel, None, |it: &HubSubscriber| {
-                (it.wire == WireFormat::Dialect).then_some((&push, DropPolicy::KEEP))
-            });
         }
         let last_event =
             last_event.as_ref().map(|message| publication_push(channel, message, None, false));

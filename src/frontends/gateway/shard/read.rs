@@ -166,8 +166,7 @@ impl<S: Socket> Shard<S> {
             }
             (Incoming::Pong, wire) => {
                 if connection.session.frame_pings || wire.is_unidirectional() {
-                    // Clients may also send unsolicited pongs.
-                    connection.deadlines.pong = 0;
+                    self.handle_pong(key);
                 }
                 self.count_frame(key);
             }

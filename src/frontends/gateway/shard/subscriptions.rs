@@ -9,8 +9,10 @@ use crate::rules::Rules;
 use crate::session::{NewSubscription, SubscriptionKind};
 use crate::sse_cursor::POSITION_BYTES;
 use crate::wire::WireFormat;
+use orbweb_centrifuge::Content;
 use orbweb_config::channels::{Channels, SlowConsumerPolicy};
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::message::Publication;
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 
 /// The memory of one subscription in its session, the hub and the state machines, without the channel name.
@@ -34,6 +36,9 @@ pub(super) struct HubSubscriber {
     pub(super) wire: WireFormat,
     /// Set if the subscriber uses a tags filter or delta compression.
     pub(super) filter_id: Option<FilterId>,
+    /// Whether it gets publications with a position only from [its replay](super::replay).
+    pub(super) is_replaying: bool,
+    pub(super) mutes_join_leave: bool,
 }
 
 impl ShardSubscriptions {
@@ -53,10 +58,18 @@ impl ShardSubscriptions {
 
     /// Adds or replaces a subscription.
     pub(super) fn insert(&mut self, index: usize, wire: WireFormat, subscription: NewSubscription) {
-        let NewSubscription { channel, kind, delivery_options } = subscription;
+        let NewSubscription { channel, kind, delivery_options, replay } = subscription;
+        let mutes_join_leave = delivery_options.as_ref().is_some_and(|it| it.mutes_join_leave);
+        let filtered = delivery_options.filter(|it| it.delta || it.filter.is_some());
         let filter_id =
-            delivery_options.map(|delivery_options| self.filters.add(&channel, *delivery_options));
-        let subscriber = HubSubscriber { kind, wire, filter_id };
+            filtered.map(|delivery_options| self.filters.add(&channel, *delivery_options));
+        let subscriber = HubSubscriber {
+            kind,
+            wire,
+            filter_id,
+            is_replaying: replay.is_some(),
+            mutes_join_leave,
+        };
         let previous = self.hub.subscribe(channel.clone(), index, subscriber);
         if previous.is_none() {
             self.memory_tracker.add(subscription_bytes(&channel, wire));
@@ -70,6 +83,24 @@ impl ShardSubscriptions {
             self.memory_tracker.sub(subscription_bytes(channel, subscriber.wire));
         }
         self.filters.remove(channel, previous.and_then(|subscriber| subscriber.filter_id));
+    }
+
+    /// Returns the publications of a page that a replaying subscriber gets, and their form. Unless the replay
+    /// `continues`, the subscriber gets all deliveries from now on.
+    pub(super) fn select_page(
+        &mut self,
+        index: usize,
+        channel: &Channel,
+        page: &[Publication],
+        continues: bool,
+    ) -> (Vec<Publication>, Content<'static>) {
+        let subscriber =
+            self.hub.get_mut(channel, index).expect("a replay ends with its subscription");
+        subscriber.is_replaying = continues;
+        match subscriber.filter_id {
+            Some(filter_id) => self.filters.select_page(filter_id, page),
+            None => (page.to_vec(), Content::Full),
+        }
     }
 
     /// Whether and how a queued publication of this channel may be dropped.

@@ -35,8 +35,10 @@ impl<S: Socket> Shard<S> {
             }
         }
         if now.is_multiple_of(TICKS_PER_SECOND) {
-            self.members.reconcile(now, &mut self.requests, &self.rules);
+            self.members.request_lists(&mut self.requests, &self.rules);
         }
+        self.replays.wake();
+        self.request_pages();
         self.resubscribes.refill_budget();
         self.send_resubscribes();
         for key in self.drainer.next_to_drain(&mut self.connections, now) {
@@ -59,6 +61,7 @@ impl<S: Socket> Shard<S> {
         let reached = |tick: u64| tick != 0 && tick <= now;
         let Deadlines { close: deadline, connect, ping, pong, retry, resume: resume_at, .. } =
             connection.deadlines;
+        let receipt = connection.receipt.as_ref().and_then(|receipt| receipt.timer);
         if connection.closing {
             if reached(deadline) {
                 self.remove(key);
@@ -102,6 +105,9 @@ impl<S: Socket> Shard<S> {
             if reached(ping) {
                 self.ping(key, now);
             }
+            if receipt.is_some_and(reached) {
+                self.handle_receipt_timer(key);
+            }
             if reached(retry) {
                 self.with_session(key, |session, ctx, effects| {
                     session.retry_not_ready(ctx, effects)
@@ -130,12 +136,18 @@ impl<S: Socket> Shard<S> {
             return self.refuse(key, DisconnectCode::Slow, Cause::Slow, "it reads nothing");
         }
         connection.deadlines.ping = now + ticks(timeouts.ping_interval);
-        if connection.deadlines.pong != 0 {
-            // The previous ping is still outstanding.
-            return;
-        }
+        self.send_ping(key);
+    }
+
+    /// Sends a ping, unless the previous one is still outstanding. So each pong belongs to the latest ping.
+    pub(super) fn send_ping(&mut self, key: ConnectionKey) {
+        let connection = self.connections.get_open(key);
+        let Some(connection) = connection.filter(|it| it.deadlines.pong == 0) else { return };
         if connection.wire.sends_pongs() {
-            connection.deadlines.pong = now + ticks(timeouts.pong_timeout);
+            connection.deadlines.pong = self.wheel.now() + ticks(self.rules.timeouts.pong_timeout);
+        }
+        if let Some(receipt) = &mut connection.receipt {
+            receipt.record_ping();
         }
         let frame = match connection.session.frame_pings {
             true => Bytes::from_static(b"\x89\x00"),
@@ -156,6 +168,9 @@ impl<S: Socket> Shard<S> {
         connection.schedule_retry(now);
         connection.arm_timer(&mut self.wheel, &self.rules);
         self.queue.push(connection);
+        self.request_receipt(key);
+        self.replays.wake_connection(key.index);
+        self.request_pages();
         // The client's next message may have started while it was unauthenticated.
         self.track_partial_message(key, usize::MAX, true);
         if !buffered.commands.is_empty() {

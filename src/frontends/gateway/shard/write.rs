@@ -212,6 +212,7 @@ impl<S: Socket> Shard<S> {
     }
 
     fn close_session(&mut self, key: ConnectionKey) {
+        self.report_last_receipt(key);
         let Some(connection) = self.connections.get_mut(key) else { return };
         let rules = self.rules.clone();
         let ctx = Context::new(&rules);

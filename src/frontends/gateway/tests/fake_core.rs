@@ -13,11 +13,12 @@ use orbweb_delivery::event::{
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, StreamEpoch};
-use orbweb_protocol::message::{ClientInfo, Message, Publication};
+use orbweb_protocol::message::{ClientInfo, Message, Publication, READ_LEN_MAX};
 use orbweb_protocol::peer::{
-    Attribute, ConnectionAction, ConnectionSelector, OperationBody, Query, Response, Subscribed,
+    Attribute, ConnectionAction, ConnectionSelector, OperationBody, Query, Replay, Response,
+    Subscribed,
 };
-use orbweb_protocol::user::{Status, TokenRevocation, UserChange, UserState};
+use orbweb_protocol::user::{RecordState, Status, TokenRevocation, UserChange, UserState};
 
 /// The size in bytes of the connection info of a client on another node.
 pub(crate) const PRESENCE_INFO_BYTES: usize = 4_000;
@@ -35,6 +36,12 @@ struct State {
     stalled_requests: Vec<Request>,
     /// The subscriptions in each user's record, by inbox.
     subscriptions: HashMap<Channel, Vec<Channel>>,
+    /// Where the subscriptions in records began, by channel.
+    starts: BTreeMap<Channel, Position>,
+    /// The offset up to which each inbox was received.
+    received: HashMap<Channel, u64>,
+    /// Whether the state of a user has the attributes.
+    pushes_attributes: bool,
     /// Each user's revoked tokens, by inbox.
     revoked: HashMap<Channel, Vec<TokenRevocation>>,
     /// Receives the shards' responses to a control command.
@@ -49,6 +56,8 @@ struct ChannelState {
     /// Whether the next publication includes its epoch.
     include_epoch: bool,
     publications: Vec<Publication>,
+    /// The offset up to which reads return nothing.
+    expired: u64,
     subscribers: BTreeMap<ClientId, (ShardId, Option<ClientInfo>)>,
 }
 
@@ -60,6 +69,7 @@ impl Default for ChannelState {
             epoch_changed: false,
             include_epoch: false,
             publications: Vec::new(),
+            expired: 0,
             subscribers: BTreeMap::new(),
         }
     }
@@ -80,6 +90,9 @@ impl FakeCore {
             stalled_channel: None,
             stalled_requests: Vec::new(),
             subscriptions: HashMap::new(),
+            starts: BTreeMap::new(),
+            received: HashMap::new(),
+            pushes_attributes: false,
             revoked: HashMap::new(),
             control_tx: None,
             attributes: BTreeMap::new(),
@@ -129,10 +142,49 @@ impl FakeCore {
         }
     }
 
-    /// Removes such a client without a leave event, as happens when it dies together with the channel's previous owner.
-    pub(crate) fn remove_presence_silently(&self, channel: &str, client: u128) {
+    /// Removes such a client, and notifies the subscribers.
+    pub(crate) fn remove_presence(&self, channel: &str, client: u128) {
         let channel = Channel::parse(channel).expect("a channel");
-        self.state().channels.entry(channel).or_default().subscribers.remove(&ClientId(client));
+        let mut state = self.state();
+        let removed = state
+            .channels
+            .entry(channel.clone())
+            .or_default()
+            .subscribers
+            .remove(&ClientId(client));
+        let info = removed.and_then(|(_, info)| info).expect("the client is present");
+        state.deliver(&channel, DeliveryBody::Leave(info));
+    }
+
+    /// Records the current position of a channel as the start of its stored subscriptions.
+    pub(crate) fn store_start(&self, channel: &str) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let mut state = self.state();
+        let position = state.channels.entry(channel.clone()).or_default().last_position();
+        state.starts.insert(channel, position);
+    }
+
+    /// Sets an attribute of all users, and pushes the attributes from now on.
+    pub(crate) fn push_attribute(&self, user: &str, key: &str, value: &'static str) {
+        let mut state = self.state();
+        state.pushes_attributes = true;
+        state.attributes.insert(key.into(), value.into());
+        state.deliver_record(&Channel::inbox(user).expect("a user"));
+    }
+
+    /// The offset up to which a connection has confirmed a user's inbox.
+    pub(crate) fn received(&self, user: &str) -> u64 {
+        self.state()
+            .received
+            .get(&Channel::inbox(user).expect("a user"))
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// Drops the publications of a channel up to an offset, as its TTL does.
+    pub(crate) fn expire(&self, channel: &str, up_to: u64) {
+        let channel = Channel::parse(channel).expect("a channel");
+        self.state().channels.entry(channel).or_default().expired = up_to;
     }
 
     /// Sets the subscriptions in a user's record.
@@ -141,16 +193,16 @@ impl FakeCore {
         let channels: Vec<Channel> = channels.collect();
         let inbox = Channel::inbox(user).expect("a user");
         let mut state = self.state();
-        state.subscriptions.insert(inbox.clone(), channels.clone());
-        state.deliver(&inbox, DeliveryBody::Subscriptions(channels));
+        state.subscriptions.insert(inbox.clone(), channels);
+        state.deliver_record(&inbox);
     }
 
     /// Sets a user's revoked tokens.
     pub(crate) fn revoke(&self, user: &str, revoked: Vec<TokenRevocation>) {
         let inbox = Channel::inbox(user).expect("a user");
         let mut state = self.state();
-        state.revoked.insert(inbox.clone(), revoked.clone());
-        state.deliver(&inbox, DeliveryBody::Revoked(revoked));
+        state.revoked.insert(inbox.clone(), revoked);
+        state.deliver_record(&inbox);
     }
 
     /// Executes a control command on a user's connections, and returns the responses of all shards.
@@ -280,17 +332,14 @@ impl State {
             }
             RequestKind::Subscribe { client, info, recover } => {
                 channel_state.subscribers.insert(*client, (id.shard, info.clone()));
-                let subscriptions = self.subscriptions.get(channel).cloned().unwrap_or_default();
-                let user = match channel.status_user() {
-                    Some(_) => UserState::Status(Status::Offline(5_000)),
-                    None => match self.revoked.get(channel).cloned() {
-                        Some(revoked) => {
-                            UserState::WithRevocations { channels: subscriptions, revoked }
-                        }
-                        None => UserState::Subscriptions(subscriptions),
-                    },
-                };
-                Some(subscribe_reply(channel_state, *recover, has_history, user))
+                let received = self.received.get(channel).copied().unwrap_or_default();
+                let subscribed = start(channel_state, *recover, received);
+                let position = has_history.then(|| channel_state.last_position());
+                Some(Reply::Subscribed(Subscribed {
+                    position,
+                    user: self.user_state(channel),
+                    ..subscribed
+                }))
             }
             RequestKind::Unsubscribe { client } => {
                 let info = channel_state.subscribers.remove(client).and_then(|(_, info)| info);
@@ -309,6 +358,10 @@ impl State {
             }
             RequestKind::Read(Query::History(history)) => {
                 Some(history_reply(channel_state, history, options))
+            }
+            RequestKind::Read(Query::Received(position)) => {
+                self.received.insert(channel.clone(), position.offset);
+                Some(Reply::Read(Response::Accepted.into()))
             }
             RequestKind::Read(Query::Presence) => {
                 let infos = channel_state.subscribers.values().filter_map(|(_, info)| info.clone());
@@ -390,6 +443,26 @@ impl State {
         position
     }
 
+    fn user_state(&self, channel: &Channel) -> UserState {
+        if channel.status_user().is_some() {
+            return UserState::Status(Status::Offline(5_000));
+        }
+        let attributes = self
+            .attributes
+            .iter()
+            .map(|(key, value)| Attribute { key: key.clone(), value: value.clone() });
+        UserState::from(RecordState {
+            channels: self.subscriptions.get(channel).cloned().unwrap_or_default(),
+            revoked: self.revoked.get(channel).cloned().unwrap_or_default(),
+            starts: self.starts.clone().into_iter().collect(),
+            attributes: self.pushes_attributes.then(|| attributes.collect()),
+        })
+    }
+
+    fn deliver_record(&mut self, inbox: &Channel) {
+        self.deliver(inbox, DeliveryBody::Record(self.user_state(inbox)));
+    }
+
     fn deliver(&mut self, channel: &Channel, body: DeliveryBody) {
         let delivery = Delivery { channel: channel.clone(), body };
         let deliveries = SharedDelivery::for_shards(delivery, self.shards.len());
@@ -399,20 +472,31 @@ impl State {
     }
 }
 
-fn subscribe_reply(
-    channel_state: &ChannelState,
-    recover: Recover,
-    has_history: bool,
-    user: UserState,
-) -> Reply {
-    let position = has_history.then(|| channel_state.last_position());
-    let (recovered, publications) = match recover {
-        Recover::From(from) if from.epoch.epoch.owner == channel_state.epoch.epoch.owner => {
-            (true, channel_state.publications.iter().skip(from.offset as usize).cloned().collect())
-        }
-        _ => (false, Vec::new()),
+/// The earlier publications of a new subscription. `received` is the offset up to which an inbox was received.
+fn start(stream: &ChannelState, recover: Recover, received: u64) -> Subscribed {
+    let last = stream.last_position().offset;
+    let replay = |after: u64, is_complete| {
+        let replay = Some(Replay { after: after.max(stream.expired), is_complete })
+            .filter(|it| it.after < last);
+        Subscribed { replay, ..Subscribed::default() }
     };
-    Reply::Subscribed(Subscribed { position, recovered, publications, user })
+    let after = match recover {
+        Recover::From(from) | Recover::Unread(Some(from))
+            if from.epoch.epoch.owner == stream.epoch.epoch.owner
+                && from.offset >= stream.expired =>
+        {
+            from.offset
+        }
+        Recover::Last if last > 0 => last - 1,
+        Recover::Since(start) => return replay(start.offset, false),
+        Recover::Unread(_) => return replay(received, false),
+        _ => return Subscribed::default(),
+    };
+    if last.saturating_sub(after) > READ_LEN_MAX as u64 {
+        return replay(after, true);
+    }
+    let publications = stream.publications.iter().skip(after as usize).cloned().collect();
+    Subscribed { recovered: true, publications, ..Subscribed::default() }
 }
 
 fn history_reply(
@@ -422,7 +506,7 @@ fn history_reply(
 ) -> Reply {
     assert!(options.is_stream(), "history requested for a channel without a stream");
     let since = history.since.map_or(0, |since| since.offset);
-    let mut publications = channel_state.publications.clone();
+    let mut publications = channel_state.publications[channel_state.expired as usize..].to_vec();
     if history.reverse {
         publications.reverse();
         publications.retain(|publication| since == 0 || publication.offset < since);

@@ -385,7 +385,7 @@ async fn a_unidirectional_client_lists_its_channels_in_the_request() {
         let from = json!({"recover": true, "epoch": position["epoch"], "offset": 1});
         let (_, subs) = open(json!({"chat:x": from})).await;
         assert_eq!(subs["chat:x"]["publications"], json!([{"data": 3, "offset": 2}]));
-        let many = (0..300).map(|n| (n.to_string(), json!({})));
+        let many = (0..400).map(|n| (n.to_string(), json!({})));
         let many = serde_json::Map::from_iter(many);
         let token = token(&json!({"sub": "u"}));
         let mut greedy = open_unidirectional(&harness, json!({"token": token, "subs": many})).await;

@@ -3,7 +3,9 @@ use serde_json::{Value, json};
 
 use super::harness::{Client, Harness, config, run, token};
 use crate::{CHANNELS_MAX, REQUESTS_MAX};
+use orbweb_config::AttributeKeys;
 use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::StreamEpoch;
 
 /// Connects with the positions of earlier server-side subscriptions.
 async fn connect(harness: &Harness, subs: Value) -> (Client, Value) {
@@ -11,6 +13,11 @@ async fn connect(harness: &Harness, subs: Value) -> (Client, Value) {
     let connect = json!({"token": token(&json!({"sub": "u"})), "subs": subs});
     let reply = client.request(json!({"id": 1, "connect": connect})).await;
     (client, reply["connect"]["subs"].clone())
+}
+
+/// The state of a server-side subscription that a client-side one has replaced.
+fn replaced() -> Value {
+    json!({"recoverable": true, "positioned": true, "epoch": StreamEpoch::NONE.to_string()})
 }
 
 fn position(offset: u64) -> Value {
@@ -108,7 +115,7 @@ async fn a_client_subscription_replaces_that_of_the_record() {
         own["channel"] = "chat:x".into();
         let reply = client.request(json!({"id": 2, "subscribe": own})).await;
         assert_eq!(reply["subscribe"]["publications"], json!([{"data": 2, "offset": 2}]));
-        let reset = json!({"push": {"channel": "chat:x", "subscribe": {}}});
+        let reset = json!({"push": {"channel": "chat:x", "subscribe": replaced()}});
         assert_eq!(client.message().await, reset, "the server-side position is reset");
         harness.core.publish("chat:x", "3", true);
         assert_eq!(client.message().await["push"]["pub"], json!({"data": 3, "offset": 3}));
@@ -143,8 +150,8 @@ async fn the_records_subscription_resumes_despite_many_pending_requests() {
         for channel in ["chat:a", "chat:x"] {
             client.request(json!({"id": 2, "subscribe": {"channel": channel}})).await;
         }
-        let replaced = client.message().await["push"]["subscribe"].take();
-        assert_eq!(replaced, json!({}), "the record's subscription was replaced");
+        let subscribed = client.message().await["push"]["subscribe"].take();
+        assert_eq!(subscribed, replaced(), "the record's subscription was replaced");
         harness.core.stall("chat:a");
         let publish = |id| json!({"id": id, "publish": {"channel": "chat:a", "data": 1}});
         for _ in 0..REQUESTS_MAX {
@@ -256,6 +263,82 @@ async fn attributes_are_denied_by_default_and_always_for_anonymous_clients() {
         let mut client = harness.open("").await;
         client.request(json!({"id": 1, "connect": {}})).await;
         assert_eq!(rpc(&mut client, "session_get", json!({})).await["error"]["code"], 103);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_room_that_was_added_during_a_reconnect_starts_where_it_was_added() {
+    run(config(), async |harness| {
+        harness.core.publish("chat:x", "1", true);
+        harness.core.store_start("chat:x");
+        harness.core.set_subscriptions("u", &["chat:x"]);
+        harness.core.publish("chat:x", "2", true);
+        let (mut phone, subs) = connect(&harness, json!({"#u": position(0)})).await;
+        assert_eq!(subs["chat:x"]["offset"], 1);
+        assert_eq!(phone.message().await["push"]["pub"], json!({"data": 2, "offset": 2}));
+
+        let (_, subs) = connect(&harness, json!({})).await;
+        assert_eq!(subs["chat:x"]["offset"], 2, "a new page loads the room itself");
+        let mut own = replaced();
+        own["recover"] = true.into();
+        let (_, subs) = connect(&harness, json!({"#u": position(0), "chat:x": own})).await;
+        assert_eq!(
+            subs["chat:x"]["offset"], 2,
+            "a client with its own subscription recovers in that one"
+        );
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stored_subscriptions_take_no_place_of_the_clients_own() {
+    run(config(), async |harness| {
+        let stored: Vec<String> = (0..100).map(|n| format!("chat:stored{n}")).collect();
+        harness.core.set_subscriptions("u", &stored.iter().map(String::as_str).collect::<Vec<_>>());
+        let (mut client, _) = connect(&harness, json!({})).await;
+        let subscribe = |n| json!({"id": 2, "subscribe": {"channel": format!("chat:{n}")}});
+        for n in 1..CHANNELS_MAX {
+            assert_eq!(client.request(subscribe(n)).await["error"], Value::Null, "{n}");
+        }
+        let error = client.request(subscribe(0)).await["error"].take();
+        assert!(
+            error["code"] == 106 && error["message"].to_string().contains("client.channels_max"),
+            "{error}"
+        );
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_read_and_write_only_the_listed_attributes() {
+    let mut limited = config();
+    limited.permissions.sessions = true;
+    limited.readable_attributes = AttributeKeys::new(&["plan", "page:*"].map(str::to_owned));
+    limited.writable_attributes = AttributeKeys::new(&["page:*", "notes"].map(str::to_owned));
+    run(limited, async |harness| {
+        harness.core.push_attribute("u", "notes", "0");
+        harness.core.push_attribute("u", "plan", "1");
+        let mut client = harness.connect("u").await;
+        let pushed = |attributes| json!({"data": {"attributes": attributes}, "tags": {"orbweb": "attributes"}});
+        assert_eq!(client.message().await["push"]["pub"], pushed(json!({"plan": 1})));
+        for (method, data, setting) in [
+            ("session_set", json!({"key": "plan", "value": 2}), "writable"),
+            ("session_delete", json!({"key": "plan"}), "writable"),
+            ("session_get", json!({"key": "notes"}), "readable"),
+            ("session_set", json!({"key": "notes", "value": 2}), "readable"),
+        ] {
+            let error = rpc(&mut client, method, data).await["error"].take();
+            assert!(error["code"] == 103 && error["message"].to_string().contains(setting), "{error}");
+        }
+        rpc(&mut client, "session_set", json!({"key": "page:draft", "value": 3})).await;
+        let all = json!({"page:draft": 3, "plan": 1});
+        assert_eq!(rpc(&mut client, "session_get", json!({})).await["rpc"]["data"]["attributes"], all);
+        harness.core.push_attribute("u", "plan", "1");
+        assert_eq!(client.message().await["push"]["pub"], pushed(all));
+        harness.core.push_attribute("u", "notes", "4");
+        harness.core.publish("#u", "5", true);
+        assert_eq!(client.message().await["push"]["pub"]["data"], 5, "a hidden change isn't announced");
     })
     .await;
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use orbweb_centrifuge::{Filter, FilterError, FilterNode};
 use orbweb_runtime::memory::MemoryBudget;
 
 use super::parse::{parse_claim, parse_part, parse_payload, parse_time, raw_fields};
@@ -103,6 +104,10 @@ pub struct Grant {
     pub hidden: bool,
     /// Whether the client can recover from a position; `None` = use the channel's options.
     pub recovery: Option<bool>,
+    /// Whether the client gets no join and leave events, unless it asks for them and may query the presence.
+    pub mutes_join_leave: bool,
+    /// The client gets only the publications whose tags match; `None` = all.
+    pub filter: Option<Arc<Filter>>,
     /// The credentials of the subscription token, if the grant came from one.
     pub credentials: Option<Box<Credentials>>,
 }
@@ -110,7 +115,8 @@ pub struct Grant {
 impl Grant {
     /// The number of bytes that a session stores for this grant.
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.info.len() + self.conn_info.len() + self.data.len()
+        let filter = self.filter.as_deref().map_or(0, Filter::size_bytes);
+        size_of::<Self>() + filter + self.info.len() + self.conn_info.len() + self.data.len()
     }
 
     /// Charges the grant's buffers to `memory` until they are dropped.
@@ -131,7 +137,7 @@ impl Grant {
 raw_fields! {
     /// Each claim is parsed separately, so that an error can name it.
     pub(super) struct RawClaims {
-        sub exp nbf iat aud iss jti expire_at info b64info meta channels subs channel client
+        sub exp nbf iat aud iss jti expire_at info b64info meta channels subs channel client server_tags_filter
     }
 }
 
@@ -146,14 +152,19 @@ pub(super) struct SubscriptionOptions<'a> {
     data: Option<&'a RawValue>,
     #[serde(borrow)]
     b64data: Option<&'a RawValue>,
+    #[serde(borrow)]
+    expire_at: Option<&'a RawValue>,
+    #[serde(borrow)]
+    server_tags_filter: Option<&'a RawValue>,
     r#override: Option<Overrides>,
 }
 
-/// Overrides of the channel's options. Other overrides are ignored, because Orbweb derives them from these.
+/// Overrides of the channel's options. `force_positioning` is ignored: positions are always checked.
 #[derive(Deserialize)]
 struct Overrides {
     presence: Option<BoolValue>,
     join_leave: Option<BoolValue>,
+    force_push_join_leave: Option<BoolValue>,
     force_recovery: Option<BoolValue>,
 }
 
@@ -191,6 +202,7 @@ impl RawClaims<'_> {
 
     /// The claims of a connect token.
     pub(super) fn connect_claims(&self, now: u64) -> Result<ConnectClaims, TokenError> {
+        refuse_connection_filter(self.server_tags_filter)?;
         Ok(ConnectClaims {
             user: self.user()?,
             lifetime: Lifetime::until(self.expires_at(now)?),
@@ -301,15 +313,37 @@ impl SubscriptionOptions<'_> {
         };
         Ok(Grant {
             conn_info: Bytes::new(),
-            lifetime: Lifetime::default(),
+            lifetime: Lifetime::until(
+                parse_time("expire_at", self.expire_at)?.filter(|at| *at > 0),
+            ),
             user: None,
             info: parse_payload("info", self.info, self.b64info)?,
             data: parse_payload("data", self.data, self.b64data)?,
             hidden: is_disabled(|all| &all.presence) || is_disabled(|all| &all.join_leave),
             recovery: overrides.and_then(|all| Some(all.force_recovery.as_ref()?.value)),
+            mutes_join_leave: is_disabled(|all| &all.force_push_join_leave),
+            filter: parse_filter(self.server_tags_filter)?,
             credentials: None,
         })
     }
+}
+
+/// Parses `server_tags_filter`. Only an absent or empty value restricts nothing: a misspelled filter is an error.
+pub(super) fn parse_filter(value: Option<&RawValue>) -> Result<Option<Arc<Filter>>, TokenError> {
+    const NAME: &str = "server_tags_filter";
+    let value = value.filter(|value| !matches!(value.get(), "{}" | "[]"));
+    let Some(node) = parse_claim::<FilterNode>(NAME, "a filter whose operands are strings", value)?
+    else {
+        return Ok(None);
+    };
+    let invalid = |error: FilterError| TokenError::Claim(error.to_string().replacen("tf", NAME, 1));
+    Ok(Some(Arc::new(Filter::try_from(node).map_err(invalid)?)))
+}
+
+/// Refuses a filter for a whole connection, which would otherwise restrict nothing.
+pub(super) fn refuse_connection_filter(value: Option<&RawValue>) -> Result<(), TokenError> {
+    let reason = "server_tags_filter applies to one subscription: move it into `subs`";
+    parse_filter(value)?.map_or(Ok(()), |_| Err(TokenError::Claim(reason.to_owned())))
 }
 
 pub(super) fn is_within_limit(meta: &&str) -> bool {

@@ -1,16 +1,19 @@
 //! Parses the results of hook calls. The fields are the same as the claims of tokens, and payloads may be arbitrary
 //! bytes.
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::claims::{
-    SubscriptionOptions, copy_to_bytes, is_within_limit, meta_warning, parse_channels, parse_subs,
+    SubscriptionOptions, copy_to_bytes, is_within_limit, meta_warning, parse_channels,
+    parse_filter, parse_subs, refuse_connection_filter,
 };
 use super::parse::{parse_claim, parse_payload, parse_time, raw_fields};
 use super::{ConnectClaims, Credentials, Grant, Lifetime, TokenError};
+use orbweb_centrifuge::Filter;
 
 /// The result of a connect hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +34,8 @@ pub(crate) struct RefreshHookResult {
     pub(crate) info: Option<Bytes>,
     /// New JSON that no client sees; `None` = unchanged.
     pub(crate) meta: Option<Bytes>,
+    /// A new filter for the subscription; `None` = unchanged.
+    pub(crate) filter: Option<Arc<Filter>>,
     /// Describes an invalid field that was ignored.
     pub(crate) warning: Option<String>,
 }
@@ -53,7 +58,7 @@ raw_fields! {
     #[derive(Default)]
     struct ResultFields {
         user expired expire_at info b64info data b64data meta channels subs tags skip_history
-        idempotency_key version version_epoch
+        idempotency_key version version_epoch server_tags_filter
     }
 }
 
@@ -89,6 +94,7 @@ pub(crate) fn parse_connect_result(
     now: u64,
 ) -> Result<ConnectHookResult, TokenError> {
     let fields = parse_fields(result)?;
+    refuse_connection_filter(fields.server_tags_filter)?;
     let mut channels = parse_subs(without_empty_list(fields.subs))?;
     channels.extend(parse_channels(fields.channels)?);
     let mut lifetime = Lifetime::until(fields.expires_at()?);
@@ -130,6 +136,7 @@ pub(crate) fn parse_refresh_result(result: &str) -> Result<RefreshHookResult, To
         expires_at: fields.expires_at()?,
         info: Some(info).filter(|info| !info.is_empty()),
         meta: fields.meta(),
+        filter: parse_filter(fields.server_tags_filter)?,
         warning: meta_warning(fields.meta),
     })
 }

@@ -73,6 +73,7 @@ impl Fixture {
                             position: None,
                             recovered: false,
                             publications: vec![],
+                            replay: None,
                             user: UserState::None,
                         }),
                     };

@@ -81,8 +81,7 @@ impl EventLoop {
             | DeliveryBody::PositionAdvanced(_)
             | DeliveryBody::Join(_)
             | DeliveryBody::Leave(_)
-            | DeliveryBody::Subscriptions(_)
-            | DeliveryBody::Revoked(_) => {}
+            | DeliveryBody::Record(_) => {}
         }
     }
 

@@ -52,7 +52,7 @@ async fn user_info_is_passed_through_verbatim() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_changes_lost_with_a_dead_owner_are_reported_once() {
+async fn members_from_before_the_subscription_leave_and_others_join() {
     let mut config = pusher_config();
     config.timeouts.ping_interval = Duration::from_secs(600);
     run(config, async |harness| {
@@ -68,12 +68,11 @@ async fn member_changes_lost_with_a_dead_owner_are_reported_once() {
                 tokio::time::timeout(Duration::from_secs(timeout_secs), next_event(&mut ann)).await;
             next.ok().map(|(name, data)| format!("{} {}", &name[23..], data["user_id"]))
         };
-        harness.core.remove_presence_silently(name, 1);
-        assert_eq!(next_change(10).await.as_deref(), Some(r#"removed "bo""#));
-        // The count stays the same.
-        harness.core.remove_presence_silently(name, 2);
-        harness.core.add_presence(name, "u-dan", 3, false);
-        assert_eq!(next_change(70).await.as_deref(), Some(r#"removed "cleo""#));
+        harness.core.remove_presence(name, 1);
+        assert_eq!(next_change(1).await.as_deref(), Some(r#"removed "bo""#));
+        harness.core.remove_presence(name, 2);
+        harness.core.add_presence(name, "u-dan", 3, true);
+        assert_eq!(next_change(1).await.as_deref(), Some(r#"removed "cleo""#));
         assert_eq!(next_change(1).await.as_deref(), Some(r#"added "dan""#));
         assert_eq!(next_change(100).await, None);
     })

@@ -10,7 +10,7 @@ use tempfile::tempdir;
 use super::*;
 use orbweb_api::KeyPlacement;
 use orbweb_delivery::state_machine::Settings;
-use orbweb_ownership::presence::SessionTimeouts;
+use orbweb_ownership::presence::SessionSettings;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
@@ -72,7 +72,7 @@ async fn a_hung_write_is_reported_until_it_completes() {
     });
 
     // The engine is notified of the hang.
-    let sessions = SessionTimeouts::default();
+    let sessions = SessionSettings::default();
     let settings = Settings { slots: config.slots, copies: config.copies, sessions };
     let mut machine = StateMachine::new(Incarnation(1), settings, 1);
     machine.disk().require_sync();

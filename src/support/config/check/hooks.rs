@@ -8,6 +8,7 @@ impl Config {
         let mut names = vec![
             ("client.connect_hook".to_owned(), &client.connect_hook),
             ("client.refresh_hook".to_owned(), &client.refresh_hook),
+            ("client.status_hook".to_owned(), &client.status_hook),
             ("client.rpc_hook".to_owned(), &client.rpc_hook),
             ("client.send_hook".to_owned(), &client.send_hook),
             ("gatewayworker.connect_hook".to_owned(), &self.gatewayworker.connect_hook),

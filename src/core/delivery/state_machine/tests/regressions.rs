@@ -76,7 +76,12 @@ fn a_slot_is_compared_until_no_stale_query_can_reach_an_owner() {
             };
             if actions.iter().any(sends_digest) {
                 compared.push(now - started_at);
-                let slots = vec![SlotComparison { slot, equal: true, positions_digest: 1 }];
+                let slots = vec![SlotComparison {
+                    slot,
+                    equal: true,
+                    positions_digest: 1,
+                    members_digest: None,
+                }];
                 let frames = vec![PeerFrame::DigestResponse { slots }];
                 machine.handle(Event::Frames { from, frames }, Millis(now), &mut Vec::new());
             }

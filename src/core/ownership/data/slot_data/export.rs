@@ -12,7 +12,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::collection::{Collection, Member};
 use orbweb_protocol::peer::FieldSnapshot;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{TokenRevocation, UserChange};
+use orbweb_protocol::user::{TokenRevocation, UserChange, is_reserved};
 use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
 
 impl SlotData {
@@ -166,7 +166,7 @@ fn value_entry(key: &ValueKey, StoredValue { bytes, ttl_ms, .. }: StoredValue) -
     }
 }
 
-/// `None` for tombstones, and for the fields that describe connections.
+/// `None` for tombstones, for the fields that describe connections, and for positions, which a restore assigns again.
 fn user_entry(user: &Channel, field: FieldSnapshot) -> Option<Entry> {
     let (user, change) = (user.clone(), field.stamped.change);
     if let Some((revoked, ttl_ms)) = TokenRevocation::from_change(&change) {
@@ -175,7 +175,9 @@ fn user_entry(user: &Channel, field: FieldSnapshot) -> Option<Entry> {
     }
     match change {
         UserChange::Subscribe(channel) => Some(Entry::Subscription { user, channel }),
-        UserChange::Set { key, value } => Some(Entry::Attribute { user, key, value }),
+        UserChange::Set { key, value } if !is_reserved(&key) => {
+            Some(Entry::Attribute { user, key, value })
+        }
         _ => None,
     }
 }

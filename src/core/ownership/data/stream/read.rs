@@ -21,8 +21,11 @@ const _: () = assert!(CATCH_UP_BYTES_MAX <= READ_BYTES_MAX);
 pub enum Resume {
     /// All publications after the position that the client hasn't seen.
     Recovered(Vec<Publication>),
-    /// Some publications after the position were dropped, or there are too many for one response.
+    /// Some publications after the position were dropped.
     Unrecoverable,
+    /// The client has seen this branch up to this offset. All later publications are retained, but they don't fit into
+    /// one response.
+    TooMany(u64),
     /// The client has seen this branch up to this position, which this node doesn't know to be committed yet.
     Ahead(Position),
     /// The client has seen publications on a fork that are on this branch up to this position, and some of them aren't
@@ -53,21 +56,42 @@ impl Stream {
         }
         if self.committed - from > (max + seen.len()) as u64 {
             // Too many for one response, even without those that the client has seen.
-            return Resume::Unrecoverable;
+            return Resume::TooMany(from);
         }
         let after = self.entries_after(from).filter(|entry| !seen.contains(&entry.operation));
         let after = after.map(|entry| &entry.publication);
         let missed = after.take_while(|publication| publication.offset <= self.committed);
         let missed: Vec<Publication> = missed.cloned().collect();
         if missed.len() > max {
-            return Resume::Unrecoverable;
+            return Resume::TooMany(from);
         }
         let bytes: usize = missed.iter().map(Publication::size_bytes).sum();
         let is_catch_up = missed.len() > READ_LEN_MAX;
         if bytes > (if is_catch_up { CATCH_UP_BYTES_MAX } else { READ_BYTES_MAX }) {
-            return Resume::Unrecoverable;
+            return Resume::TooMany(from);
         }
         Resume::Recovered(missed)
+    }
+
+    /// The last committed position on this branch up to which a client at `position` has seen everything; `None` if
+    /// the epoch is unknown.
+    pub fn seen_up_to(&self, position: Position) -> Option<Position> {
+        Some(self.position_at(self.seen(position)?.up_to.min(self.committed)))
+    }
+
+    /// The offset after which all publications are later than a position. If its epoch is unknown, only those of
+    /// later epochs are.
+    pub fn offset_at(&self, position: Position) -> u64 {
+        let later_epoch = || {
+            let later = self.epoch_history.iter().find(|start| start.epoch > position.epoch);
+            later.map_or(self.committed, |start| start.first - 1)
+        };
+        self.seen_up_to(position).map_or_else(later_epoch, |seen| seen.offset)
+    }
+
+    /// The offset before the first retained publication after `offset`; `None` if there is no such publication.
+    pub fn retained_after(&self, offset: u64) -> Option<u64> {
+        Some(offset.max(self.first_offset() - 1)).filter(|after| *after < self.committed)
     }
 
     /// Whether a client at this position has seen publications that are unknown here: the stream knows the epoch, but

@@ -151,7 +151,10 @@ fn revocations_have_their_own_limit_and_expiry() {
         (one.check_limits(&revoke("t0", 1)), one.check_limits(&set("more", "1"))),
         (None, None)
     );
-    assert_eq!((visible_attributes(&one).len(), one.state().revoked().len()), (1, REVOCATIONS_MAX));
+    assert_eq!(
+        (visible_attributes(&one).len(), one.state(StateParts::default()).revoked().len()),
+        (1, REVOCATIONS_MAX)
+    );
 
     one.apply(StampedChange { stamp: stamp(2, 1), change: revoke("t0", TTL_MS / 2) }, TTL_MS, NOW);
     assert_eq!(one.expired_revocations(NOW + TTL_MS / 2 - 1), []);

@@ -3,18 +3,20 @@
 //! sends a requester the publications that it has missed in the streams that it subscribes to.
 use super::delivery_frame;
 use crate::data::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
+use crate::data::user::StateParts;
 use crate::data::user::{combine_user_digests, user_digest};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::subscribers::{Subscribers, positions_digest};
 use crate::slot::users::known_user_state;
+use crate::slot::users::state_parts;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::link::PROTOCOL_OF_MEMBER_DIGESTS;
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{
     ChannelInterest, InterestSpan, Lane, PeerFrame, SlotComparison, UNSOLICITED,
 };
-use orbweb_protocol::time::Millis;
 
 impl OwnedSlot<'_> {
     /// Compares the fingerprint of a requester's interest with the owner's record of it.
@@ -22,7 +24,7 @@ impl OwnedSlot<'_> {
         &self,
         requester: Incarnation,
         digest: u64,
-        now: Millis,
+        cx: &SlotContext<'_>,
     ) -> SlotComparison {
         let subscribers = self.state.subscribers.as_deref();
         let local = subscribers.map_or_else(
@@ -36,12 +38,20 @@ impl OwnedSlot<'_> {
             let stream = data?.stream(channel).filter(|it| it.options().is_stream())?;
             Some((channel, stream.committed()))
         });
+        let parts = StateParts { starts: false, ..state_parts(cx.node) };
         let users = subscribed().filter_map(|channel| {
-            let state = known_user_state(data?, channel, now)?;
+            let state = known_user_state(data?, channel, parts, cx.now)?;
             Some((channel, user_digest(&state)))
         });
         let positions = combine_user_digests(positions_digest(positions), users);
-        SlotComparison { slot: self.id, equal: local == digest, positions_digest: positions }
+        let members_digest = (cx.node.cluster.protocol_version >= PROTOCOL_OF_MEMBER_DIGESTS)
+            .then(|| subscribers.map_or(0, |it| it.members_digest(requester)));
+        SlotComparison {
+            slot: self.id,
+            equal: local == digest,
+            positions_digest: positions,
+            members_digest,
+        }
     }
 
     pub(super) fn replace_interest(
@@ -117,14 +127,19 @@ impl OwnedSlot<'_> {
                 // The requester has seen everything that is committed. If its position is on a fork, it must query the
                 // current one.
                 Resume::Ahead(seen) => must_query |= seen != position,
-                Resume::Unrecoverable | Resume::UnknownEpoch => {
+                Resume::Unrecoverable | Resume::TooMany(_) | Resume::UnknownEpoch => {
                     let channel = channel.clone();
                     cx.out.send(requester, Lane::Data, PeerFrame::StreamLost { slot, channel });
                 }
             }
         }
         if must_query {
-            let slots = vec![SlotComparison { slot, equal: true, positions_digest: UNSOLICITED }];
+            let slots = vec![SlotComparison {
+                slot,
+                equal: true,
+                positions_digest: UNSOLICITED,
+                members_digest: None,
+            }];
             cx.out.send(requester, Lane::Data, PeerFrame::DigestResponse { slots });
         }
     }

@@ -1,7 +1,7 @@
 //! Serves queries from requesters: subscriptions, reads and presence. Only committed data is visible. A query for
 //! uncommitted data waits for the commit.
 use crate::cluster::state::ClusterState;
-use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
+use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Stream};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::parked::OwnerRequest;
@@ -11,15 +11,11 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{HistoryQuery, Recover};
-use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, Subscribed};
+use orbweb_protocol::peer::{Change, PeerFrame, Query, Response};
 use orbweb_protocol::user::Stamp;
 
-/// Larger responses to reads use the bulk lane, so that they don't block deliveries.
-const BULK_THRESHOLD_BYTES: usize = 64 << 10;
-
 /// A response, or the position that must be committed before there is one.
-enum QueryResult {
+pub(super) enum QueryResult {
     Ready(Response),
     AfterCommit(Position),
 }
@@ -93,9 +89,13 @@ impl OwnedSlot<'_> {
             Query::Requesters => QueryResult::Ready(Response::Requesters(
                 self.state.possible_requesters(channel, &cx.node.cluster),
             )),
-            Query::User => match self.user_state(channel, cx.now) {
+            Query::User => match self.user_state(channel, cx) {
                 Ok(user) => QueryResult::Ready(Response::User(user)),
                 Err(code) => code.into(),
+            },
+            Query::Received(position) => match self.record_receipt(channel, *position, cx) {
+                true => QueryResult::Ready(Response::Accepted),
+                false => ErrorCode::TooManyRequests.into(),
             },
             Query::Attributes(_) if self.state.may_miss_data(cx.now) => ErrorCode::Internal.into(),
             Query::Attributes(key) => {
@@ -121,7 +121,7 @@ impl OwnedSlot<'_> {
         };
         // The response goes first, so that the client sees its own join.
         let subscribed = matches!(response, Response::Subscribed(_));
-        cx.out.send(from, lane_of(&response), PeerFrame::Response { number, response });
+        cx.out.send(from, response.lane(), PeerFrame::Response { number, response });
         if subscribed {
             let subscribers = self.state.subscribers_mut(self.id, cx.node);
             let joined = subscribers.subscribe(from, channel, options.join_leave, client_info);
@@ -130,65 +130,8 @@ impl OwnedSlot<'_> {
         }
     }
 
-    fn stream(&self, channel: &Channel) -> Option<&Stream> {
+    pub(super) fn stream(&self, channel: &Channel) -> Option<&Stream> {
         self.data()?.stream(channel)
-    }
-
-    fn subscribe(
-        &mut self,
-        requester: Incarnation,
-        channel: &Channel,
-        options: ChannelOptions,
-        recover: Recover,
-        limit: usize,
-        cx: &mut SlotContext<'_>,
-    ) -> QueryResult {
-        let user = match self.user_state(channel, cx.now) {
-            // A subscription to an inbox succeeds anyway: its requester requests the user's state later.
-            Err(code) if channel.inbox_user().is_none() => return code.into(),
-            user => user.unwrap_or_default(),
-        };
-        if !options.is_stream() || channel.status_user().is_some() {
-            let (position, recovered, publications) = (None, false, vec![]);
-            let subscribed = Subscribed { position, recovered, publications, user };
-            return QueryResult::Ready(Response::Subscribed(subscribed));
-        }
-        let existing = self.stream(channel);
-        let recover = match (recover, existing) {
-            (Recover::Offset(offset), Some(stream)) if offset <= stream.position().offset => {
-                Recover::From(Position { offset, ..stream.position() })
-            }
-            (recover, _) => recover,
-        };
-        let resume = match recover {
-            Recover::From(position) => existing
-                .filter(|stream| !stream.is_missing(position) || is_disabled(Rule::ReportLoss))
-                .map_or(Resume::UnknownEpoch, |stream| stream.resume(position, limit)),
-            // An offset without an epoch gets here only if there is no stream, or if the stream was recreated since.
-            Recover::Offset(0) => Resume::Recovered(vec![]),
-            Recover::Offset(_) => Resume::UnknownEpoch,
-            Recover::No | Recover::Unknown => Resume::Unrecoverable,
-        };
-        let is_behind = |position| existing.is_some_and(|stream| stream.lags_behind(position));
-        let unknown = match recover {
-            Recover::From(position) => resume == Resume::UnknownEpoch || is_behind(position),
-            Recover::Offset(_) => true,
-            Recover::No | Recover::Unknown => false,
-        };
-        if unknown && self.state.peers_or_sender_may_be_ahead(requester, cx) {
-            return ErrorCode::Internal.into();
-        }
-        let (recovered, publications) = match (resume, recover) {
-            (Resume::Ahead(position) | Resume::AwaitingCommit(position), _) => {
-                return QueryResult::AfterCommit(position);
-            }
-            (Resume::Recovered(publications), _) => (true, publications),
-            _ => (false, vec![]),
-        };
-        self.respond_with_position(channel, options, cx, |position| {
-            let position = Some(position);
-            Response::Subscribed(Subscribed { position, recovered, publications, user })
-        })
     }
 
     fn history(
@@ -223,7 +166,7 @@ impl OwnedSlot<'_> {
 
     /// Responds with a stream's last committed position. Creates the stream if there is none. The response waits until
     /// the creation is committed.
-    fn respond_with_position(
+    pub(super) fn respond_with_position(
         &mut self,
         channel: &Channel,
         options: ChannelOptions,
@@ -258,12 +201,4 @@ impl OwnedSlot<'_> {
             waiting.is_some_and(|it| start.offset == 0 || it.index == start.epoch.index)
         })
     }
-}
-
-/// The lane for a response. Deliveries must arrive after the response to a subscription, so that one stays in their
-/// lane.
-fn lane_of(response: &Response) -> Lane {
-    let is_read =
-        matches!(response, Response::History { .. } | Response::Presence(_) | Response::Export(_));
-    if is_read && response.size_bytes() > BULK_THRESHOLD_BYTES { Lane::Bulk } else { Lane::Data }
 }

@@ -34,6 +34,8 @@ const _: () = assert!(size_of::<ChannelSubscribers>() <= size_of::<RequesterNode
 struct ChannelClients {
     present: SmallMap<ClientId, Box<(Incarnation, ClientInfo)>>,
     present_bytes: usize,
+    /// The fingerprint of the clients in `present`.
+    present_digest: u64,
     /// Clients that didn't fit into presence, with their requesters and users.
     unlisted: BTreeMap<ClientId, (Incarnation, Arc<str>)>,
     /// The number of clients of each user, listed or not.
@@ -58,6 +60,7 @@ impl ChannelClients {
         };
         let (_, info) = *present;
         self.present_bytes -= info.size_bytes();
+        self.present_digest = self.present_digest.wrapping_sub(info.digest());
         self.decrement_user(&info.user);
         Some(info)
     }
@@ -83,6 +86,7 @@ impl ChannelSubscribers {
         *all.users.get_or_default(info.user.clone()) += 1;
         if fits {
             all.present_bytes += info.size_bytes();
+            all.present_digest = all.present_digest.wrapping_add(info.digest());
             all.present.insert(info.client, Box::new((requester, info)));
         } else {
             all.unlisted.insert(info.client, (requester, info.user));
@@ -123,6 +127,11 @@ impl ChannelSubscribers {
     /// The clients that presence lists.
     pub fn present(&self) -> impl Iterator<Item = &ClientInfo> {
         self.clients.iter().flat_map(|all| all.present.values()).map(|present| &present.1)
+    }
+
+    /// The fingerprint of the clients that presence lists.
+    pub(super) fn present_digest(&self) -> u64 {
+        self.clients.as_ref().map_or(0, |all| all.present_digest)
     }
 
     /// Whether presence is so full that resending the interest isn't worthwhile.

@@ -51,17 +51,22 @@ pub(super) fn for_missing_nodes(missing: &[String]) -> Option<String> {
         .then(|| format!("Clients on {names} aren't counted, because no response arrived."))
 }
 
-/// Hints about the connections of a user. `has_history` says whether inboxes have a history.
+/// Hints about the connections of a user. `has_history` says whether inboxes have a history, and
+/// `offline_messages` whether new connections get the messages in it.
 pub(super) fn for_user(
     user: &str,
     connections: &[Box<RawValue>],
     has_history: bool,
+    offline_messages: bool,
 ) -> Vec<String> {
     if connections.is_empty() {
         return vec![match has_history {
-            true => {
+            true if offline_messages => {
                 format!("{user} isn't connected. Messages wait in the inbox until they expire.")
             }
+            true => format!(
+                "{user} isn't connected. A client that reconnects recovers the messages in the inbox, but a new page doesn't: `session.offline_messages` is off."
+            ),
             false => format!(
                 "{user} isn't connected, and the inbox has no history: messages sent now are lost."
             ),
@@ -135,13 +140,16 @@ mod tests {
 
     #[test]
     fn an_offline_or_slow_user_gets_a_hint() {
-        assert!(for_user("alice", &[connection(10, "chat:a")], true).is_empty());
-        assert!(for_user("alice", &[connection(10, "#alice")], true)[0].contains("no channel"));
+        assert!(for_user("alice", &[connection(10, "chat:a")], true, true).is_empty());
+        assert!(
+            for_user("alice", &[connection(10, "#alice")], true, true)[0].contains("no channel")
+        );
         let slow = [connection(10, "#alice"), connection(100 << 10, "chat:a")];
-        let slow = for_user("alice", &slow, true);
+        let slow = for_user("alice", &slow, true, true);
         assert_eq!(slow, ["The client c on n2 is a slow consumer: its backlog is 100 KiB."]);
-        assert!(for_user("alice", &[], true)[0].contains("wait in the inbox"));
-        assert!(for_user("alice", &[], false)[0].contains("are lost"));
+        assert!(for_user("alice", &[], true, true)[0].contains("wait in the inbox"));
+        assert!(for_user("alice", &[], true, false)[0].contains("offline_messages"));
+        assert!(for_user("alice", &[], false, true)[0].contains("are lost"));
     }
 
     #[test]

@@ -1,0 +1,132 @@
+//! Decides which earlier publications a new subscription gets: those after the client's position, the last one, or
+//! those after a position in its user's record.
+use orbweb_config::channels::{Namespace, RecoveryMode};
+use orbweb_delivery::event::Recover;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Position;
+use orbweb_protocol::message::Publication;
+use orbweb_protocol::peer::{Replay, Subscribed};
+
+use super::{Context, SubscribeParams};
+
+/// Where a recoverable subscription starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    /// At the client's position, or at the end of the stream if it has none.
+    Client,
+    /// With the last publication, unless the client has it.
+    Last,
+    /// Where the stored subscription began.
+    Stored(Position),
+    /// At the client's position in its inbox, or else with the first message that no device has received.
+    Unread,
+}
+
+impl Start {
+    /// The start in a namespace, unless the client or its user's record asks for another.
+    pub(super) fn default_in(namespace: &Namespace) -> Self {
+        match namespace.recovery_mode {
+            RecoveryMode::Stream => Self::Client,
+            RecoveryMode::Cache => Self::Last,
+        }
+    }
+}
+
+/// Publications that follow the start of a subscription in pages. The shard reads them from the history.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PendingReplay {
+    /// The client's position.
+    pub(crate) position: Position,
+    /// The offset after which the subscription's deliveries begin.
+    pub(crate) up_to: u64,
+    /// Whether the client was told that it misses nothing. Otherwise expired publications are skipped.
+    pub(crate) is_complete: bool,
+}
+
+/// The earlier publications that a new subscription gets.
+#[derive(Debug)]
+pub(super) struct Recovery {
+    /// The client's position before these publications; `None` if the channel has no stream.
+    pub(super) position: Option<Position>,
+    /// Its position after `publications`.
+    pub(super) reached: Option<Position>,
+    pub(super) was_recovering: bool,
+    /// Whether the client gets everything that it has missed since its own position.
+    pub(super) recovered: bool,
+    pub(super) publications: Vec<Publication>,
+    pub(super) replay: Option<PendingReplay>,
+}
+
+impl SubscribeParams {
+    /// The recovery to request from the owner.
+    pub(super) fn recover(&self) -> Recover {
+        match (self.start, self.from) {
+            (Start::Last, _) => Recover::Last,
+            (Start::Stored(position), Recover::No) => Recover::Since(position),
+            (Start::Unread, Recover::No) => Recover::Unread(None),
+            (Start::Unread, Recover::From(position)) => Recover::Unread(Some(position)),
+            (Start::Client | Start::Stored(_) | Start::Unread, from) => from,
+        }
+    }
+
+    /// Applies the limit of recovery and the subscription's filter to the owner's response.
+    pub(super) fn recovery(
+        &self,
+        subscribed: Subscribed,
+        channel: &Channel,
+        user: &str,
+        ctx: Context<'_>,
+    ) -> Recovery {
+        let Subscribed { position: latest, mut recovered, mut publications, mut replay, .. } =
+            subscribed;
+        replay.take_if(|_| latest.is_none());
+        recovered |= replay.is_some_and(|replay| replay.is_complete);
+        let paged =
+            latest.zip(replay).map_or(0, |(latest, it)| latest.offset.saturating_sub(it.after));
+        let is_limited =
+            matches!(self.recover(), Recover::No | Recover::From(_) | Recover::Offset(_));
+        if is_limited
+            && publications.len() as u64 + paged > u64::from(ctx.rules.client_limits.recovery_max)
+        {
+            (recovered, publications, replay) = (false, Vec::new(), None);
+            ctx.rules.refusals.record_unmet_request(
+                user,
+                channel.as_str(),
+                "recovery",
+                "client.recovery_max",
+            );
+        }
+        if self.start == Start::Last
+            && latest.is_some_and(|latest| self.from == Recover::From(latest))
+        {
+            (recovered, publications) = (true, Vec::new());
+        }
+        if let Some(filter) = self.delivery_options.as_ref().and_then(|it| it.filter.as_ref()) {
+            publications.retain(|it| filter.filter.matches(&it.message.tags));
+        }
+        let replay =
+            latest.zip(replay).map(|(latest, Replay { after, is_complete })| PendingReplay {
+                position: Position { offset: after, ..latest },
+                up_to: latest.offset,
+                is_complete,
+            });
+        let reached = replay.map(|replay| replay.position).or(latest);
+        let was_recovering = self.from != Recover::No;
+        Recovery {
+            position: position_before(reached, &publications),
+            reached,
+            was_recovering,
+            recovered: recovered && was_recovering,
+            publications,
+            replay,
+        }
+    }
+}
+
+/// The position just before the publications of a reply. Each publication advances the client's position, so a client
+/// that disconnects partway recovers correctly. The client has seen every earlier publication on the current epoch's
+/// branch; otherwise the reply would include it.
+fn position_before(position: Option<Position>, publications: &[Publication]) -> Option<Position> {
+    let first = publications.first().map(|publication| publication.offset.saturating_sub(1));
+    position.map(|latest| Position { offset: first.unwrap_or(latest.offset), ..latest })
+}
