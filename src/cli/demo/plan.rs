@@ -49,6 +49,7 @@ impl NodePlan {
             ("--cluster", "orbweb-demo".to_owned()),
             // There is no load balancer that has to notice the shutdown.
             ("--set", "drain_notice=0s".to_owned()),
+            ("--set", "session.offline_messages=true".to_owned()),
         ] {
             arguments.extend([flag.to_owned(), value]);
         }
