@@ -4,7 +4,8 @@
 //!
 //! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes, [`disks`] stores
 //! their data, and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
-//! runs nodes that don't belong to the cluster. [`watcher`] records their status, and [`convergence`] waits for
+//! runs nodes that don't belong to the cluster. [`sessions`] adds devices that come and go, and their backend.
+//! [`watcher`] records their status, and [`convergence`] waits for
 //! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it,
 //! and [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`]
 //! reduces one that fails.
@@ -21,6 +22,7 @@ mod run;
 mod run_spec;
 pub(crate) mod runner;
 mod scenarios;
+mod sessions;
 pub(crate) mod shrink;
 mod udp_socket;
 mod watcher;
@@ -91,6 +93,8 @@ pub(crate) struct Cluster {
     pub(crate) setup: Setup,
     network: Network,
     pub(crate) history: history::SharedHistory,
+    /// `None` if messages in sessions may expire during the run.
+    session_log: Option<sessions::SharedSessionLog>,
     pub(crate) trace: Trace,
     pub(crate) event_log: EventLog,
     pub(crate) rng: StdRng,
@@ -115,6 +119,7 @@ impl Cluster {
         Self {
             network,
             history: history::SharedHistory::default(),
+            session_log: None,
             trace,
             event_log: EventLog::default(),
             rng: StdRng::seed_from_u64(seed),
@@ -142,6 +147,7 @@ impl Cluster {
         for number in 0..self.setup.clients {
             self.start_client(number)?;
         }
+        self.session_log = self.setup.keeps_all_publications().then(|| self.start_sessions());
         Ok(())
     }
 
@@ -209,6 +215,7 @@ impl Cluster {
             publish_interval: Duration::from_millis(self.setup.publish_interval_ms),
             padding: self.setup.padding,
             sets_attribute: self.setup.attributes && user.is_some(),
+            keeps_member_lists: true,
             endpoints: self.endpoints.clone(),
             activity: self.activity.subscribe(),
             stalled_clients: self.stalled_clients.subscribe(),

@@ -1,7 +1,7 @@
 //! A virtual client. It connects to any available node and publishes at a steady rate. Like the SDKs, it tracks its
 //! stream positions and recovers from them after a reconnect.
 mod connection;
-mod replies;
+pub(crate) mod replies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -58,6 +58,8 @@ pub(crate) struct Client<D> {
     pub(crate) padding: usize,
     /// Whether it also sets an attribute of its user.
     pub(crate) sets_attribute: bool,
+    /// Whether it keeps the members of its channels, as pages do: it reads the presence once, and applies the events.
+    pub(crate) keeps_member_lists: bool,
     pub(crate) endpoints: D,
     pub(crate) activity: watch::Receiver<Activity>,
     /// The clients that currently neither read nor send.
@@ -78,6 +80,10 @@ impl<D: Endpoints> Client<D> {
             let preferred = self.first_node.filter(|_| number == 0);
             if let Some(node) = self.endpoints.choose(preferred, &mut self.rng) {
                 let reason = self.connect(node, number).await;
+                self.history
+                    .borrow_mut()
+                    .member_lists
+                    .retain(|(client, _), _| *client != self.number);
                 self.trace.log(format_args!(
                     "client {} disconnected from node {node}: {reason}",
                     self.number

@@ -74,6 +74,11 @@ impl MemoryEndpoints {
         }
     }
 
+    /// Whether a node may still list a client that has gone, until a ping times out.
+    pub(crate) fn has_abandoned_connections(&self) -> bool {
+        !self.0.abandoned.borrow().is_empty()
+    }
+
     /// Severs all connections. The endpoints stay open.
     pub(crate) fn sever_connections(&self, half_open: bool) {
         self.0.half_open.set(half_open);

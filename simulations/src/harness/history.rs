@@ -113,6 +113,8 @@ pub(crate) struct History {
     pub(crate) possibly_ahead: BTreeSet<(ClientId, Channel)>,
     /// The last presence reply for each client and channel: the user of each connection, sorted.
     pub(crate) presence: BTreeMap<(ClientId, Channel), Vec<String>>,
+    /// The member list of each client in each channel, from one presence reply and the events since: users by client id.
+    pub(crate) member_lists: BTreeMap<(ClientId, Channel), BTreeMap<String, String>>,
     /// The attribute of each client that sets one.
     pub(crate) attributes: BTreeMap<ClientId, AttributeState>,
     pub(crate) connections: u64,

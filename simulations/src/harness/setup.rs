@@ -21,6 +21,8 @@ pub(crate) const SECRET: &str = "b3JicyBvZiBzaWxrIGluIHRoZSBkZXcgYXQgZGF3bi4=";
 const FOREIGN_SECRET: &str = "YW5vdGhlciB3ZWIsIGluIGFub3RoZXIgb2xkIGJhcm4=";
 /// The HMAC key of connection tokens. Nodes require at least 32 bytes.
 pub(crate) const TOKEN_KEY: &str = "who are you, and who says so beside you?";
+/// The key of the server API.
+pub(crate) const API_KEY: &str = "all-the-threads-lead-here";
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
 /// The maximum time from the end of a fault until clients are served again.
@@ -176,6 +178,11 @@ impl Setup {
         Self { foreign_nodes: FOREIGN_NODES, ..self }
     }
 
+    /// Whether the histories keep all publications of a run.
+    pub(crate) fn keeps_all_publications(&self) -> bool {
+        self.history_size == HISTORY_SIZE && self.history_ttl == HISTORY_TTL
+    }
+
     /// The machines of the foreign cluster.
     pub(crate) fn foreign_machines(&self) -> Range<usize> {
         self.nodes..self.nodes + self.foreign_nodes
@@ -233,10 +240,12 @@ impl Setup {
             allow_subscribe: true,
             allow_publish: true,
             presence: true,
+            join_leave: true,
             allow_presence: true,
             ..Namespace::default()
         };
-        let inbox = Namespace { presence: false, allow_presence: false, ..chat.clone() };
+        let inbox =
+            Namespace { presence: false, join_leave: false, allow_presence: false, ..chat.clone() };
         let total_nodes = self.nodes + self.foreign_nodes;
         let seeds = (0..total_nodes).filter(|other| join && *other != node);
         let mut config = Config {
@@ -262,6 +271,9 @@ impl Setup {
             config.data_sync = Duration::ZERO;
         }
         config.token.hmac_secret = Some(SecretString::new(TOKEN_KEY));
+        config.api.keys = vec![SecretString::new(API_KEY)].into();
+        config.session.offline_messages = true;
+        config.session.ttl = HISTORY_TTL;
         config.channels.inbox = inbox;
         config.channels.namespaces.insert("chat".to_owned(), chat);
         config

@@ -151,6 +151,7 @@ impl ProcessCluster {
             publish_interval: Duration::from_millis(self.setup.publish_interval_ms),
             padding: self.setup.padding,
             sets_attribute: false,
+            keeps_member_lists: false,
             endpoints: self.endpoints.clone(),
             activity: self.activity.subscribe(),
             stalled_clients: self.stalled_clients.subscribe(),

@@ -6,10 +6,8 @@ use rand::{Rng, SeedableRng};
 
 use super::hosts::REDIS_PORT;
 use crate::harness::conditions::NetworkQuality;
-use crate::harness::setup::{HISTORY_SIZE, HISTORY_TTL, Setup, TOKEN_KEY};
+use crate::harness::setup::{API_KEY, HISTORY_SIZE, HISTORY_TTL, Setup, TOKEN_KEY};
 
-/// The server API key with which the run queries nodes.
-pub(super) const API_KEY: &str = "all-the-threads-lead-here";
 /// The password of the Redis port.
 pub(super) const REDIS_PASSWORD: &str = "one-history-for-each-slot";
 

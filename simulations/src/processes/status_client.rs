@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
 use super::hosts::client_address;
-use super::setup::API_KEY;
+use crate::harness::setup::API_KEY;
 
 /// How long a node may take to respond. It queries all its peers for the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

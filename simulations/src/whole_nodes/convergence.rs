@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, STATUS_LAG};
 use crate::checkers::{agreement, attributes, delivery, presence_queries};
 use crate::harness::client::Activity;
+use crate::harness::clock::now_ms;
 use crate::harness::event_log::RunEvent;
 use crate::harness::setup::node_name;
 
@@ -22,6 +23,10 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long presence may list a disconnected client: until the first ping after its last activity times out. Presence
 /// may also omit a connected client for this long.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long a member list may be wrong once the nodes agree: one round of anti-entropy, and a retry.
+const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(7);
+/// The time for several connections of a device, since some of them are too short to receive anything.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that clients get to query presence and receive the reply.
 const QUERY_DELAY: Duration = Duration::from_millis(500);
 /// The notes that are logged when the cluster becomes ready and when it agrees.
@@ -101,19 +106,25 @@ impl Cluster {
     pub(crate) async fn quiesce(&self) -> anyhow::Result<()> {
         self.wait_for_agreement().await?;
         self.set_client_activity(Activity::Idle);
-        let deadline = Instant::now() + DELIVERY_TIMEOUT;
-        loop {
-            let result = delivery::check(&self.history.borrow());
-            match result {
-                Ok(()) => break,
-                Err(result) if Instant::now() >= deadline => return Err(result),
-                Err(_) => sleep(POLL_INTERVAL).await,
-            }
-        }
+        poll(DELIVERY_TIMEOUT, || delivery::check(&self.history.borrow())).await?;
         // Anything that arrives during this wait is a duplicate.
         sleep(Duration::from_secs(1)).await;
         self.poll_agreement(true).await?;
-        self.wait_for_presence().await
+        // A presence query would repair the member lists, so they are checked first.
+        let has_ghosts = self.endpoints.has_abandoned_connections();
+        let timeout = if has_ghosts { PRESENCE_TIMEOUT } else { MEMBER_LIST_TIMEOUT };
+        poll(timeout, || presence_queries::check_member_lists(&self.history.borrow(), &self.setup))
+            .await?;
+        self.wait_for_presence().await?;
+        self.wait_for_sessions().await
+    }
+
+    /// Waits until the devices have got everything, and a new page gets nothing.
+    async fn wait_for_sessions(&self) -> anyhow::Result<()> {
+        let Some(log) = &self.session_log else { return Ok(()) };
+        poll(SESSION_TIMEOUT, || log.borrow().check_delivered()).await?;
+        let delivered_at = now_ms();
+        poll(SESSION_TIMEOUT, || log.borrow().check_confirmed(delivered_at)).await
     }
 
     /// Waits until presence lists exactly the subscribed clients, and all attributes have their final values.
@@ -134,5 +145,16 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+}
+
+/// Repeats a check until it passes. Returns its last error after the timeout.
+async fn poll(timeout: Duration, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match check() {
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
     }
 }

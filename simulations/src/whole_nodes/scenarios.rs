@@ -63,6 +63,7 @@ pub(super) async fn run_and_check(
     results.push(no_duplicates::check(&history, may_partition));
     if !may_partition {
         results.push(in_order::check(&history));
+        results.extend(cluster.session_log.as_ref().map(|log| log.borrow().check_order()));
     }
     if cluster.setup.partition == Partition::Majority {
         results.push(split_brain::check(&cluster.event_log.events(), cluster.setup.machines()));

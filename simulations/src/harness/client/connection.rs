@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::replies::{Connected, Payload, Publication, Push, Reply, Subscribed};
+use super::replies::{Connected, Payload, Publication, Push, Reply, Subscribed, recovery_request};
 use super::{Activity, Client, Sdk};
 use crate::harness::endpoints::Endpoints;
 use crate::harness::history::{AttributeState, Observation};
@@ -30,6 +30,8 @@ enum PendingCommand {
     Subscribe(Channel),
     Publish(u64),
     Presence(Channel),
+    /// The presence query that starts a member list.
+    Members(Channel),
     Set(u64),
     Get,
 }
@@ -45,6 +47,8 @@ pub(super) struct Connection<'a, D: Endpoints> {
     subscribed: Vec<Channel>,
     /// Channels to resubscribe to, and when.
     resubscribe: Vec<(Instant, Channel)>,
+    /// Channels whose member list must be read, and when.
+    read_members: Vec<(Instant, Channel)>,
     publish_at: Instant,
     /// The number of the last query round that this connection has handled.
     last_query_round: u64,
@@ -71,6 +75,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
             pending,
             subscribed,
             resubscribe,
+            read_members: Vec::new(),
             publish_at,
             last_query_round: 0,
         }
@@ -119,7 +124,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
     /// When the client must act next if the server sends nothing.
     fn next_deadline(&self) -> Instant {
         let timeout = self.pending.values().map(|(sent_at, _)| *sent_at + COMMAND_TIMEOUT);
-        let resubscribe = self.resubscribe.iter().map(|(at, _)| *at);
+        let resubscribe = self.resubscribe.iter().chain(&self.read_members).map(|(at, _)| *at);
         timeout.chain(resubscribe).chain([self.publish_at]).min().unwrap_or(self.publish_at)
     }
 
@@ -137,6 +142,11 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         let due: Vec<_> = self.resubscribe.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, channel) in due {
             self.subscribe(channel).await?;
+        }
+        let due: Vec<_> = self.read_members.extract_if(.., |(at, _)| *at <= now).collect();
+        for (_, channel) in due {
+            let command = json!({ "channel": channel.as_str() });
+            self.send_command(PendingCommand::Members(channel), "presence", &command).await?;
         }
         if self.publish_at <= now {
             let interval = self.client.publish_interval.as_millis() as u64;
@@ -289,6 +299,17 @@ impl<'a, D: Endpoints> Connection<'a, D> {
                 let client = self.client.number;
                 self.client.history.borrow_mut().presence.insert((client, channel), present);
             }
+            (PendingCommand::Members(channel), None) => {
+                let members = reply.presence.ok_or("a presence reply without a result")?.members();
+                self.client
+                    .history
+                    .borrow_mut()
+                    .member_lists
+                    .insert((self.client.number, channel), members);
+            }
+            (PendingCommand::Members(channel), Some(_)) => {
+                self.read_members.push((Instant::now() + RESUBSCRIBE_DELAY, channel))
+            }
             (PendingCommand::Set(value), None) => self.attribute_state().acknowledge(value),
             // The write may still take effect.
             (PendingCommand::Set(_), Some(_)) => {}
@@ -300,6 +321,9 @@ impl<'a, D: Endpoints> Connection<'a, D> {
             (PendingCommand::Presence(_) | PendingCommand::Get, Some(_)) => {}
             (PendingCommand::Subscribe(channel), None) => {
                 let subscribed = reply.subscribe.ok_or("a subscribe reply without a result")?;
+                if self.client.keeps_member_lists {
+                    self.read_members.push((Instant::now(), channel.clone()));
+                }
                 self.handle_subscribed(channel, subscribed)?;
             }
             (PendingCommand::Subscribe(channel), Some(error)) if error.temporary => {
@@ -377,6 +401,14 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         if let Some(publication) = &push.publication {
             self.handle_publication(&channel, publication);
         }
+        let subscription = (self.client.number, channel.clone());
+        if let Some(members) = self.client.history.borrow_mut().member_lists.get_mut(&subscription)
+        {
+            members.extend(push.join.map(|it| (it.info.client, it.info.user)));
+            if let Some(left) = push.leave {
+                members.remove(&left.info.client);
+            }
+        }
         if let Some(subscribed) = push.subscribe {
             return self.handle_subscribe_push(channel, subscribed);
         }
@@ -386,6 +418,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
                 .trace
                 .log(format_args!("client {client} unsubscribed from {channel}: {code}"));
             self.subscribed.retain(|other| *other != channel);
+            self.client.history.borrow_mut().member_lists.remove(&subscription);
             self.subscribe(channel).await?;
         }
         Ok(())
@@ -406,10 +439,4 @@ impl<'a, D: Endpoints> Connection<'a, D> {
 /// The key of the user attribute that only this client sets.
 fn attribute_key(client: usize) -> String {
     format!("of client {client}")
-}
-
-/// The request fields that recover a channel from a position.
-fn recovery_request(position: &Position) -> serde_json::Value {
-    let (epoch, offset) = (position.epoch.to_string(), position.offset);
-    json!({ "recover": true, "epoch": epoch, "offset": offset })
 }
