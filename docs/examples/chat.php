@@ -1,18 +1,54 @@
 <?php
-// The chat backend. It needs only PHP: php -S 127.0.0.1:3000 chat.php
+// The chat backend. It needs only PHP: PHP_CLI_SERVER_WORKERS=4 php -S 127.0.0.1:3000 chat.php
 
 $secret = trim(file_get_contents('secret'));
+const NODES = ['localhost:8001', 'localhost:8002'];
 
-/** Publishes to all subscribers of the lobby through the server API. */
-function publish(array $data): void
+/** Calls the server API, on the next node after a failure. The idempotency keys of the callers make that safe. */
+function call(string $method, array $params): void
 {
     global $secret;
-    $node = getenv('NODE') ?: 'http://localhost:8000';
-    file_get_contents("$node/api/publish", false, stream_context_create(['http' => [
+    $request = stream_context_create(['http' => [
         'method' => 'POST',
         'header' => ["X-API-Key: $secret", 'Content-Type: application/json'],
-        'content' => json_encode(['channel' => 'chat:lobby', 'data' => $data]),
-    ]]));
+        'content' => json_encode($params),
+        'timeout' => 6,
+    ]]);
+    for ($attempt = 0; $attempt < 10; $attempt++) {
+        $node = NODES[$attempt % count(NODES)];
+        if (isset(json_decode((string) @file_get_contents("http://$node/api/$method", false, $request))->result)) {
+            return;
+        }
+    }
+    throw new RuntimeException("$method has failed on all nodes");
+}
+
+function random_id(): string
+{
+    return bin2hex(random_bytes(16));
+}
+
+function publish(string $channel, array $data): void
+{
+    call('publish', ['channel' => $channel, 'data' => $data, 'idempotency_key' => random_id()]);
+}
+
+/** Publishes word by word, as a language model would. */
+function stream_answer(string $user): void
+{
+    ignore_user_abort(true);
+    $channel = 'answer:' . random_id() . "#$user";
+    call('session_set', ['user' => $user, 'key' => 'answer', 'value' => $channel]);
+    for ($word = 1; $word <= 1000; $word++) {
+        publish($channel, ['text' => "word$word "]);
+        usleep(10_000);
+    }
+}
+
+function logged_in_user(): ?string
+{
+    session_start(['read_and_close' => true]);
+    return $_SESSION['name'] ?? null;
 }
 
 function has_valid_signature(string $body): bool
@@ -25,8 +61,7 @@ function has_valid_signature(string $body): bool
 
 function handle_connect(): array
 {
-    session_start(['read_and_close' => true]);
-    $user = $_SESSION['name'] ?? null;
+    $user = logged_in_user();
     return $user === null
         ? ['disconnect' => ['code' => 4501, 'reason' => 'log in first']]
         : ['result' => ['user' => $user, 'channels' => ['chat:lobby']]];
@@ -35,23 +70,30 @@ function handle_connect(): array
 function handle_publish(array $request): array
 {
     $text = trim($request['data']['text'] ?? '');
-    return $text === '' || strlen($text) > 500
-        ? ['error' => ['code' => 400, 'message' => 'the message must have 1 to 500 characters']]
-        : ['result' => ['data' => ['from' => $request['user'], 'text' => $text]]];
+    if ($text === '' || strlen($text) > 500) {
+        return ['error' => ['code' => 400, 'message' => 'the message must have 1 to 500 characters']];
+    }
+    $message = ['from' => $request['user'], 'text' => $text];
+    if (preg_match('/^@(\w{1,30}) /', $text, $to)) {
+        call('send', ['users' => [$to[1]], 'data' => $message, 'idempotency_key' => random_id()]);
+    }
+    return ['result' => ['data' => $message]];
 }
 
 function handle_events(array $events): array
 {
     foreach ($events as $event) {
         if (in_array($event['type'], ['online', 'offline'])) {
-            publish(['from' => 'server', 'text' => "$event[user] is $event[type]"]);
+            publish('chat:lobby', ['from' => 'server', 'text' => "$event[user] is $event[type]"]);
         }
     }
     return [];
 }
 
 $path = parse_url($_SERVER['REQUEST_URI'], PHP_URL_PATH);
-if ($path === '/login') {
+if ($path === '/ask' && ($user = logged_in_user()) !== null) {
+    stream_answer($user);
+} elseif ($path === '/login' && preg_match('/^\w{1,30}$/D', $_POST['name'] ?? '')) {
     session_start();
     $_SESSION['name'] = $_POST['name'];
     header('Location: /', true, 303);

@@ -1,28 +1,47 @@
 """The chat backend. It needs only Python: python3 chat.py"""
 
+import contextlib
 import hashlib
 import hmac
 import json
-import os
 import pathlib
+import re
 import secrets
 import time
 import urllib.request
+from http.client import HTTPException
 from http.cookies import SimpleCookie
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs
 
 PAGE = pathlib.Path(__file__).with_name("chat.html")
 SECRET = pathlib.Path("secret").read_text().strip()
-NODE = os.environ.get("NODE", "http://localhost:8000")
-sessions: dict[str, str] = {}  # user names by session cookie
+NODES = ["localhost:8001", "localhost:8002"]
+logins: dict[str, str] = {}  # user names by cookie
 
 
-def publish(data: dict) -> None:
-    """Publishes to all subscribers of the lobby through the server API."""
-    body = json.dumps({"channel": "chat:lobby", "data": data}).encode()
-    headers = {"X-API-Key": SECRET, "Content-Type": "application/json"}
-    urllib.request.urlopen(urllib.request.Request(f"{NODE}/api/publish", body, headers)).close()
+def call(method: str, **params: object) -> None:
+    """Calls the server API, on the next node after a failure. The idempotency keys of the callers make that safe."""
+    for node in NODES * 5:
+        request = urllib.request.Request(f"http://{node}/api/{method}", json.dumps(params).encode())
+        request.add_header("X-API-Key", SECRET)
+        with contextlib.suppress(OSError, HTTPException), urllib.request.urlopen(request, timeout=6) as response:
+            if "result" in json.load(response):
+                return
+    raise ConnectionError(f"{method} has failed on all nodes")
+
+
+def publish(channel: str, data: dict) -> None:
+    call("publish", channel=channel, data=data, idempotency_key=secrets.token_hex())
+
+
+def stream_answer(user: str) -> None:
+    """Publishes word by word, as a language model would."""
+    channel = f"answer:{secrets.token_hex(8)}#{user}"
+    call("session_set", user=user, key="answer", value=channel)
+    for word in range(1, 1001):
+        publish(channel, {"text": f"word{word} "})
+        time.sleep(0.01)
 
 
 def handle_hook(hook: str, request: dict, user: str | None) -> dict:
@@ -35,10 +54,13 @@ def handle_hook(hook: str, request: dict, user: str | None) -> dict:
         text = str(request["data"].get("text", "")).strip()
         if not 0 < len(text) <= 500:
             return {"error": {"code": 400, "message": "the message must have 1 to 500 characters"}}
-        return {"result": {"data": {"from": request["user"], "text": text}}}
+        message = {"from": request["user"], "text": text}
+        if to := re.match(r"@(\w{1,30}) ", text):
+            call("send", users=[to[1]], data=message, idempotency_key=secrets.token_hex())
+        return {"result": {"data": message}}
     for event in request["events"]:  # the hook "events"
         if event["type"] in ("online", "offline"):
-            publish({"from": "server", "text": f"{event['user']} is {event['type']}"})
+            publish("chat:lobby", {"from": "server", "text": f"{event['user']} is {event['type']}"})
     return {}
 
 
@@ -48,14 +70,19 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
+        login = SimpleCookie(self.headers.get("Cookie")).get("login")
+        user = logins.get(login.value) if login else None
+        if self.path == "/ask" and user:
+            self.reply(204, b"")
+            return stream_answer(user)
         if self.path == "/login":
-            cookie = secrets.token_urlsafe()
-            sessions[cookie] = parse_qs(body.decode())["name"][0]
+            cookie, name = secrets.token_urlsafe(), parse_qs(body.decode()).get("name", [""])[0]
+            if not re.fullmatch(r"\w{1,30}", name):
+                return self.reply(400, b"")
+            logins[cookie] = name
             return self.reply(303, b"", location="/", set_cookie=f"login={cookie}; HttpOnly; SameSite=Lax")
         if not self.has_valid_signature(body):
             return self.reply(403, b"")
-        login = SimpleCookie(self.headers.get("Cookie")).get("login")
-        user = sessions.get(login.value) if login else None
         response = handle_hook(self.path.removeprefix("/hooks/"), json.loads(body), user)
         self.reply(200, json.dumps(response).encode(), "application/json")
 
@@ -72,4 +99,4 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-ThreadingHTTPServer(("127.0.0.1", int(os.environ.get("PORT", "3000"))), Handler).serve_forever()
+ThreadingHTTPServer(("127.0.0.1", 3000), Handler).serve_forever()

@@ -11,10 +11,11 @@ from collections.abc import AsyncIterator
 import aiohttp
 import pytest
 from harness import API_KEY, RARE_PINGS, Node, Raw, cluster, eventually, token
+from harness.browser import FLAGS
 from harness.listeners import running
 from harness.redis import RedisClient, redis_cluster
 from playwright.async_api import Page, async_playwright, expect
-from test_browser import FLAGS
+
 
 pytestmark = pytest.mark.browser
 

@@ -7,32 +7,19 @@ import shutil
 
 import pytest
 from harness import DEADLINE_S, Node, TcpRelay, cluster, eventually, token
-from playwright.async_api import async_playwright, expect
+from harness.browser import SCREENSHOTS, chromium
+from playwright.async_api import expect
 
 pytestmark = pytest.mark.browser
 
-SCREENSHOTS = pathlib.Path(os.environ.get("ORBWEB_SCREENSHOTS", "target/screenshots"))
-# Runs Chromium as root in a container, without background network traffic.
-FLAGS = [
-    "--no-sandbox",
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-]
-expect.set_options(timeout=DEADLINE_S * 1000)
 
 
 @contextlib.asynccontextmanager
 async def browsers(*users_and_nodes, locale="en-US"):
     """A browser with the demo page for each (user, node)."""
-    async with async_playwright() as playwright, contextlib.AsyncExitStack() as stack:
+    async with chromium() as browser:
         pages = []
         for user, node in users_and_nodes:
-            browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
-            stack.push_async_callback(browser.close)
             page = await browser.new_page(viewport={"width": 1100, "height": 760}, locale=locale)
             page.errors = []
             page.on("pageerror", lambda error, page=page: page.errors.append(str(error)))

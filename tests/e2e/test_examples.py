@@ -4,40 +4,52 @@ import asyncio
 import contextlib
 import os
 import pathlib
+import re
+import signal
 from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
-from harness import Raw, cluster, eventually
-from harness.node import free_port
+from harness import API_KEY, Raw, cluster, eventually
+from harness.browser import SCREENSHOTS, chromium
+from harness.cluster import Cluster
+from harness.js_client import MODULES
+from harness.node import free_port, orbweb
+from playwright.async_api import expect
 
 EXAMPLES = pathlib.Path(__file__).parents[2] / "docs" / "examples"
 BACKENDS = {
-    "php": ["php", "-S", "127.0.0.1:{port}", "{examples}/chat.php"],
-    "python": ["python3", "{examples}/chat.py"],
-    "node": ["node", "{examples}/chat.mjs"],
+    "php": ["env", "PHP_CLI_SERVER_WORKERS=4", "php", "-S", "127.0.0.1:{port}", "chat.php"],
+    "python": ["python3", "chat.py"],
+    "node": ["node", "chat.mjs"],
 }
+ANSWER = " ".join(f"word{number}" for number in range(1, 1001))
 
 
 @contextlib.asynccontextmanager
-async def chat(language: str, directory: pathlib.Path) -> AsyncIterator[tuple[str, str]]:
-    """Starts the backend and its node as documented, and yields their addresses."""
-    port, args = free_port(), BACKENDS[language]
-    config = (EXAMPLES / "chat.toml").read_text()
-    assert config.count("127.0.0.1:3000") == 3
-    config = config.replace("127.0.0.1:3000", f"127.0.0.1:{port}").replace('"secret"', f'"{directory}/secret"')
-    (directory / "secret").write_text("s-e2e-0123456789abcdef0123456789abcdef\n")
-    async with cluster(1, config=config, mesh=False) as c:
+async def chat(language: str, directory: pathlib.Path) -> AsyncIterator[tuple[str, Cluster]]:
+    """Starts the backend and its nodes as documented, on free ports. Yields the site's address and the cluster."""
+    port, secret = free_port(), directory / "secret"
+    secret.write_text(orbweb("secret").stdout)
+    config = re.sub(r"\b3000\b", str(port), (EXAMPLES / "chat.toml").read_text()).replace('"secret"', f'"{secret}"')
+    config += f'[[api.keys]]\nname = "harness"\nrights = ["read"]\nsecret = "{API_KEY}"\n'
+    async with cluster(2, peers=True, config=config, secret=secret) as c:
+        ports = {"3000": str(port), "8001": str(c[0].port), "8002": str(c[1].port)}
+        for file in EXAMPLES.glob("chat.*"):
+            text = re.sub(r"\b(3000|8001|8002)\b", lambda found: ports[found[0]], file.read_text())
+            (directory / file.name).write_text(text)
         process = await asyncio.create_subprocess_exec(
-            *(arg.format(port=port, examples=EXAMPLES) for arg in args),
+            *(arg.format(port=port) for arg in BACKENDS[language]),
             cwd=directory,
-            env={**os.environ, "PORT": str(port), "NODE": c[0].http},
             stdin=asyncio.subprocess.DEVNULL,
+            start_new_session=True,
         )
         try:
-            yield f"http://127.0.0.1:{port}", c[0].ws
+            site = f"http://localhost:{port}"
+            await eventually(lambda: log_in(site, "first"))
+            yield site, c
         finally:
-            process.terminate()
+            os.killpg(process.pid, signal.SIGTERM)
             await process.wait()
 
 
@@ -62,8 +74,8 @@ async def receive(client: Raw, sender: str) -> str:
 
 @pytest.mark.parametrize("language", BACKENDS)
 async def test_users_log_in_and_chat(language: str, tmp_path: pathlib.Path) -> None:
-    async with chat(language, tmp_path) as (site, node):
-        cookies = [await eventually(lambda name=name: log_in(site, name)) for name in ("ann", "bob")]
+    async with chat(language, tmp_path) as (site, c):
+        node, cookies = c[0].ws, [await log_in(site, name) for name in ("ann", "bob")]
         async with aiohttp.ClientSession() as session:
             async with session.get(site) as page:
                 assert "<title>Chat</title>" in await page.text()
@@ -83,3 +95,55 @@ async def test_users_log_in_and_chat(language: str, tmp_path: pathlib.Path) -> N
             received = asyncio.create_task(receive(ann, "bob"))
             await bob.call(publish={"channel": "chat:lobby", "data": {"text": "Hello", "from": "ann"}})
             assert await received == "Hello"
+
+
+async def open_page(browser, site, node):
+    """Opens the chat in a new tab, connected to the node with this index."""
+    page = await browser.new_page()
+    await page.goto(f"{site}/?node={node}")
+    await expect(page.locator("#node")).to_have_text(f"n{node + 1}")
+    return page
+
+
+async def logged_in(browser, site, name):
+    """A browser profile in which the user is logged in. It loads the SDK from the disk."""
+    profile, sdk = await browser.new_context(), MODULES / "node_modules/centrifuge/dist/centrifuge.js"
+    await profile.route("https://unpkg.com/**", lambda route: route.fulfill(path=sdk))
+    cookie, _, value = (await log_in(site, name)).partition("=")
+    await profile.add_cookies([{"name": cookie, "value": value, "url": site}])
+    return profile
+
+
+async def expect_words(page, count):
+    """Waits for the first words of the answer. Each hundred has its own deadline."""
+    for number in range(100, count + 1, 100):
+        await expect(page.locator("#answer")).to_contain_text(re.compile(rf"word{number}\b"))
+
+
+@pytest.mark.browser
+@pytest.mark.parametrize("language", BACKENDS)
+async def test_a_session_follows_its_user_across_devices_reloads_and_a_kill(language, tmp_path):
+    async with chat(language, tmp_path) as (site, c), chromium() as browser:
+        ann, bob = [await logged_in(browser, site, name) for name in ("ann", "bob")]
+        laptop, phone = await open_page(ann, site, 1), await open_page(await logged_in(browser, site, "ann"), site, 0)
+        await expect(laptop.locator("#members")).to_have_text("ann, ann")
+        await laptop.fill("#text", "@bob Call me")
+        await laptop.press("#text", "Enter")
+        await expect(phone.locator("#messages")).to_contain_text("ann: @bob Call me")
+
+        await laptop.click("#ask")
+        await expect_words(phone, 400)
+        await laptop.reload()
+        await expect_words(laptop, 500)
+        c[0].kill()
+        await expect(phone.locator("#node")).to_have_text("n2")
+        for page in (laptop, phone):
+            await expect_words(page, 1000)
+            await expect(page.locator("#answer")).to_have_text(ANSWER)
+
+        late = await open_page(bob, site, 1)
+        await expect(late.locator("#messages")).to_contain_text("ann to you: @bob Call me")
+        for page in (laptop, phone, late):
+            await expect(page.locator("#members")).to_have_text("ann, ann, bob")
+        SCREENSHOTS.mkdir(parents=True, exist_ok=True)
+        await laptop.screenshot(path=SCREENSHOTS / f"chat-{language}.png")
