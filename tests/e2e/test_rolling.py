@@ -6,7 +6,8 @@ import math
 import re
 
 import pytest
-from harness import assert_timing, cluster, eventually
+from harness import TcpRelay, assert_timing, call, cluster, connect, eventually, token
+from harness.members import MemberList
 from harness.node import BINARY
 from harness.recorder import REFUSED, UNANSWERED, Recorder
 from harness.redis import RedisClient, open_redis, start_all, wait_until_serving
@@ -79,6 +80,43 @@ async def test_a_mixed_cluster_survives_the_loss_of_a_zone(released, survivor):
         await c.settled()
         await eventually(lambda: values.check(c[2]), what="zone b has all values")
         await values.write_and_check(c)
+
+
+@pytest.mark.upgrade
+async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(released):
+    settings = ["--set", "session.offline_messages=true", "--set", "session.push_attributes=true"]
+    users = [f"user{number}" for number in range(8)]
+    async with cluster(3, peers=True, binary=released) as c, TcpRelay(*c) as relay:
+        for step, (upgrades, node) in enumerate(itertools.product((True, False), c)):
+            node.binary, node.args = (BINARY, settings) if upgrades else (released, [])
+            await restart(c, node)
+            for user, each in zip(users, itertools.cycle(c), strict=False):
+                await call(each, "subscribe", user=user, channel=f"chat:{step}")
+                await call(each, "session_set", user=user, key="step", value=step)
+                await call(each, "send", users=[user], data=step)
+                async with await connect("python", relay, token=token(user)) as page:
+                    await page.events.count(step + 2, "subscribed")
+                    if all(it.binary == BINARY for it in c):
+                        await page.events.next("publication", data=step)
+                        await page.events.next("publication", data={"attributes": {"step": step}})
+                    await call(each, "send", users=[user], data="live")
+                    await page.events.next("publication", data="live")
+                assert await call(node, "session_get", user=user) == {"attributes": {"step": step}}
+            for each in c:
+                assert "link.refused" not in each.log and "link.invalid" not in each.log, each.log
+
+        c[0].binary = BINARY
+        await restart(c, c[0])
+        room = await c.key(c[2], "chat:room")
+        async with (
+            await connect("python", c[0], token=token("watcher")) as watcher,
+            await connect("python", c[2], token=token("dies")) as dies,
+        ):
+            members = await MemberList(watcher, room).start()
+            await dies.subscribe(room)
+            await members.becomes("watcher", "dies")
+            c[2].kill()
+            await members.becomes("watcher")
 
 
 class Values:

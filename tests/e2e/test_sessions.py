@@ -1,14 +1,17 @@
 """State that outlives a user's connections: server-side subscriptions, attributes and the inbox."""
 
 import asyncio
+import uuid
 
 import pytest
 from cent import PublishRequest, SubscribeRequest, UnsubscribeRequest
-from harness import SdkError, TcpRelay, api, call, cluster, connect, eventually, token
+from harness import SdkError, TcpRelay, api, call, cluster, connect, eventually, start_client, token
+from harness.backend import Backend
 from harness.feed import Feed, resumed
 
 # Allows clients to store their own attributes.
 ALLOWED = ("--set", "client.allow_sessions=true")
+OFFLINE = ("--set", "session.offline_messages=true")
 
 
 async def test_a_subscription_made_while_connected_reaches_every_device(sdk):
@@ -162,3 +165,101 @@ async def test_an_open_connection_still_gets_changes_of_its_record_after_the_own
 
             await eventually(delivered, what="publications go on")
             assert len(alice.events.seen("connected")) == 1, "the client had to reconnect"
+
+
+async def inbox_of_a_new_page(sdk, node, user, sender):
+    """The waiting messages that a new page gets. Its node has read the page's receipt before this returns."""
+    async with await connect(sdk, node, token=token(user)) as page:
+        mark = f"mark {uuid.uuid4()}"
+        await call(sender, "send", users=[user], data=mark)
+        await page.events.next("publication", data=mark)
+        await page.rpc("orbweb.node", {})
+        got = [event["data"] for event in page.events.seen("publication")]
+        return [data for data in got if not isinstance(data, str)]
+
+
+async def test_messages_wait_for_a_new_page_through_the_death_of_their_owner(sdk):
+    async with cluster(3, args=OFFLINE) as c:
+        user = await c.key(c[2], "user-")
+        for n in (0, 1, 1, 2):
+            await call(c[0], "send", users=[user], data=n, idempotency_key=f"key {n}")
+        c[2].kill()
+        await c.settled()
+        assert await inbox_of_a_new_page(sdk, c[1], user, c[0]) == [0, 1, 2]
+
+        async def confirmed():
+            return await inbox_of_a_new_page(sdk, c[0], user, c[1]) == []
+
+        await eventually(confirmed)
+
+
+async def test_a_room_that_is_added_during_a_reconnect_loses_no_message(sdk):
+    async with cluster(2) as c, TcpRelay(c[0]) as relay, api(c[1]) as server:
+        async with await connect(sdk, relay, token=token("alice")) as phone:
+            await phone.events.next("subscribed", channel="#alice")
+            await server.publish(PublishRequest(channel="chat:new", data="before"))
+            await relay.cut()
+            await server.subscribe(SubscribeRequest(user="alice", channel="chat:new"))
+            feed = Feed(server, "chat:new")
+            await feed.publish()
+            relay.to(c[1])
+            await relay.restore()
+            await feed.reached(phone)
+            await feed.reached_exactly(phone)
+
+
+async def test_a_changed_attribute_reaches_the_other_devices(sdk):
+    async with cluster(2, args=(*ALLOWED, "--set", "session.push_attributes=true")) as c:
+        await call(c[0], "session_set", user="alice", key="plan", value="free")
+        async with (
+            await connect(sdk, c[0], token=token("alice")) as laptop,
+            await connect(sdk, c[1], token=token("alice")) as phone,
+        ):
+            pushed = await phone.events.next("publication", channel="#alice")
+            assert (pushed["data"], pushed["tags"]) == ({"attributes": {"plan": "free"}}, {"orbweb": "attributes"})
+            await laptop.rpc("session_set", {"key": "theme", "value": "dark"})
+            await phone.events.next("publication", data={"attributes": {"plan": "free", "theme": "dark"}})
+
+
+async def test_one_call_ends_a_session(sdk):
+    async with cluster(2, args=OFFLINE) as c:
+        await call(c[0], "subscribe", user="alice", channel="chat:a")
+        await call(c[0], "session_set", user="alice", key="k", value=1)
+        assert await call(c[1], "session_subscriptions", user="alice") == {"channels": ["chat:a"]}
+        async with await connect(sdk, c[0], token=token("alice")) as alice:
+            ended = await call(c[1], "session_end", user="alice")
+            assert ended == {"connections": 1, "attributes": 1, "subscriptions": 1}
+            await alice.events.next("disconnected", code=3503)
+        await call(c[0], "send", users=["alice"], data=1)
+        await call(c[1], "session_end", user="alice")
+        assert await inbox_of_a_new_page(sdk, c[0], "alice", c[1]) == []
+        assert await call(c[0], "session_get", user="alice") == {"attributes": {}}
+        assert await call(c[0], "session_subscriptions", user="alice") == {"channels": []}
+        await call(c[1], "session_end", user="alice", invalidate_tokens=True)
+        async with await start_client(sdk, c[0], token=token("alice")) as refused:
+            await refused.events.next("disconnected", code=3500)
+
+
+async def test_the_operator_decides_who_watches_a_status():
+    anonymous = ("--set", "client.allow_anonymous=true", "--set", "client.allow_status=true")
+    async with cluster(1, args=(*anonymous, "--set", "client.allow_status_for_anonymous=false")) as c:
+        async with await connect("python", c[0]) as stranger:
+            with pytest.raises(SdkError, match="allow_status_for_anonymous"):
+                await stranger.subscribe("@alice")
+        async with await connect("python", c[0], token=token("bob")) as bob:
+            assert (await bob.subscribe("@alice"))["data"]["online"] is False
+    backend = Backend()
+    backend.responses["subscribe"] = lambda request: (
+        {"result": {}} if request["channel"] == "@friend" else {"error": {"code": 403, "message": "no friend"}}
+    )
+    await backend.start()
+    try:
+        async with (
+            cluster(1, more=backend.hooks(), args=("--set", "client.status_hook=subscribe")) as c,
+            await connect("python", c[0], token=token("bob")) as bob,
+        ):
+            await bob.subscribe("@friend")
+            with pytest.raises(SdkError, match="no friend"):
+                await bob.subscribe("@alice")
+    finally:
+        await backend.stop()
