@@ -8,7 +8,9 @@ use super::channels::{NAMESPACE_NAME_ALLOWED, is_namespace_name};
 use super::error::Problem;
 use super::permissions::Permissions;
 use super::web_origin::OriginPattern;
-use super::{Config, GatewayWorkerConfig, ListenerProtocol, Namespace, RecoveryMode, SlowConsumerPolicy};
+use super::{
+    Config, GatewayWorkerConfig, ListenerProtocol, Namespace, RecoveryMode, SlowConsumerPolicy,
+};
 
 mod events;
 mod hooks;

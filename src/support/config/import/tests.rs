@@ -364,6 +364,15 @@ fn a_proxied_channel_does_not_become_open_to_clients() {
 }
 
 #[test]
+fn cache_recovery_is_imported() {
+    let (config, notes) = import_json(&json!({
+        "history_size": 1, "history_ttl": "1h", "force_recovery": true, "force_recovery_mode": "cache", "auto_cache_recover": true,
+    }));
+    let Namespace { recovery, recovery_mode, .. } = config.channels.without_namespace;
+    assert_eq!((recovery, recovery_mode, notes.len()), (true, crate::RecoveryMode::Cache, 0));
+}
+
+#[test]
 fn dependent_options_are_imported_only_with_their_prerequisites() {
     let namespace_with = |options: Value| {
         let (config, notes) = import_json(&options);

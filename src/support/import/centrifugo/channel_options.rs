@@ -45,11 +45,9 @@ enum Prerequisite {
 
 const NO_STREAM: &str = "Orbweb doesn't read a stream of publications from your backend: publish them through the server API";
 const NO_SUBSCRIPTION_TYPES: &str = "channels support only the stream subscription type";
-const NO_CACHE: &str = "a subscriber doesn't receive the latest publication automatically: let clients read it with `history({limit: 1, reverse: true})`";
 
 /// Options without an equivalent: the name, whether that is breaking, and the note.
-const UNSUPPORTED: [(&str, bool, &str); 6] = [
-    ("auto_cache_recover", true, NO_CACHE),
+const UNSUPPORTED: [(&str, bool, &str); 5] = [
     (
         "channel_regex",
         true,
@@ -62,10 +60,11 @@ const UNSUPPORTED: [(&str, bool, &str); 6] = [
 ];
 
 /// Options that are evaluated together, or that only support other options.
-const HANDLED_SEPARATELY: [&str; 25] = [
+const HANDLED_SEPARATELY: [&str; 26] = [
     "allow_positioning",
     "allow_recovery",
     "allowed_delta_types",
+    "auto_cache_recover",
     "cache_empty_proxy_name",
     "delta_publish",
     "force_positioning",
@@ -121,7 +120,13 @@ pub(super) fn import(table: &str, key_prefix: &KeyPrefix, options: &Tree, draft:
             group.list_unneeded(&[option]);
         }
     }
-    group.list_unneeded(&["delta_publish", "history_meta_ttl", "map", "shared_poll"]);
+    group.list_unneeded(&[
+        "auto_cache_recover",
+        "delta_publish",
+        "history_meta_ttl",
+        "map",
+        "shared_poll",
+    ]);
     if group.is_enabled("allowed_delta_types") {
         // There is only one delta type. Orbweb applies it to all publications of the channel, regardless of
         // `delta_publish`.
@@ -256,6 +261,14 @@ impl ChannelGroup<'_> {
         ];
         if let Some(from) = self.first_enabled(&options) {
             self.set("recovery", true, from);
+            if self
+                .options
+                .get("force_recovery_mode")
+                .and_then(parse_string)
+                .is_some_and(|mode| mode == "cache")
+            {
+                self.set("recovery_mode", "cache", "force_recovery_mode");
+            }
         }
     }
 
@@ -290,7 +303,11 @@ impl ChannelGroup<'_> {
             !value.is_empty() && !supported.contains(&&*value)
         };
         let found = [
-            ("force_recovery_mode", other_than("force_recovery_mode", &["stream"]), NO_CACHE),
+            (
+                "force_recovery_mode",
+                other_than("force_recovery_mode", &["stream", "cache"]),
+                "must be stream or cache",
+            ),
             (
                 "subscription_type",
                 other_than("subscription_type", &["stream"]),

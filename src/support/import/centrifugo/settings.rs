@@ -105,8 +105,8 @@ pub(super) const EQUIVALENTS: Equivalents = &[
         "client.recovery_max_publication_limit",
         SameUpTo(
             "client.recovery_max",
-            300,
-            "a reconnecting client recovers at most 300 publications; with more, `recovered` is false",
+            100_000,
+            "a reconnecting client recovers at most 100000 publications; with more, `recovered` is false",
         ),
     ),
     ("client.stale_close_delay", Same("client.auth_timeout", ValueKind::Duration)),

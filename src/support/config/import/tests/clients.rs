@@ -26,7 +26,7 @@ fn subscription_token_keys_stay_separate() {
 fn client_limits_are_imported() {
     let (config, notes) = import_json(&json!({"client": {
         "history_max_publication_limit": 100,
-        "recovery_max_publication_limit": 50,
+        "recovery_max_publication_limit": 5000,
         "queue_max_size": 500_000,
         "expired_close_delay": "25s",
         "expired_sub_close_delay": "10s",
@@ -34,7 +34,7 @@ fn client_limits_are_imported() {
         "connection_rate_limit": 70,
     }, "shutdown": {"timeout": "20s"}}));
     let ClientLimits { history_max, recovery_max, unread_max, .. } = config.client_limits;
-    assert_eq!((history_max, recovery_max, unread_max.0), (100, 50, 500_000));
+    assert_eq!((history_max, recovery_max, unread_max.0), (100, 5000, 500_000));
     assert_eq!((config.client.connections_max, config.client.connects_per_second), (5000, 70));
     let ClientConfig { expired_close_delay, expired_sub_close_delay, .. } = config.client;
     let times = [expired_close_delay, expired_sub_close_delay, config.drain_timeout];
