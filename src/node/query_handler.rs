@@ -13,6 +13,7 @@ use crate::node::maintenance::token_keys::JwksKeys;
 use orbweb_api::cluster_query::{
     ClusterQuery, FindResponse, ForgetResponse, SubscribedClient, UserIncident,
 };
+use orbweb_api::timeline::NodeTimeline;
 use orbweb_api::{DrainStage, DrainState, MissingSlots};
 use orbweb_client::mailbox::EngineSender;
 use orbweb_delivery::event::Event;
@@ -139,6 +140,10 @@ impl QueryHandler {
             }
             Some(ClusterQuery::Ports) => {
                 serde_json::to_vec(&self.port_probe.unreachable_peers().await)
+            }
+            Some(ClusterQuery::Timeline { since_ms }) => {
+                let (node, samples) = (self.node.clone(), self.event_log.samples_since(since_ms));
+                serde_json::to_vec(&NodeTimeline { node, samples })
             }
             Some(ClusterQuery::TokenKeys) => self.jwks.to_json(),
             Some(ClusterQuery::Leave) => {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use super::methods::monitoring::DatabaseUsage;
 use super::schema::*;
 use orbweb_protocol::ids::NodeName;
 
@@ -34,6 +35,11 @@ pub enum ClusterQuery {
     /// Forces an unclean failover: the node accepts the loss of the values that only unreachable nodes have, so that
     /// their slots resume. The response is the node's previous [`MissingSlots`](super::MissingSlots).
     GiveUpValues,
+    /// Requests the measurements of the last hour. The response is a [`NodeTimeline`](crate::timeline::NodeTimeline).
+    Timeline {
+        /// Earlier samples are omitted. In Unix milliseconds.
+        since_ms: u64,
+    },
     /// Declares that a missing node won't return. The response is a [`ForgetResponse`].
     Forget {
         /// The name of that node.
@@ -105,6 +111,9 @@ pub struct NodeStats {
     /// The backend connections that have sent the most commands.
     #[serde(default)]
     pub processes: Vec<ProcessConnection>,
+    /// The keys in slots that the node owns.
+    #[serde(default)]
+    pub databases: Vec<DatabaseUsage>,
 }
 
 object! {

@@ -62,6 +62,7 @@ pub use methods::cluster::ClusterStatus;
 pub use methods::forget::ForgetResult;
 pub use methods::missing_values::GiveUpValuesResult;
 pub use methods::monitoring::{ClusterEvents, Top};
+pub use methods::timeline;
 pub use methods::users::USERS_MAX;
 pub use methods::values::VALUES_READ_BYTES_MAX;
 pub use metrics::ApiMetrics;

@@ -14,6 +14,7 @@ mod overview;
 mod rpc;
 mod sessions;
 mod subscriptions;
+pub mod timeline;
 mod tokens;
 pub(super) mod users;
 pub(super) mod values;
@@ -28,7 +29,7 @@ use super::schema::FieldSpec;
 use orbweb_config::ApiRight;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 16] = [
+const METHODS: [&[ApiMethod]; 17] = [
     channels::METHODS,
     users::METHODS,
     sessions::METHODS,
@@ -39,6 +40,7 @@ const METHODS: [&[ApiMethod]; 16] = [
     cluster::METHODS,
     monitoring::METHODS,
     overview::METHODS,
+    timeline::METHODS,
     closed_ports::METHODS,
     find::METHODS,
     rpc::METHODS,

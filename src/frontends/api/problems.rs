@@ -1,8 +1,8 @@
 //! Applies the health rules to the reports of a cluster. `orbweb status`, `orbweb top` and the admin page show the
-//! warnings, and `orbweb doctor` the diagnoses.
+//! warnings, and `orbweb doctor` and the admin page the diagnoses.
 use serde::{Deserialize, Serialize};
 
-use super::health_rules::{Condition, Problem, RULES};
+use super::health_rules::{Condition, Problem, RULES, Rule};
 pub use super::health_rules::{Diagnosis, Severity, format_slots};
 use super::report::NodeReport;
 use super::schema::*;
@@ -16,6 +16,27 @@ object! {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     node: Option<NodeName> = optional(Text, "The node, if the rule judges each node on its own.");
     text: String = required(Text, "The problem, as `orbweb status` or `orbweb top` words it.");
+}
+
+object! {
+    /// A problem as `orbweb doctor` reports it.
+    pub Finding, FINDING:
+    rule: String = required(Text, "The name of the health rule.");
+    severity: Severity = required(Text, "`advice`, `warning` or `critical`.");
+    description: String = required(Text, "The problem.");
+    remedy: String = required(Text, "The action that solves it.");
+}
+
+/// Returns the diagnoses of all rules, the most severe first.
+pub fn findings(nodes: &[NodeReport]) -> Vec<Finding> {
+    let of_rule =
+        |(rule, severity, _): &Rule| {
+            let (rule, severity) = (*rule, *severity);
+            diagnoses(nodes, rule).into_iter().map(move |Diagnosis { description, remedy }| {
+                Finding { rule: rule.to_owned(), severity, description, remedy }
+            })
+        };
+    RULES.iter().flat_map(of_rule).collect()
 }
 
 /// Returns the warnings of at least this severity, the most severe first.

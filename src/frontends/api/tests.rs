@@ -143,6 +143,7 @@ impl NodeContext for FakeContext {
                     "protocol": "redis", "node": "n1", "address": "unix", "name": "", "library": "",
                     "key": "", "age_s": 1, "commands": 2, "unread_bytes": 0
                 }],
+                "databases": [{"database": 3, "keys": 2, "bytes": 300}],
                 "refusals": [
                     {"cause": "origin", "fault": "it may not", "count": 2, "lately": 1, "detail": "why"}
                 ],
@@ -155,6 +156,9 @@ impl NodeContext for FakeContext {
                 "subscribers": [{"user": "u", "client": "c", "node": "n1"}],
             }),
             ClusterQuery::Ports => json!([{"to": "n2", "address": "127.0.0.1:7402"}]),
+            ClusterQuery::Timeline { since_ms } => json!({"node": "n1", "samples": [
+                {"time_ms": since_ms, "clients": 4, "messages_per_s": 9, "memory_bytes": 70, "latency_us": 250}
+            ]}),
             ClusterQuery::TokenKeys => json!(null),
             ClusterQuery::Leave => json!(true),
             ClusterQuery::Forget { .. } => json!("forgotten"),

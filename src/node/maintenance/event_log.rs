@@ -1,5 +1,6 @@
-//! The event log of a node: recent cluster events as sentences for operators, and the current message rates. A task
-//! derives them by comparing successive observations, so the message path isn't involved.
+//! The event log of a node: recent cluster events as sentences for operators, the current message rates, and the
+//! measurements of the last hour. A task derives them by comparing successive observations, so
+//! the message path isn't involved.
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,23 +11,26 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use orbweb_api::cluster_query::ClusterEvent;
+use orbweb_api::timeline::Sample;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::{GatewayStats, Refusals};
 use orbweb_membership::Snapshot;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::time::WallClock;
-use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 use orbweb_runtime::tasks::lock;
 
 mod local_node;
 mod members;
 mod refusals;
+mod timeline;
 
 use local_node::LocalNodeReporter;
 use members::{MemberTracker, member_states};
 pub use refusals::RecentRefusals;
 use refusals::RefusalReporter;
+use timeline::{Reading, Timeline};
 
 /// Maximum number of events that a node keeps.
 const EVENTS_MAX: usize = 200;
@@ -73,6 +77,7 @@ pub struct EventLog {
     counter: watch::Sender<EventCounter>,
     recent_refusals: Mutex<RecentRefusals>,
     members: Mutex<MemberTracker>,
+    timeline: Mutex<Timeline>,
     commands_per_s: AtomicU64,
     messages_per_s: AtomicU64,
 }
@@ -120,6 +125,11 @@ impl EventLog {
         (self.commands_per_s.load(Ordering::Relaxed), self.messages_per_s.load(Ordering::Relaxed))
     }
 
+    /// Returns the measurements from this time on, in Unix milliseconds.
+    pub fn samples_since(&self, time_ms: u64) -> Vec<Sample> {
+        lock(&self.timeline).since(time_ms)
+    }
+
     fn record(&self, node: &NodeName, time_ms: u64, new_event: NewEvent) {
         let NewEvent { key, mut text, is_warning } = new_event;
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
@@ -159,6 +169,22 @@ pub struct Sources {
     pub wall_clock: WallClock,
 }
 
+impl Sources {
+    fn now_ms(&self) -> u64 {
+        u64::try_from((self.wall_clock)().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn reading(&self) -> Reading {
+        Reading {
+            time_ms: self.now_ms(),
+            clients: self.gateway.connections.get(),
+            memory_bytes: MemoryCategory::ALL.iter().map(|it| self.memory.used_by(*it)).sum(),
+            messages: self.gateway.deliveries.get(),
+            latencies: self.gateway.delivery_latency.snapshot(),
+        }
+    }
+}
+
 /// Updates the event log until the task is aborted.
 pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
     let mut ticker = interval(SAMPLE_INTERVAL);
@@ -186,9 +212,10 @@ pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
                 lock(&event_log.recent_refusals).observe(refusals.by_cause());
                 let stats = &sources.gateway;
                 event_log.update_rates(&mut counts, [stats.commands.get(), stats.deliveries.get()]);
+                lock(&event_log.timeline).observe(sources.reading());
             }
         }
-        let now = u64::try_from((sources.wall_clock)().as_millis()).unwrap_or(u64::MAX);
+        let now = sources.now_ms();
         for event in events {
             event_log.record(&sources.node, now, event);
         }

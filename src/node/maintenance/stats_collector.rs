@@ -2,6 +2,7 @@
 //! requests that it refused. However often they are requested, each collection is followed by a cooldown that is many
 //! times longer and grows with the cluster, so all nodes together spend less than 1% of a CPU core on it. Without
 //! requests, nothing is collected.
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
@@ -10,13 +11,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::maintenance::event_log::EventLog;
 use orbweb_api::cluster_query::{
-    BusyChannel, HistorySize, LargeChannel, NodeStats, ProcessConnection, RefusalCount, SlowClient,
+    BusyChannel, DatabaseUsage, HistorySize, LargeChannel, NodeStats, ProcessConnection,
+    RefusalCount, SlowClient,
 };
 use orbweb_delivery::channel_stats::{ChannelStats, PublicationCounter};
 use orbweb_engine::EngineHandle;
 use orbweb_gateway::{self as gateway, GatewayStats, SlowConsumerSearch};
 use orbweb_ports::Ports;
 use orbweb_protocol::ids::{NodeName, Slot};
+use orbweb_protocol::value::KeySpace;
 use orbweb_runtime::tasks;
 
 /// How long publications are counted before the first response.
@@ -125,6 +128,7 @@ impl StatsCollector {
         let started_at = StdInstant::now();
         let processes = self.processes();
         cost += started_at.elapsed();
+        let databases = self.databases(&mut cost).await;
         let node_stats = NodeStats {
             busiest: busiest(&counter, counted_for),
             rooms: largest_channels(&stats),
@@ -132,8 +136,31 @@ impl StatsCollector {
             slow_clients: slow_clients.collect(),
             refusals: self.refusals(),
             processes,
+            databases,
         };
         (node_stats, cost + found.elapsed)
+    }
+
+    /// Measures the databases in the owned slots, and adds the time that this took to `cost`.
+    async fn databases(&self, cost: &mut Duration) -> Vec<DatabaseUsage> {
+        let (mut usage, mut next) = (BTreeMap::new(), Some(Slot(0)));
+        while let Some(first) = next {
+            let mut partial = std::mem::take(&mut usage);
+            let step = self.engine.call(move |machine, _| {
+                let started_at = StdInstant::now();
+                let next = machine.ownership().add_space_usage(first, &mut partial);
+                (partial, next, started_at.elapsed())
+            });
+            let Some((partial, next_slot, elapsed)) = step.await else { break };
+            (usage, next, *cost) = (partial, next_slot, *cost + elapsed);
+        }
+        let databases = usage.into_iter().filter_map(|(space, usage)| match space {
+            KeySpace::Database(database) if space.is_database() => {
+                Some(DatabaseUsage { database, keys: usage.keys, bytes: usage.bytes })
+            }
+            _ => None,
+        });
+        databases.collect()
     }
 
     /// Returns the busiest connections of backend processes on the Redis and Workerman ports.

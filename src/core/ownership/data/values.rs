@@ -16,6 +16,7 @@ mod merge;
 mod replies;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use bytes::Bytes;
 
@@ -37,6 +38,7 @@ use orbweb_protocol::value::{
     ValueResponse, ValueState, ValueVersion,
 };
 pub use replies::{REPLY_TTL_MS, ReplyCache};
+pub use usage::SpaceUsage;
 
 /// Keys in the order of a time.
 type DeadlineIndex = SmallMap<(Millis, ValueKey), ()>;

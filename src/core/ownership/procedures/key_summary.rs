@@ -1,14 +1,18 @@
 //! Reports on the values of all slots of this node: which slots have keys, and how much memory they use.
 use std::collections::BTreeMap;
 
+use crate::data::values::SpaceUsage;
 use crate::owner::Ownership;
 use crate::slot::values::ValuePhase;
+use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{KeyCount, KeySpace, KeySummary, ValueUsage};
 
 /// The maximum number of expired keys that one summary examines. The counts include further ones until they are
 /// removed, as in Redis.
 const EXPIRED_KEYS_MAX: usize = 16_384;
+/// One step of [`Ownership::add_space_usage`] examines about this many slots and keys.
+const USAGE_STEP_SIZE: usize = 8_192;
 
 impl Ownership {
     /// Summarises this node's keys. The work doesn't depend on their number.
@@ -45,6 +49,24 @@ impl Ownership {
         counts.retain(|_, count| count.keys > 0);
         (summary.with_keys, summary.counts) = (with_keys.into_iter().collect(), counts);
         summary
+    }
+
+    /// Adds the keys and the memory of each key space, for some of the owned slots from `first` on. Returns the slot
+    /// at which the next step starts.
+    pub fn add_space_usage(
+        &self,
+        first: Slot,
+        usage: &mut BTreeMap<KeySpace, SpaceUsage>,
+    ) -> Option<Slot> {
+        let mut examined = 0;
+        for slot in self.node.slots_with_data.range(first..).filter(|slot| self.owns(**slot)) {
+            if examined >= USAGE_STEP_SIZE {
+                return Some(*slot);
+            }
+            examined +=
+                1 + self.slots.data(*slot).expect("the slot has data").values.add_usage(usage);
+        }
+        None
     }
 
     /// The memory usage of values, and the numbers of removed keys.

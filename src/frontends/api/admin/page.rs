@@ -18,11 +18,13 @@ pub(super) const NO_KEYS: &str =
     "The admin page is disabled because no key is configured: add one to `api.keys`.";
 
 /// The scripts in load order. Linters treat them as modules, but in the document they share one scope.
-const SCRIPTS: [&str; 8] = [
+const SCRIPTS: [&str; 10] = [
     include_str!("page/dom.js"),
     include_str!("page/calls.js"),
     include_str!("page/ring.js"),
     include_str!("page/cluster.js"),
+    include_str!("page/graphs.js"),
+    include_str!("page/findings.js"),
     include_str!("page/search.js"),
     include_str!("page/lists.js"),
     include_str!("page/acts.js"),

@@ -66,7 +66,18 @@ object! {
     processes: Vec<ProcessConnection> =
         optional(List(&Object(PROCESS_CONNECTION), UNBOUNDED), "Backend connections with the most commands.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    databases: Vec<DatabaseUsage> =
+        optional(List(&Object(DATABASE_USAGE), UNBOUNDED), "The databases that have keys, by their memory.");
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond and aren't counted.");
+}
+
+object! {
+    /// The size of a database of the Redis port.
+    pub DatabaseUsage, DATABASE_USAGE:
+    database: u8 = required(Unsigned, "The number of the database.");
+    keys: u64 = required(Unsigned, "The number of keys.");
+    bytes: u64 = required(Unsigned, "Their approximate memory usage, without replicas.");
 }
 
 object! {
@@ -103,6 +114,15 @@ impl Top {
                     None => drop(refusals.insert(refusal.cause.clone(), refusal)),
                 }
             }
+            for usage in stats.databases {
+                match top.databases.iter_mut().find(|total| total.database == usage.database) {
+                    Some(total) => {
+                        total.keys = total.keys.saturating_add(usage.keys);
+                        total.bytes = total.bytes.saturating_add(usage.bytes);
+                    }
+                    None => top.databases.push(usage),
+                }
+            }
             top.processes.extend(stats.processes);
             top.histories.extend(stats.histories);
             top.slow_clients.extend(stats.slow_clients);
@@ -118,6 +138,7 @@ impl Top {
         keep_largest(&mut top.busiest, |it| it.per_minute);
         keep_largest(&mut top.rooms, |it| it.clients);
         keep_largest(&mut top.processes, |it| it.commands);
+        keep_largest(&mut top.databases, |it| it.bytes);
         keep_largest(&mut top.histories, |it| it.bytes);
         keep_largest(&mut top.slow_clients, |it| it.unread_bytes);
         keep_largest(&mut top.refusals, |it| (it.lately, it.count));

@@ -12,7 +12,7 @@ use crate::Api;
 use crate::cluster_query::{ClusterEvent, EVENT};
 use crate::error::ApiError;
 use crate::params::Params;
-use crate::problems::{self, HEALTH_WARNING, HealthWarning, Severity};
+use crate::problems::{self, FINDING, Finding, HEALTH_WARNING, HealthWarning, Severity};
 use crate::report::{NodeReport, REPORT};
 use crate::schema::*;
 use orbweb_config::ApiRight::Read;
@@ -39,6 +39,8 @@ object! {
     nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "The nodes, as returned by `status`.");
     warnings: Vec<HealthWarning> =
         required(List(&Object(HEALTH_WARNING), UNBOUNDED), "The problems of the cluster, the most severe first.");
+    findings: Vec<Finding> =
+        required(List(&Object(FINDING), UNBOUNDED), "The problems that `orbweb doctor` finds in these reports.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     events: Option<Vec<ClusterEvent>> =
         optional(List(&Object(EVENT), UNBOUNDED), "Omitted if the events haven't changed.");
@@ -105,7 +107,8 @@ impl Api {
             events = Some(result.events);
         }
         let warnings = problems::warnings(&nodes, Severity::Info);
-        Ok(OverviewResult { nodes, warnings, events, mark: cursor.encode() })
+        let findings = problems::findings(&nodes);
+        Ok(OverviewResult { nodes, warnings, findings, events, mark: cursor.encode() })
     }
 }
 

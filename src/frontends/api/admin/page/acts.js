@@ -1,6 +1,6 @@
-// Operator actions: publish, disconnect, drain. Each needs confirmation in a dialog.
+// Operator actions: publish, disconnect, drain, forget. Each needs confirmation in a dialog.
 import { call } from "./calls.js";
-import { byId, pluralize } from "./dom.js";
+import { byId, escapeControls, pluralize } from "./dom.js";
 import { search } from "./search.js";
 
 /**
@@ -18,8 +18,8 @@ function confirmAction(action) {
   const dialog = /** @type {HTMLDialogElement} */ (byId("ask"));
   const input = /** @type {HTMLTextAreaElement} */ (byId("ask-input"));
   const confirmButton = /** @type {HTMLButtonElement} */ (byId("ask-yes"));
-  byId("ask-title").textContent = action.title;
-  byId("ask-text").textContent = action.text;
+  byId("ask-title").textContent = escapeControls(action.title);
+  byId("ask-text").textContent = escapeControls(action.text);
   byId("ask-error").textContent = "";
   input.hidden = action.input === undefined;
   input.value = action.input ?? "";
@@ -32,7 +32,7 @@ function confirmAction(action) {
       showToast(await action.run(input.value));
       dialog.close();
     } catch (error) {
-      byId("ask-error").textContent = error instanceof Error ? error.message : String(error);
+      byId("ask-error").textContent = escapeControls(error instanceof Error ? error.message : String(error));
     }
     confirmButton.disabled = false;
   };
@@ -59,6 +59,20 @@ export function drainNode(node) {
     run: async () => {
       await call("drain_node", { node });
       return `${node} is leaving the cluster.`;
+    },
+  });
+}
+
+/** @param {string} node */
+export function forgetNode(node) {
+  confirmAction({
+    title: `Forget ${node}?`,
+    text: `The nodes stop reporting ${node} as missing. Do this only if it is gone for good.`,
+    confirmLabel: "Forget",
+    danger: true,
+    run: async () => {
+      const { running } = await call("forget_node", { node });
+      return running ? `${node} is running, so it isn't forgotten.` : `${node} is forgotten.`;
     },
   });
 }

@@ -23,6 +23,8 @@
  * @property {number} [commands_per_s]
  * @property {number} [messages_per_s]
  * @property {Record<string, number>} [round_trips_us]
+ * @property {string[]} [missing]
+ * @property {{ nodes: string[] }} [missing_values]
  */
 
 /** @typedef {{ time_ms: number, node: string, alarming: boolean, about: string, text: string }} ClusterEvent */
@@ -35,6 +37,7 @@
  * @property {{ client: string, user: string, node: string, unread_bytes: number, stuck: boolean }[]} slow_clients
  * @property {{ cause: string, fault: string, count: number, lately: number, detail: string }[]} refusals
  * @property {{ protocol: string, node: string, address: string, name: string, library: string, key: string, age_s: number, commands: number }[]} [processes]
+ * @property {{ database: number, keys: number, bytes: number }[]} [databases]
  * @property {string[]} [missing]
  */
 
@@ -51,7 +54,10 @@
  */
 
 /** @typedef {{ rule: string, severity: "info" | "warning" | "critical", node?: string, text: string }} HealthWarning */
-/** @typedef {{ nodes: NodeReport[], warnings?: HealthWarning[], events?: ClusterEvent[], mark: string }} Overview */
+/** @typedef {{ rule: string, severity: "advice" | "warning" | "critical", description: string, remedy: string }} Finding */
+/** @typedef {{ time_ms: number, clients: number, messages_per_s: number, memory_bytes: number, latency_us?: number }} Sample */
+/** @typedef {{ nodes: { node: string, samples: Sample[] }[], missing?: string[] }} Timeline */
+/** @typedef {{ nodes: NodeReport[], warnings?: HealthWarning[], findings?: Finding[], events?: ClusterEvent[], mark: string }} Overview */
 /** @typedef {{ offset: number, data: unknown, info?: { user: string } }} Publication */
 /** @typedef {{ offset: number, publications: Publication[] }} ChannelHistory */
 /** @typedef {{ database: number, kind: string, length: number, ttl_ms?: number }} ValueInfo */

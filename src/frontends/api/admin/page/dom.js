@@ -5,6 +5,17 @@ const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 /** @typedef {Record<string, string | number | ((event: Event) => void)>} Attributes */
 /** @typedef {"good" | "warn" | "bad" | "wait"} Severity */
 
+// The characters that change the writing direction of the text after them.
+const DIRECTION_CONTROLS = /[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
+
+/**
+ * Replaces direction controls with escapes, as the commands do. A name could otherwise reverse the text beside it.
+ * @param {string} text
+ */
+export function escapeControls(text) {
+  return text.replace(DIRECTION_CONTROLS, (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`);
+}
+
 /** @param {string} id */
 export function byId(id) {
   const element = document.getElementById(id);
@@ -23,7 +34,7 @@ function populate(element, attributes, children) {
     if (typeof value === "function") element.addEventListener(key, value);
     else element.setAttribute(key, String(value));
   }
-  element.append(...children);
+  element.append(...children.map((child) => (typeof child === "string" ? escapeControls(child) : child)));
   return element;
 }
 
@@ -131,7 +142,15 @@ export function formatRtt(us) {
   return `${(us / 1000).toFixed(us < 10_000 ? 1 : 0)} ms`;
 }
 
+/**
+ * A name in a right-to-left script must not move the numbers beside it.
+ * @param {string} name
+ */
+export function isolate(name) {
+  return html("bdi", {}, name);
+}
+
 /** @param {string} name */
 export function linkTo(name) {
-  return html("a", { href: `#find/${encodeURIComponent(name)}` }, name);
+  return html("a", { href: `#find/${encodeURIComponent(name)}` }, isolate(name));
 }

@@ -1,5 +1,5 @@
-// The Top view: rankings of channels, clients, refusals and processes.
-import { byId, formatBytes, formatCount, formatDuration, html, linkTo, patchChildren, pluralize } from "./dom.js";
+// The Top view: rankings of channels, clients, refusals, processes and databases.
+import { byId, formatBytes, formatCount, formatDuration, html, isolate, linkTo, patchChildren, pluralize } from "./dom.js";
 /** @import { TopLists } from "./calls.js" */
 
 /**
@@ -10,9 +10,9 @@ import { byId, formatBytes, formatCount, formatDuration, html, linkTo, patchChil
  * @param {(item: T) => number} size
  * @param {(item: T) => [Node, string, string?]} row Returns the label, the value and an optional detail line.
  */
-function renderList(title, emptyText, items, size, row) {
+function renderList(title, emptyText, items, size, row, rowsMax = 10) {
   const maxSize = Math.max(1, ...items.map(size));
-  const rows = items.slice(0, 10).map((item) => {
+  const rows = items.slice(0, rowsMax).map((item) => {
     const [label, value, detail] = row(item);
     const listItem = html("li", {}, label, html("span", { class: "value" }, value), ...(detail ? [html("small", {}, detail)] : []));
     listItem.style.setProperty("--share", String(size(item) / maxSize));
@@ -25,10 +25,16 @@ function renderList(title, emptyText, items, size, row) {
 /** @param {NonNullable<TopLists["processes"]>} processes */
 function renderProcesses(processes) {
   return renderList("Busiest processes", "", processes, (it) => it.commands, (it) => [
-    html("span", {}, `${it.name || it.address} on ${it.node}`),
+    html("span", {}, isolate(it.name || it.address), ` on ${it.node}`),
     pluralize(it.commands, "command"),
     [it.protocol, it.library, it.name && it.address, it.key && `key ${it.key}`, `connected for ${formatDuration(it.age_s)}`].filter(Boolean).join(", "),
   ]);
+}
+
+/** @param {NonNullable<TopLists["databases"]>} databases */
+function renderDatabases(databases) {
+  return renderList("Databases", "", databases, (it) => it.bytes,
+    (it) => [html("span", {}, `Database ${it.database}`), `${pluralize(it.keys, "key")}, ${formatBytes(it.bytes)}`], databases.length);
 }
 
 /** @param {TopLists} lists */
@@ -49,5 +55,6 @@ export function showLists(lists) {
       (it) => [html("span", {}, it.cause), `${formatCount(it.lately)} in the last 10 min, ${formatCount(it.count)} total`, [it.fault, it.detail].filter(Boolean).join(": ")]),
     renderList("Largest histories", "No channel has publications in its history.", lists.histories, (it) => it.bytes,
       (it) => [linkTo(it.channel), `${pluralize(it.publications, "publication")}, ${formatBytes(it.bytes)}`]),
+    ...(lists.databases ? [renderDatabases(lists.databases)] : []),
     ...(lists.processes ? [renderProcesses(lists.processes)] : []));
 }

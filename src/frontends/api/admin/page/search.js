@@ -1,7 +1,7 @@
 // The Find view: looks up a user, a channel or a key.
 import { disconnectUser, sendTestMessage } from "./acts.js";
 import { call, rights } from "./calls.js";
-import { byId, formatBytes, formatCount, formatDuration, html, linkTo, pluralize } from "./dom.js";
+import { byId, formatBytes, formatCount, formatDuration, html, isolate, linkTo, pluralize } from "./dom.js";
 /** @import { Connection, SearchResult, ChannelResult, UserResult, Publication, ValueInfo } from "./calls.js" */
 
 /** @param {string} text */
@@ -17,7 +17,7 @@ function renderConnection(connection) {
   const channels = Object.keys(connection.state.channels).sort();
   return html("li", { class: "card" },
     html("div", { class: "pair" },
-      html("b", {}, device), html("span", {}, since)),
+      html("b", {}, isolate(device)), html("span", {}, since)),
     html("div", { class: "muted" }, `${connection.transport} · ${connection.client}`),
     html("div", { class: "channels" }, ...channels.slice(0, 50).map(linkTo),
       ...(channels.length > 50 ? [`and ${formatCount(channels.length - 50)} more`] : [])));
@@ -28,7 +28,7 @@ function renderUser(result) {
   const online = result.online || result.connections.length > 0;
   const offlineText = result.last_seen_ms_ago === undefined ? "offline" : `offline for ${formatDuration(result.last_seen_ms_ago / 1000)}`;
   const title = html("div", { class: "title" },
-    html("h2", {}, result.user, " ", html("small", { class: online ? "good" : "muted" }, online ? "online" : offlineText)));
+    html("h2", {}, isolate(result.user), " ", html("small", { class: online ? "good" : "muted" }, online ? "online" : offlineText)));
   if (rights.has("manage") && result.connections.length) {
     title.append(html("button", { class: "secondary", click: () => disconnectUser(result.user) }, "Disconnect…"));
   }
@@ -46,7 +46,7 @@ function renderUser(result) {
 function renderHistory(title, publications) {
   const rows = publications.map(({ offset, data, info }) => html("li", { class: "publication" },
     html("span", { class: "muted" }, `#${formatCount(offset)}`),
-    html("div", {}, html("code", {}, truncate(JSON.stringify(data))), info ? html("span", { class: "muted" }, ` from ${info.user}`) : "")));
+    html("div", {}, html("code", {}, truncate(JSON.stringify(data))), info ? html("span", { class: "muted" }, " from ", isolate(info.user)) : "")));
   const emptyText = html("p", { class: "muted" }, "The history is empty.");
   return html("div", { class: "card" }, html("h3", {}, title), rows.length ? html("ul", {}, ...rows) : emptyText);
 }

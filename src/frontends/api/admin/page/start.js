@@ -1,14 +1,17 @@
 // The entry point: shows the view that the URL fragment selects, and polls while the page is visible.
-import { drainNode } from "./acts.js";
+import { drainNode, forgetNode } from "./acts.js";
 import { call, fetchJson, rights } from "./calls.js";
 import { knownNodes, showCluster, showEvents } from "./cluster.js";
 import { byId, html, patchChildren } from "./dom.js";
+import { checkPorts, showFindings, showMissing } from "./findings.js";
+import { addSamples, showGraphs } from "./graphs.js";
 import { showLists } from "./lists.js";
 import { search } from "./search.js";
 /** @import { ClusterEvent, Overview } from "./calls.js" */
 
 const VIEWS = ["cluster", "find", "top", "events"];
 const CLUSTER_POLL_INTERVAL_MS = 1000;
+const TIMELINE_POLL_INTERVAL_MS = 5000;
 const TOP_POLL_INTERVAL_MS = 2500;
 
 /** Parses the URL fragment into the name of a view and its argument. */
@@ -40,6 +43,17 @@ let pollTimer = 0;
 let cursor;
 /** @type {ClusterEvent[]} */
 let events = [];
+/** The first sample that the page needs, by the nodes' clocks, and the time of the last call by its own. */
+const timeline = { sinceMs: 0, polledAt: -Infinity };
+
+async function pollTimeline() {
+  if (performance.now() - timeline.polledAt < TIMELINE_POLL_INTERVAL_MS) return;
+  timeline.polledAt = performance.now();
+  // An older node doesn't have the method, and `overview` reports a node that is unreachable.
+  const result = await call("timeline", { since_ms: timeline.sinceMs }).catch(() => undefined);
+  if (result) timeline.sinceMs = addSamples(result);
+  showGraphs(events);
+}
 
 /** @param {AbortSignal} signal */
 async function pollCluster(signal) {
@@ -48,7 +62,11 @@ async function pollCluster(signal) {
   cursor = overview.mark;
   events = overview.events ?? events;
   showCluster(overview.nodes, overview.warnings, events);
+  showMissing(overview.nodes, events);
+  showFindings(overview.findings);
   showEvents(events);
+  showGraphs(events);
+  pollTimeline();
 }
 
 async function refresh() {
@@ -101,6 +119,11 @@ byId("nodes").addEventListener("click", (event) => {
   const node = event.target instanceof HTMLElement && event.target.dataset.drain;
   if (node) drainNode(node);
 });
+byId("missing-nodes").addEventListener("click", (event) => {
+  const node = event.target instanceof HTMLElement && event.target.dataset.forget;
+  if (node) forgetNode(node);
+});
+byId("check-ports").addEventListener("click", checkPorts);
 window.addEventListener("hashchange", showCurrentView);
 document.addEventListener("visibilitychange", () => { if (!document.hidden) refreshNow(); });
 

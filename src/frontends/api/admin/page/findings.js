@@ -1,0 +1,61 @@
+// The findings of `orbweb doctor`, and the members that the nodes are missing.
+import { call, rights } from "./calls.js";
+import { byId, html, patchChildren } from "./dom.js";
+/** @import { ClusterEvent, Finding, NodeReport } from "./calls.js" */
+
+/**
+ * @param {{ severity: string, description: string, remedy: string }} finding
+ */
+function renderFinding({ severity, description, remedy }) {
+  return html("li", { "data-severity": severity === "critical" ? "bad" : "warn" }, html("span", {}, description), html("small", {}, `→ ${remedy}`));
+}
+
+/** @param {Finding[] | undefined} findings An older node behind the same load balancer sends none. */
+export function showFindings(findings) {
+  byId("checkup").hidden = !findings;
+  const rows = (findings ?? []).map(renderFinding);
+  patchChildren(byId("findings"), ...(rows.length ? rows : [html("li", { class: "muted" }, "No problems found.")]));
+}
+
+/** Makes each node probe the others. That opens connections, so it runs only on request. */
+export async function checkPorts() {
+  const list = byId("blocked-ports");
+  patchChildren(list, html("li", { class: "muted" }, "Checking the ports…"));
+  try {
+    /** @type {{ closed: { from: string, to: string, address: string }[], missing?: string[] }} */
+    const { closed, missing } = await call("closed_ports");
+    const rows = closed.map(({ from, to, address }) => renderFinding({
+      severity: "advice",
+      description: `${from} can't open a UDP connection to ${to} at ${address}`,
+      remedy: `let the firewall of ${to} accept new UDP packets from ${from}, not only replies`,
+    }));
+    const summary = missing ? `No response from ${missing.join(", ")}.` : rows.length ? "" : "New UDP connections work in both directions.";
+    patchChildren(list, ...rows, ...(summary ? [html("li", { class: "muted" }, summary)] : []));
+  } catch (error) {
+    patchChildren(list, html("li", { class: "bad" }, String(error)));
+  }
+}
+
+/**
+ * Lists the nodes that disappeared without leaving, and those for which values wait.
+ * @param {NodeReport[]} nodes
+ * @param {ClusterEvent[]} events
+ */
+export function showMissing(nodes, events) {
+  const reported = new Set(nodes.flatMap((node) => node.missing ?? []));
+  const awaited = new Set(nodes.flatMap((node) => node.missing_values?.nodes ?? []));
+  const names = [...new Set([...reported, ...awaited])].filter((name) => nodes.every((node) => node.name !== name)).sort();
+  byId("missing").hidden = !names.length;
+  patchChildren(byId("missing-nodes"), ...names.map((name) => {
+    const event = events.find((it) => it.alarming && it.about.startsWith("gone ") && it.text.startsWith(`${name} `));
+    const details = [
+      event && `${new Date(event.time_ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" })}: ${event.text}`,
+      awaited.has(name) && "It has the latest values of some slots.",
+    ];
+    const forget = html("button", { class: "secondary", "data-forget": name, "aria-label": `Forget ${name}` }, "Forget…");
+    return html("li", { class: "card node" },
+      html("h3", {}, name, html("small", { class: "bad" }, "missing")),
+      ...(rights.has("manage") && reported.has(name) ? [forget] : []),
+      html("p", { class: "details" }, details.filter(Boolean).join(" ")));
+  }));
+}
