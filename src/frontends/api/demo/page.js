@@ -9,6 +9,10 @@ const byId = (id) => document.getElementById(id);
 const inboxOf = (user) => "#" + user.replace(/&(?=(amp;)*comma;)/g, "&amp;").replaceAll(",", "&comma;");
 // Other applications may publish any JSON value.
 const textOf = (data) => (typeof data?.text === "string" ? data.text : JSON.stringify(data?.text ?? data));
+// Isolates a user's text, so that its writing direction doesn't affect the text beside it. Characters that would end the
+// isolation or reverse the text are shown as escapes.
+const escapeControl = (control) => `\\u${control.charCodeAt(0).toString(16)}`;
+const isolate = (text) => `\u2068${text.replace(/[\u2029-\u202e\u2066-\u2069]/g, escapeControl)}\u2069`;
 
 // All visible strings, as [English, Chinese]. `translate` fills in the {placeholders}.
 const STRINGS = {
@@ -195,10 +199,10 @@ function showMessage(kind, from, text, time, recipient) {
   item.className = "message" + (from === me ? " own" : "") + (recipient ? " direct" : "");
   Object.assign(item.dataset, { kind, from });
   const name = document.createElement("b");
-  name.textContent = recipient ? `${from} → ${recipient}` : from;
+  name.textContent = recipient ? `${isolate(from)} → ${isolate(recipient)}` : isolate(from);
   const timestamp = document.createElement("time");
   timestamp.textContent = new Date(Number.isFinite(time) ? time : Date.now()).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
-  item.append(name, text, timestamp);
+  item.append(name, isolate(text), timestamp);
   append(item);
 }
 
@@ -225,7 +229,7 @@ function showOnline() {
     const item = document.createElement("li");
     const button = document.createElement("button");
     item.dataset.user = user;
-    button.textContent = user === me ? translate("ownUser", { user }) : user;
+    button.textContent = user === me ? translate("ownUser", { user: isolate(user) }) : isolate(user);
     button.onclick = () => { byId("dm-to").value = user === me ? "" : user; byId("text").focus(); };
     item.append(button);
     return item;
@@ -301,7 +305,7 @@ const handlers = {
     else online.delete(info.client);
     const after = new Set(online.values());
     if (info.user !== me && before.has(info.user) !== after.has(info.user)) {
-      showNote(translate(joined ? "userJoined" : "userLeft", { user: info.user }));
+      showNote(translate(joined ? "userJoined" : "userLeft", { user: isolate(info.user) }));
     }
     showOnline();
   },
@@ -320,7 +324,7 @@ byId("compose").onsubmit = async (event) => {
     await client.call("publish", { channel: to ? inboxOf(to) : ROOM, data: { text, id, time: Date.now() } });
     if (to && to !== me) showMessage("direct", me, text, Date.now(), to);
   } catch (error) {
-    showNote(translate("sendFailed", { text, reason: error.message }), true);
+    showNote(translate("sendFailed", { text: isolate(text), reason: error.message }), true);
   }
 };
 
@@ -329,7 +333,7 @@ byId("login").onsubmit = (event) => {
   me = byId("user").value.trim();
   byId("login").hidden = true;
   byId("room").hidden = byId("identity").hidden = false;
-  byId("me").textContent = me;
+  byId("me").textContent = isolate(me);
   document.title = `${me} · ${translate("title")}`;
   byId("text").focus();
   client = new Client(me, handlers);
@@ -337,6 +341,9 @@ byId("login").onsubmit = (event) => {
   setInterval(() => refreshPresence().catch(() => {}), PRESENCE_INTERVAL_MS);
   setInterval(() => refreshNodes().catch(() => {}), PRESENCE_INTERVAL_MS / 4);
 };
+
+// A phone's keyboard makes the list shorter, which would hide the newest messages.
+new ResizeObserver(([{ target }]) => { target.scrollTop = target.scrollHeight; }).observe(byId("messages"));
 
 translatePage();
 const userFromUrl = new URLSearchParams(location.search).get("user");
