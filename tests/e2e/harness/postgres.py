@@ -15,8 +15,9 @@ from .waiting import ProcessExited, eventually
 HOST = "127.0.0.1"
 DATABASE = "shop"
 USER = "orbweb"
-# PostgreSQL refuses to run as root, so a user namespace maps root and its files to another user.
-AS_USER = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.getuid() == 0 else []
+# PostgreSQL refuses to run as root. Its user keeps the capability to use root's files. Containers allow that, but no
+# user namespace.
+AS_USER = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--securebits=+no_setuid_fixup", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"] if os.getuid() == 0 else []
 
 
 def installed(name: str) -> str:
