@@ -4,6 +4,7 @@
 #   docker run --rm -p 8000:8000 orbweb
 #
 # `--build-arg PROFILE=dist` adds profile-guided optimisation, for which it compiles twice.
+# `--build-context build=DIRECTORY` compiles nothing, and takes the files in DIRECTORY/out.
 # docs/deploy/compose.yaml starts three of them as one cluster.
 
 FROM rust:1.95-slim-bookworm AS build
@@ -11,10 +12,14 @@ WORKDIR /src
 COPY . .
 ARG PROFILE=release
 RUN if [ "$PROFILE" = dist ]; then .ci/release/dist; else cargo build --profile "$PROFILE" --locked --package orbweb; fi \
-    && cp "target/$PROFILE/orbweb" /orbweb
+    && install -D "target/$PROFILE/orbweb" /out/bin/orbweb
 
 FROM debian:bookworm-slim
-COPY --from=build /orbweb /usr/local/bin/orbweb
+# The root CAs for hooks, JWKS, traces and the outbox. Debian's image has none.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates \
+    && rm -r /var/lib/apt/lists/*
+COPY --from=build /out/ /usr/local/
 # For `data_dir`: mount a volume here.
 RUN install --directory --owner=10001 --group=10001 --mode=700 /var/lib/orbweb
 USER 10001:10001
@@ -23,7 +28,9 @@ USER 10001:10001
 ENV ORBWEB_LISTEN=0.0.0.0:8000
 EXPOSE 8000/tcp 7400/udp 7400/tcp
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 \
-    CMD ["orbweb", "status", "--ready"]
+# Liveness, not readiness. Docker Swarm resolves only the names of healthy containers, and restarts the others, but a
+# node becomes ready only after it has found its peers. The start period covers reading a large `data_dir`.
+HEALTHCHECK --interval=5s --timeout=6s --start-period=30m --retries=12 \
+    CMD ["orbweb", "status", "--live"]
 ENTRYPOINT ["orbweb"]
 CMD ["serve"]

@@ -9,7 +9,7 @@
 # Keep ORBWEB_SECRET: the nodes don't start with volumes of another one.
 # All three have the same settings but their name. Each names all as seeds: whichever restarts finds
 # the others. Clients may use all channels without a namespace; for namespaces mount a file and name it by
-# ORBWEB_CONFIG.
+# ORBWEB_CONFIG. compose.ports.yaml adds the ports of Redis, Workerman and GatewayWorker.
 name: orbweb
 
 x-node: &node
@@ -17,6 +17,10 @@ x-node: &node
   restart: unless-stopped
   # Longer than drain_timeout (30s), so that a node can hand over what it owns, with time for the last write to its data.
   stop_grace_period: 90s
+  # Compose restarts no unhealthy container, so this can be readiness: for `up --wait` and `condition: service_healthy`.
+  # Remove it for Docker Swarm.
+  healthcheck:
+    test: [CMD, orbweb, status, --ready]
   environment:
     ORBWEB_SECRET: ${ORBWEB_SECRET:?see the top of this file}
     ORBWEB_TOKEN_HMAC_SECRET: ${ORBWEB_TOKEN_HMAC_SECRET:?see the top of this file}

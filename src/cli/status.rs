@@ -28,6 +28,9 @@ pub(super) struct StatusFlags {
     /// Only check whether the node is ready; needs no key
     #[arg(long)]
     ready: bool,
+    /// Only check whether the node responds, even if it isn't ready; needs no key
+    #[arg(long, conflicts_with_all = ["ready", "wait", "json"])]
+    live: bool,
     /// Wait until the node is in this state, even if it doesn't respond yet
     #[arg(long, value_name = "STATE")]
     wait: Option<AwaitedState>,
@@ -63,6 +66,11 @@ const HEADER: [&str; 12] = [
 
 pub(super) fn status(flags: &StatusFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     let client = flags.target.api_client(env)?;
+    if flags.live {
+        client.check_liveness()?;
+        writeln!(out, "{} is alive", client.url())?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let readiness = match flags.wait {
         Some(AwaitedState::Ready) => wait_until_ready(&client, flags.timeout)?,
         None => client.readiness()?,

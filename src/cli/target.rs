@@ -120,6 +120,15 @@ impl ApiClient {
         self.key.is_some()
     }
 
+    /// Fails unless the node responds to its liveness check. Needs no key.
+    pub(super) fn check_liveness(&self) -> anyhow::Result<()> {
+        let response = self.send(Request::get(format!("{}/healthz", self.url)), REQUEST_TIMEOUT)?;
+        match response.status {
+            status if status.is_success() => Ok(()),
+            status => bail!("{}/healthz responded with {status}", self.url),
+        }
+    }
+
     /// Checks whether the node is ready. Needs no key.
     pub(super) fn readiness(&self) -> anyhow::Result<Readiness> {
         self.readiness_with_timeout(REQUEST_TIMEOUT)

@@ -1,0 +1,26 @@
+# Adds the ports for application processes to compose.yaml. Delete those that you don't need.
+#
+#   export ORBWEB_REDIS_PASSWORD=$(docker run --rm orbweb secret)
+#   docker compose --file docs/deploy/compose.yaml --file docs/deploy/compose.ports.yaml up
+#
+# Your services reach these ports at n1, n2 and n3. Only the clients of GatewayWorker come from outside, on ports 8281
+# to 8283. Never publish the others: the protocols of Workerman and of GatewayWorker's workers have no protection.
+x-ports: &ports
+  ORBWEB_REDIS_LISTEN: 0.0.0.0:6379
+  ORBWEB_REDIS_PASSWORD: ${ORBWEB_REDIS_PASSWORD:?see the top of this file}
+  ORBWEB_WORKERMAN_CHANNEL_LISTEN: 0.0.0.0:2206
+  ORBWEB_WORKERMAN_GLOBAL_DATA_LISTEN: 0.0.0.0:2207
+  ORBWEB_WORKERMAN_LISTEN_ANYWHERE: "true"
+  ORBWEB_GATEWAYWORKER_LISTEN: 0.0.0.0:8282
+  ORBWEB_GATEWAYWORKER_WORKERS_LISTEN: 0.0.0.0:1236
+
+services:
+  n1:
+    environment: *ports
+    ports: ["8281:8282"]
+  n2:
+    environment: *ports
+    ports: ["8282:8282"]
+  n3:
+    environment: *ports
+    ports: ["8283:8282"]
