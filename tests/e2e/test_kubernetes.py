@@ -7,7 +7,6 @@ import os
 import pathlib
 import re
 import shutil
-import subprocess
 from typing import Any
 
 import pytest
@@ -15,7 +14,7 @@ import yaml
 from harness import cluster
 from harness.hosts import hosts
 from harness.node import Node
-from harness.pods import MANIFESTS, kubernetes, only
+from harness.pods import MANIFESTS, helm, kubernetes, only
 from harness.programs import program
 from harness.skips import NO_CONDA
 
@@ -31,6 +30,9 @@ VALUES = {
     "extraEnv": [{"name": "ORBWEB_LOG_LEVEL", "value": "its-level"}],
     "extraEnvFrom": [{"secretRef": {"name": "its-variables"}}],
     "adminPort": 9000,
+    "ports": {"redis": 6379, "channel": 2206, "globalData": 2207, "gatewayWorker": 8282, "register": 1238},
+    "extraPorts": [{"name": "its-devices", "port": 7273}],
+    "backup": {"enabled": True, "schedule": "its-schedule", "keep": 3, "size": "2Gi", "className": "its-archive"},
     "storage": {"enabled": True, "size": "1Gi", "className": "its-disk"},
     "volumes": [{"name": "tls", "secret": {"secretName": "its-certificate"}}],
     "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
@@ -48,6 +50,7 @@ VALUES = {
         "className": "its-controller",
         "host": "its-host.example.org",
         "tls": "its-tls",
+        "paths": ["/its-path"],
         "annotations": {"timeout": "its-timeout"},
     },
     "serviceMonitor": {"enabled": True, "labels": {"release": "its-prometheus"}},
@@ -58,16 +61,7 @@ HEAD = """\
 """
 # Names from other charts, a typo, a name in the wrong case, and a string instead of a number.
 WRONG = ("replicaCount=5", "enabled=false", "storage.enable=true", "adminport=9000", "replicas=two")
-HELM = program("helm")
-needs_helm = pytest.mark.skipif(HELM is None, reason=NO_CONDA)
-
-
-def helm(*args: str, values: dict[str, Any] | None = None) -> str:
-    assert HELM
-    args = (*args, "--values", "-") if values else args
-    done = subprocess.run([HELM, *args], input=json.dumps(values), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+needs_helm = pytest.mark.skipif(program("helm") is None, reason=NO_CONDA)
 
 
 def everything() -> list[dict[str, Any]]:
@@ -92,7 +86,7 @@ def test_all_objects_of_the_chart_pass_schema_validation(version: str) -> None:
 
     objects = everything()
     own = [each for each in objects if not each["apiVersion"].startswith("monitoring.coreos.com/")]
-    assert len(own) == len(objects) - 1 == 7
+    assert len(own) == len(objects) - 1 == 9
     for each in own:
         kubernetes_validate.validate(each, version, strict=True)
 
@@ -142,9 +136,28 @@ def test_port_numbers_are_unique() -> None:
     objects = everything()
     ports = [each["spec"]["ports"] for each in objects if each["kind"] == "Service"]
     ports.append(only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]["ports"])
-    for each in ports:
-        numbers = [port.get("port") or port["containerPort"] for port in each]
-        assert len(set(numbers)) == len(numbers) == 2, each
+    numbers = [[port.get("port") or port["containerPort"] for port in each] for each in ports]
+    offered = [8000, 9000, 6379, 2206, 2207, 8282, 1238, 7273]
+    assert numbers == [offered, offered[:2], offered]
+
+
+@needs_helm
+def test_a_majority_is_counted_among_named_pods() -> None:
+    def join(**values: object) -> str:
+        made = helm("template", "shop", str(CHART), values={"config": 'partition = "majority"', **values})
+        (pod,) = only(list(yaml.safe_load_all(made)), "StatefulSet")["spec"]["template"]["spec"]["containers"]
+        return next(it["value"] for it in pod["env"] if it["name"] == "ORBWEB_JOIN")
+
+    assert join() == join(replicas=5) == "shop-0.shop-peers,shop-1.shop-peers,shop-2.shop-peers"
+    assert join(config='# partition = "majority"') == "shop-peers"
+    with pytest.raises(AssertionError, match=r"seeds \(3\) must not exceed replicas \(2\)"):
+        join(replicas=2)
+
+
+def test_the_manual_names_each_public_path() -> None:
+    paths = yaml.safe_load((CHART / "values.yaml").read_text())["ingress"]["paths"]
+    page = (CHART.parents[2] / "kubernetes.md").read_text()
+    assert [path for path in paths if f"`{path}`" not in page] == []
 
 
 @needs_helm

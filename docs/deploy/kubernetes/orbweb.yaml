@@ -98,7 +98,7 @@ spec:
         app.kubernetes.io/instance: orbweb
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 013a6305512c3ab94539325078747977b37300639424292e59005a1c32ef281d
+        checksum/values: e2657acbbe4ac754a413ced0ed376f35fd1ceb4c3a1f1a8173bc29b960fddbd0
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
@@ -141,7 +141,7 @@ spec:
             - name: ORBWEB_MESH_LISTEN
               value: "0.0.0.0:7400"
             # The service's name stands for all pods that there are. The first one finds only itself, and begins
-            # the cluster.
+            # the cluster. With `partition = "majority"`, pods are named one by one.
             - name: ORBWEB_JOIN
               value: orbweb-peers
             - name: ORBWEB_CONFIG

@@ -6,7 +6,9 @@ environment are read from the manifests.
 
 import asyncio
 import contextlib
+import json
 import pathlib
+import subprocess
 from collections.abc import AsyncIterator
 from typing import Any, cast
 
@@ -15,6 +17,7 @@ import yaml
 from .cluster import Cluster
 from .hosts import SUBNET, Host, run
 from .node import Node, orbweb
+from .programs import program
 from .settings import API_KEY, TOKEN_SECRET
 
 MANIFESTS = pathlib.Path(__file__).parents[3] / "docs" / "deploy" / "kubernetes" / "orbweb.yaml"
@@ -89,6 +92,15 @@ class Kubernetes:
             return pod
         mounted = self._container["volumeMounts"][0]["mountPath"]
         return item["value"].replace(mounted, str(self._nodes.directory))
+
+
+def helm(*args: str, values: dict[str, Any] | None = None) -> str:
+    path = program("helm")
+    assert path, "there is no helm: install micromamba, and run .ci/test setup"
+    args = (*args, "--values", "-") if values else args
+    done = subprocess.run([path, *args], input=json.dumps(values), capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 def only(objects: list[dict[str, Any]], kind: str, name: str | None = None) -> dict[str, Any]:

@@ -37,6 +37,23 @@ listenIp: 0.0.0.0
 # A port of its own for the server API, `/admin`, health checks and metrics, such as 9000; 0 = that of the clients.
 adminPort: 0
 
+# Ports for application processes, which the nodes open and the Service offers; 0 = closed.
+ports:
+  # Such as 6379. It needs ORBWEB_REDIS_PASSWORD in the Secret, or `redis.api_keys` in `config`.
+  redis: 0
+  # Workerman's Channel and GlobalData, such as 2206 and 2207. They need `workerman.listen_anywhere` in `config`.
+  channel: 0
+  globalData: 0
+  # The clients of GatewayWorker, such as 8282.
+  gatewayWorker: 0
+  # The `registerAddress` of its workers. It is open only with `gatewayWorker`.
+  register: 1236
+# Further ports that the Service offers, such as those of `gatewayworker.listeners`: [{ name: devices, port: 7273 }]
+extraPorts: []
+
+# With `partition = "majority"` in `config`: the number of pods that `join` names. A new cluster needs all of them.
+seeds: 3
+
 # Keeps what the nodes hold while all of them are down. Without it, everything is in their memory alone.
 storage:
   enabled: false
@@ -88,8 +105,24 @@ ingress:
   host: chat.example.org
   # The Secret with the certificate.
   tls: chat-example-org-tls
+  # The public paths: those of the Centrifuge protocol, and Pusher's WebSocket and HTTP API.
+  paths: [/connection/, /emulation, /app/, /apps/]
   # For your controller: see kubernetes.md.
   annotations: {}
+
+# A CronJob that writes backups to a volume of its own.
+backup:
+  enabled: false
+  schedule: "17 3 * * *"
+  # The number of files to keep. Older ones are deleted after each complete backup.
+  keep: 7
+  # An existing PersistentVolumeClaim; "" = one is created with this size and class, and outlives the release.
+  claimName: ""
+  size: 10Gi
+  className: ""
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 512Mi }
 
 # Needs the Prometheus Operator.
 serviceMonitor:

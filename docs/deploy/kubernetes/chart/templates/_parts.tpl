@@ -19,6 +19,39 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- if .Values.adminPort }}admin{{ else }}http{{ end }}
 {{- end }}
 
+{{- /* The ports for application processes that are open, each with the variable that opens it. */}}
+{{- define "orbweb.ports" -}}
+{{- with .Values.ports }}
+{{- if .redis }}
+- { name: redis, port: {{ .redis }}, variable: ORBWEB_REDIS_LISTEN }
+{{- end }}
+{{- if .channel }}
+- { name: channel, port: {{ .channel }}, variable: ORBWEB_WORKERMAN_CHANNEL_LISTEN }
+{{- end }}
+{{- if .globalData }}
+- { name: global-data, port: {{ .globalData }}, variable: ORBWEB_WORKERMAN_GLOBAL_DATA_LISTEN }
+{{- end }}
+{{- if .gatewayWorker }}
+- { name: gatewayworker, port: {{ .gatewayWorker }}, variable: ORBWEB_GATEWAYWORKER_LISTEN }
+- { name: register, port: {{ .register }}, variable: ORBWEB_GATEWAYWORKER_WORKERS_LISTEN }
+{{- end }}
+{{- end }}
+{{- range .Values.extraPorts }}
+- { name: {{ .name }}, port: {{ .port }} }
+{{- end }}
+{{- end }}
+
+{{- /* A node that remembers no cluster counts the names in `join` for its majority. The name of the Service would count
+as the pods that it happens to list. */}}
+{{- define "orbweb.join" -}}
+{{- if regexMatch "(?m)^\\s*partition\\s*=\\s*[\"']majority" .Values.config }}
+{{- if and (gt (int .Values.replicas) 0) (lt (int .Values.replicas) (int .Values.seeds)) }}
+{{- fail (printf "with partition = \"majority\", seeds (%d) must not exceed replicas (%d)" (int .Values.seeds) (int .Values.replicas)) }}
+{{- end }}
+{{- range until (int .Values.seeds) }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $.Release.Name }}-peers{{ end }}
+{{- else }}{{ .Release.Name }}-peers{{ end }}
+{{- end }}
+
 {{- define "orbweb.serviceAccount" -}}
 {{- if .Values.serviceAccount.name }}{{ .Values.serviceAccount.name }}
 {{- else if .Values.serviceAccount.create }}{{ .Release.Name }}
@@ -27,7 +60,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 
 {{- /* Changes with all values on which pods depend. */}}
 {{- define "orbweb.checksum" -}}
-{{- omit .Values "replicas" "ingress" "serviceMonitor" | toJson | sha256sum }}
+{{- omit .Values "replicas" "ingress" "serviceMonitor" "backup" | toJson | sha256sum }}
 {{- end }}
 
 {{- /* Kubernetes stops surplus pods and one that is to change at the same moment. If only one is to stay, these are

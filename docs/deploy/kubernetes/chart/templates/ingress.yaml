@@ -21,7 +21,7 @@ spec:
       http:
         paths:
           # Nothing but these goes to the public: the server API and metrics are on the same port.
-          {{- range list "/connection/" "/emulation" "/app/" "/apps/" }}
+          {{- range .Values.ingress.paths }}
           - path: {{ . }}
             pathType: Prefix
             backend:

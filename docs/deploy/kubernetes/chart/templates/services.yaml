@@ -15,6 +15,10 @@ spec:
     - name: admin
       port: {{ .Values.adminPort }}
     {{- end }}
+    {{- range include "orbweb.ports" . | fromYamlArray }}
+    - name: {{ .name }}
+      port: {{ .port }}
+    {{- end }}
 ---
 # For the nodes: gives each pod a name of its own, such as orbweb-0.orbweb-peers.
 apiVersion: v1

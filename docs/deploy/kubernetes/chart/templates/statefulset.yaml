@@ -106,9 +106,9 @@ spec:
             - name: ORBWEB_MESH_LISTEN
               value: "{{ .Values.listenIp }}:7400"
             # The service's name stands for all pods that there are. The first one finds only itself, and begins
-            # the cluster.
+            # the cluster. With `partition = "majority"`, pods are named one by one.
             - name: ORBWEB_JOIN
-              value: {{ .Release.Name }}-peers
+              value: {{ include "orbweb.join" . }}
             - name: ORBWEB_CONFIG
               value: /etc/orbweb/orbweb.toml
             {{- if .Values.adminPort }}
@@ -118,6 +118,12 @@ spec:
             {{- if .Values.storage.enabled }}
             - name: ORBWEB_DATA_DIR
               value: /var/lib/orbweb
+            {{- end }}
+            {{- range include "orbweb.ports" . | fromYamlArray }}
+            {{- if .variable }}
+            - name: {{ .variable }}
+              value: "{{ $.Values.listenIp }}:{{ .port }}"
+            {{- end }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -131,6 +137,9 @@ spec:
             - { name: http, containerPort: 8000 }
             {{- if .Values.adminPort }}
             - { name: admin, containerPort: {{ .Values.adminPort }} }
+            {{- end }}
+            {{- range include "orbweb.ports" . | fromYamlArray }}
+            - { name: {{ .name }}, containerPort: {{ .port }} }
             {{- end }}
             # Nodes reach each other at 7400, by UDP and TCP, and needn't list it. `kubectl apply` would drop one of
             # the two: it tells ports apart by their numbers alone.
