@@ -31,7 +31,7 @@ peers *options:
 cluster nodes="3":
     cargo run --release -- demo --nodes {{ nodes }}
 
-# Build and test the image
+# Build the image, and test the files of a release
 docker:
     .ci/release/image
 

@@ -1,6 +1,6 @@
 """Prints the licences of all libraries in the binary, as they require for redistribution.
 
-Called by `.ci/release/deb`, after a build: cargo has the sources by then.
+Called by `.ci/release/deb` and `.ci/release/assets`.
 """
 
 import json
@@ -15,7 +15,7 @@ KINDS = ("license", "licence", "copying", "copyright", "notice", "unlicense")
 COMPILED_IN = ("lua-src",)
 # Licences of vendored C sources, in a subdirectory of their package.
 NESTED = {"rustfs-mimalloc-sys": "c_src/mimalloc/LICENSE"}
-APACHE = "Its text is in /usr/share/common-licenses/Apache-2.0."
+APACHE = "Its text is at <https://www.apache.org/licenses/LICENSE-2.0>, and on Debian in /usr/share/common-licenses."
 
 
 def metadata(target: str) -> dict:

@@ -3,6 +3,7 @@ name: CI
 
 on:
   push:
+    branches: ["**"]
   pull_request:
   schedule:
     - cron: "17 2 * * *"
@@ -11,24 +12,41 @@ on:
 permissions:
   contents: read
 
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.ref_name != github.event.repository.default_branch }}
+
 jobs:
   run:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
       image: rust:1.95-bookworm
       # Tests wait for the processes that they have killed to be gone.
       options: --init
     steps:
-      - uses: actions/checkout@v4
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/prepare
       - run: rustup component add clippy rustfmt
+      # The compiled dependencies and the tools. A cache never changes, so the key covers all files that select them.
+      - uses: actions/cache@v5
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target
+          key: rust-1.95-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/*', 'tests/e2e/requirements*.txt', 'tests/e2e/js/package-lock.json') }}
+          restore-keys: rust-1.95-${{ runner.arch }}-
       - run: .ci/run
+      # Each checkout compiles Orbweb's own crates anyway, and they are most of the directory.
+      - run: |
+          cargo clean --workspace
+          cargo clean --workspace --profile sim
+          cargo clean --workspace --target-dir target/checked
 
   deep:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 180
     strategy:
       fail-fast: false
@@ -39,9 +57,17 @@ jobs:
       # Network namespaces and images need the privileges.
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # The stage `upgrade` builds the last release.
           fetch-depth: 0
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/prepare
+      # The paths must equal those of `run`, whose newest cache this reads.
+      - uses: actions/cache/restore@v5
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target
+          key: rust-1.95-${{ runner.arch }}-
+          restore-keys: rust-1.95-${{ runner.arch }}-
       - run: .ci/deep ${{ matrix.stage }}

@@ -1,34 +1,24 @@
-"""The image that the Dockerfile builds, and the commands of docs/deploy/compose.yaml. `.ci/release/image` runs
-these tests in their own network namespace, so that port 8000 is free."""
+"""The image of a release, as a container engine runs it. `.ci/release/check` runs these tests in their own network
+namespace, so that port 8000 is free."""
 
 import asyncio
 import contextlib
-import json
 import os
 import pathlib
-import re
 import shlex
 import signal
 import subprocess
-import time
 
 import aiohttp
 import pytest
-import yaml
 from harness import ProcessExited, connect, eventually
-from harness.node import clean_environment, free_port, orbweb
+from harness.machines import image_config
+from harness.node import orbweb
 from harness.settings import token
 
 pytestmark = pytest.mark.image
 
-COMPOSE = pathlib.Path(__file__).parents[2] / "docs" / "deploy" / "compose.yaml"
 TOKEN_SECRET = "t-image-0123456789abcdef0123456789abcdef"
-API_KEY = "k-image-0123456789abcdef"
-
-
-def image_config():
-    """The image's configuration, as docker would read it."""
-    return json.loads(pathlib.Path(os.environ["ORBWEB_IMAGE_JSON"]).read_text())["Docker"]["config"]
 
 
 def in_container(*args, **env):
@@ -49,10 +39,11 @@ async def status_code(url):
 
 
 def pid_of(name):
-    """The pid of the process with this name. The test runs in its own PID namespace."""
+    """The pid of the live process with this name. The test runs in its own PID namespace, which may have zombies."""
     for directory in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if (directory / "comm").read_text().strip() == name:
+            _, comm, state, *_ = (directory / "stat").read_text().split()
+            if comm == f"({name})" and state != "Z":
                 return int(directory.name)
     raise LookupError(f"no process {name}")
 
@@ -99,75 +90,21 @@ def test_the_image_has_a_data_directory_that_its_user_can_write():
     subprocess.run(in_container("test", "-w", "/var/lib/orbweb"), check=True)
 
 
-async def test_the_commands_of_the_compose_file_form_a_cluster(tmp_path):
-    """Runs them as local processes. Host names and ports become loopback addresses; volumes become directories."""
-    given = {
-        "ORBWEB_SECRET": orbweb("secret").stdout.strip(),
-        "ORBWEB_TOKEN_HMAC_SECRET": TOKEN_SECRET,
-        "ORBWEB_API_KEYS": API_KEY,
-    }
-    services = yaml.safe_load(COMPOSE.read_text())["services"]
-    assert sorted(services) == ["n1", "n2", "n3"]
-    mesh = {name: free_port() for name in services}
-    http = {}
-
-    def filled(text):
-        text = re.sub(r"\$\{(\w+):\?[^}]*\}", lambda found: given[found[1]], str(text))
-        text = re.sub(r"\b(n[123]):7400", lambda found: f"127.0.0.1:{mesh[found[1]]}", text)
-        return text.replace("$$", "$")
-
-    processes = {}
+async def test_a_node_that_waits_for_its_peers_is_healthy():
+    """Docker Swarm resolves only the names of healthy containers."""
+    config = image_config()
+    env = {"ORBWEB_SECRET": orbweb("secret").stdout.strip(), "ORBWEB_JOIN": "127.0.0.1:7401"}
+    health = in_container(*config["Healthcheck"]["Test"][1:], **env)
+    process = subprocess.Popen(in_container(*config["Entrypoint"], *config["Cmd"], **env), stdin=subprocess.DEVNULL)
     try:
-        for name, service in services.items():
-            assert service["image"] == "orbweb"
-            (ports,) = service["ports"]
-            outside, inside = ports.split(":")
-            assert f"{inside}/tcp" in image_config()["ExposedPorts"]
-            http[name] = f"http://127.0.0.1:{outside}"
-            env = {key: filled(value) for key, value in service["environment"].items()}
-            volume, mounted = service["volumes"][0].split(":")
-            assert (volume, mounted) == (name, env["ORBWEB_DATA_DIR"])
-            # The settings that the image and the container's network would provide.
-            env |= {
-                "ORBWEB_LISTEN": f"127.0.0.1:{outside}",
-                "ORBWEB_MESH_LISTEN": f"127.0.0.1:{mesh[name]}",
-                "ORBWEB_DATA_DIR": str(tmp_path / volume),
-            }
-            processes[name] = subprocess.Popen(
-                [os.environ["ORBWEB_BINARY"], *map(filled, service["command"])],
-                stdin=subprocess.DEVNULL,
-                env={**clean_environment(), **env},
-            )
-
-        async def together():
-            for name, url in http.items():
-                if processes[name].poll() is not None:
-                    raise ProcessExited(f"{name} ended with {processes[name].returncode}")
-                assert await status_code(url + "/readyz") == 200, f"{name} isn't ready"
-                headers = {"X-API-Key": API_KEY}
-                async with aiohttp.ClientSession(headers=headers) as session:
-                    async with session.get(url + "/api/status") as response:
-                        nodes = (await response.json())["result"]["nodes"]
-                assert sorted(node["name"] for node in nodes) == sorted(services)
-            return True
-
-        await eventually(together, 20, "the three commands form a cluster")
-        who = {name: token(name, secret=TOKEN_SECRET) for name in services}
-        url = {name: http[name].replace("http", "ws") + "/connection/websocket" for name in http}
-        async with (
-            await connect("python", url["n1"], token=who["n1"]) as one,
-            await connect("python", url["n2"], token=who["n2"]) as two,
-        ):
-            await one.events.next("subscribed", channel="#n1", server=True)
-            await one.subscribe("news")
-            await two.subscribe("news")
-            await two.publish("news", "from another node")
-            await one.events.next("publication", channel="news", data="from another node")
-        for process in processes.values():
-            process.terminate()
-        limit = time.monotonic() + 30
-        for name, process in processes.items():
-            assert await asyncio.to_thread(process.wait, limit - time.monotonic()) == 0, name
+        await eventually(lambda: subprocess.run(health, capture_output=True).returncode == 0, what="it is healthy")
+        assert await status_code("http://127.0.0.1:8000/readyz") == 503
     finally:
-        for process in processes.values():
-            process.kill()
+        os.kill(pid_of("orbweb"), signal.SIGKILL)
+        process.wait()
+
+
+def test_the_image_and_the_archive_have_the_licence_notices():
+    image, assets = (pathlib.Path(os.environ[it]) for it in ("ORBWEB_IMAGE_ROOT", "ORBWEB_ASSETS"))
+    for directory in (image / "usr/local/share/doc/orbweb", assets / "unpacked"):
+        assert "MIT" in (directory / "LICENSE").read_text() and "\nquinn" in (directory / "NOTICES").read_text()
