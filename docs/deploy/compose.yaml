@@ -1,6 +1,6 @@
 # Three nodes on one machine as one cluster, clients on ports 8001 to 8003.
 #
-#   docker build --tag orbweb .
+#   docker build --tag orbweb .     # or load the image of a release, and give it this name with `docker tag`
 #   export ORBWEB_SECRET=$(docker run --rm orbweb secret)
 #   export ORBWEB_TOKEN_HMAC_SECRET=$(docker run --rm orbweb secret)
 #   export ORBWEB_API_KEYS=$(docker run --rm orbweb secret)

@@ -80,6 +80,7 @@ RUNS = {
         for pipeline in (1, 16)
         for system in ("one Redis", "Redis and replica", "one node", "two nodes")
     ],
+    "redis_copy --keys 50": [(f"50 {kind}", r"[\d.]+ s") for kind in ("strings", "hashes of three fields")],
     "restart --restarts 1 --nodes 2": [("longest wait, with data_dir", r"p50 \d+ ms, max \d+ ms")],
     "offline --kills 1 --users 6": [
         ("1 kills: users who stayed away and were told offline", r"[1-9]\d*"),
