@@ -491,6 +491,7 @@ fn start_diagnostics<L: Listener>(
         status: shared.status.clone(),
         cluster_state: shared.cluster_state.clone(),
         gateway,
+        gatewayworker: shared.gatewayworker_stats.clone(),
         memory: memory.clone(),
         wall_clock: shared.clocks.wall,
     };

@@ -14,6 +14,7 @@ use orbweb_api::cluster_query::ClusterEvent;
 use orbweb_api::timeline::Sample;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::{GatewayStats, Refusals};
+use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_membership::Snapshot;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeName;
@@ -163,6 +164,8 @@ pub struct Sources {
     pub cluster_state: Arc<ArcSwap<ClusterState>>,
     /// Provides the client counters.
     pub gateway: Arc<GatewayStats>,
+    /// Provides the number of GatewayWorker clients.
+    pub gatewayworker: Arc<GatewayWorkerStats>,
     /// Provides the memory pressure.
     pub memory: MemoryBudget,
     /// The clock for event timestamps.
@@ -177,7 +180,7 @@ impl Sources {
     fn reading(&self) -> Reading {
         Reading {
             time_ms: self.now_ms(),
-            clients: self.gateway.connections.get(),
+            clients: self.gateway.connections.get() + self.gatewayworker.clients.get(),
             memory_bytes: MemoryCategory::ALL.iter().map(|it| self.memory.used_by(*it)).sum(),
             messages: self.gateway.deliveries.get(),
             latencies: self.gateway.delivery_latency.snapshot(),
