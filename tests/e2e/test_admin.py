@@ -16,7 +16,6 @@ from harness.listeners import running
 from harness.redis import RedisClient, redis_cluster
 from playwright.async_api import Page, async_playwright, expect
 
-
 pytestmark = pytest.mark.browser
 
 SCREENSHOTS = pathlib.Path(os.environ.get("ORBWEB_SCREENSHOTS", "target/screenshots"))

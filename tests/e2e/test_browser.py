@@ -1,17 +1,14 @@
 """The demo page in Chromium: two browsers on two nodes see each other."""
 
 import contextlib
-import os
 import pathlib
-import shutil
 
 import pytest
-from harness import DEADLINE_S, Node, TcpRelay, cluster, eventually, token
+from harness import Node, TcpRelay, cluster, eventually, token
 from harness.browser import SCREENSHOTS, chromium
 from playwright.async_api import expect
 
 pytestmark = pytest.mark.browser
-
 
 
 @contextlib.asynccontextmanager
@@ -116,8 +113,7 @@ async def test_a_page_receives_publications_without_an_sdk() -> None:
             if (push.pub) heard.push(push.pub.data);
         };
     }"""
-    async with cluster(3, args=["--dev"]) as c, TcpRelay(*c) as relay, async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
+    async with cluster(3, args=["--dev"]) as c, TcpRelay(*c) as relay, chromium() as browser:
         page = await browser.new_page()
         await page.goto(relay.ws.replace("ws", "http", 1).replace("connection/websocket", "demo"))
         await page.evaluate(listen, token("alice", channels=["long:news"]))
@@ -137,7 +133,6 @@ async def test_a_page_receives_publications_without_an_sdk() -> None:
         await other.publish_until_acknowledged("long:news", "while it was away")
         await assert_receives("after the death of its node", other)
         assert await page.evaluate("heard.filter(text => text === 'while it was away').length") == 1
-        await browser.close()
 
 
 async def test_the_documented_page_gets_a_new_token_when_the_old_one_expires() -> None:
@@ -151,8 +146,7 @@ async def test_the_documented_page_gets_a_new_token_when_the_old_one_expires() -
         return token("alice", channels=["news"], ttl=2 if requests == 1 else 3600)
 
     flags = ["--dev", "--set", "client.expired_close_delay=1s"]
-    async with cluster(1, args=flags) as c, async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
+    async with cluster(1, args=flags) as c, chromium() as browser:
         page = await browser.new_page()
         received = []
         page.on("console", lambda message: received.append(message.text))
@@ -172,7 +166,6 @@ async def test_the_documented_page_gets_a_new_token_when_the_old_one_expires() -
         await assert_receives("with the second token")
         connections = (await c[0].call("connections", user="alice"))["connections"]
         assert (len(connections), requests) == (1, 2)
-        await browser.close()
 
 
 async def test_user_input_is_rendered_as_text():
