@@ -15,7 +15,7 @@ from harness.browser import SCREENSHOTS, chromium
 from harness.cluster import Cluster
 from harness.js_client import MODULES
 from harness.node import free_port, orbweb
-from playwright.async_api import expect
+from playwright.async_api import Browser, BrowserContext, Page, expect
 
 EXAMPLES = pathlib.Path(__file__).parents[2] / "docs" / "examples"
 BACKENDS = {
@@ -97,15 +97,15 @@ async def test_users_log_in_and_chat(language: str, tmp_path: pathlib.Path) -> N
             assert await received == "Hello"
 
 
-async def open_page(browser, site, node):
+async def open_page(profile: BrowserContext, site: str, node: int) -> Page:
     """Opens the chat in a new tab, connected to the node with this index."""
-    page = await browser.new_page()
+    page = await profile.new_page()
     await page.goto(f"{site}/?node={node}")
     await expect(page.locator("#node")).to_have_text(f"n{node + 1}")
     return page
 
 
-async def logged_in(browser, site, name):
+async def logged_in(browser: Browser, site: str, name: str) -> BrowserContext:
     """A browser profile in which the user is logged in. It loads the SDK from the disk."""
     profile, sdk = await browser.new_context(), MODULES / "node_modules/centrifuge/dist/centrifuge.js"
     await profile.route("https://unpkg.com/**", lambda route: route.fulfill(path=sdk))
@@ -114,7 +114,7 @@ async def logged_in(browser, site, name):
     return profile
 
 
-async def expect_words(page, count):
+async def expect_words(page: Page, count: int) -> None:
     """Waits for the first words of the answer. Each hundred has its own deadline."""
     for number in range(100, count + 1, 100):
         await expect(page.locator("#answer")).to_contain_text(re.compile(rf"word{number}\b"))
@@ -122,7 +122,7 @@ async def expect_words(page, count):
 
 @pytest.mark.browser
 @pytest.mark.parametrize("language", BACKENDS)
-async def test_a_session_follows_its_user_across_devices_reloads_and_a_kill(language, tmp_path):
+async def test_a_session_follows_its_user_across_devices_reloads_and_a_kill(language: str, tmp_path: pathlib.Path) -> None:
     async with chat(language, tmp_path) as (site, c), chromium() as browser:
         ann, bob = [await logged_in(browser, site, name) for name in ("ann", "bob")]
         laptop, phone = await open_page(ann, site, 1), await open_page(await logged_in(browser, site, "ann"), site, 0)

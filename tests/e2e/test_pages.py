@@ -1,4 +1,4 @@
-"""What a page with an unmodified SDK sees: member lists, the current state of a channel, and options that are off."""
+"""The view of a page with an unmodified SDK: member lists, the current state of a channel, and options that are off."""
 
 import pytest
 from harness import TcpRelay, call, cluster, connect, token
@@ -14,7 +14,7 @@ allow_subscribe = true
 """
 
 
-async def test_the_members_of_a_dead_owner_leave_the_list(sdk):
+async def test_the_members_of_a_dead_owner_leave_the_list(sdk: str) -> None:
     async with cluster(3) as c, await connect(sdk, c[0], token=token("watcher")) as watcher:
         room = await c.key(c[2])
         members = await MemberList(watcher, room).start()
@@ -29,7 +29,7 @@ async def test_the_members_of_a_dead_owner_leave_the_list(sdk):
             await members.becomes("watcher", "stays")
 
 
-async def test_new_info_of_a_member_reaches_the_watchers(sdk):
+async def test_new_info_of_a_member_reaches_the_watchers(sdk: str) -> None:
     async with (
         cluster(2) as c,
         await connect(sdk, c[0], token=token("watcher")) as watcher,
@@ -43,7 +43,7 @@ async def test_new_info_of_a_member_reaches_the_watchers(sdk):
             await watcher.events.next(kind, user="ann")
 
 
-async def test_a_new_page_gets_the_last_value_of_a_cache_channel(sdk):
+async def test_a_new_page_gets_the_last_value_of_a_cache_channel(sdk: str) -> None:
     async with cluster(2, more=CACHE) as c, TcpRelay(c[1]) as relay:
         for value in (1, 2):
             await call(c[0], "publish", channel="gauge:a", data=value)
@@ -59,10 +59,10 @@ async def test_a_new_page_gets_the_last_value_of_a_cache_channel(sdk):
 
 
 @pytest.mark.parametrize("protobuf", [False, True], ids=["json", "protobuf"])
-async def test_thousands_of_publications_are_recovered_while_more_arrive(sdk, protobuf):
+async def test_thousands_of_publications_are_recovered_while_more_arrive(sdk: str, protobuf: bool) -> None:
     async with cluster(2, args=("--set", "client.recovery_max=20000")) as c, TcpRelay(c[1]) as relay:
 
-        async def publish(first, last):
+        async def publish(first: int, last: int) -> None:
             for start in range(first, last, 100):
                 commands = [{"publish": {"channel": "long:a", "data": n}} for n in range(start, start + 100)]
                 await c[0].post("batch", commands=commands)
@@ -82,7 +82,7 @@ async def test_thousands_of_publications_are_recovered_while_more_arrive(sdk, pr
     ("asked", "setting"),
     [({"recoverable": True}, "recovery"), ({"joinLeave": True}, "join_leave"), ({"delta": "fossil"}, "delta")],
 )
-async def test_an_option_that_is_off_is_named_to_the_operator(asked, setting):
+async def test_an_option_that_is_off_is_named_to_the_operator(asked: dict, setting: str) -> None:
     async with cluster(2) as c, await connect("js", c[1], token=token("ann")) as page:
         await page.subscribe("readonly:a", **asked)
         await c[1].wait_for_log("subscription.partly_served", f"namespaces.readonly.{setting}")

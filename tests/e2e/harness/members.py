@@ -1,14 +1,14 @@
 """The member list that a page keeps."""
 
-from typing import Any
-
+from .js_client import JsClient
+from .python_client import PythonClient
 from .waiting import eventually
 
 
 class MemberList:
     """Reads a channel's presence once, and then applies the client's join and leave events."""
 
-    def __init__(self, client: Any, channel: str) -> None:
+    def __init__(self, client: JsClient | PythonClient, channel: str) -> None:
         self._client, self._channel = client, channel
         self._first: dict[str, str] = {}
         self._first_event = 0
