@@ -24,6 +24,8 @@ use processes::BusNode;
 const STEP_MS: u64 = 25;
 /// All messages must arrive within this time after the last fault.
 const SETTLE_MS: u64 = 10_000;
+/// Every node learns of a crash within this time.
+const EXIT_DETECTION_MS: u64 = 5_000;
 
 /// Sizes and fault rates of one run.
 #[derive(Clone, Copy, Debug)]

@@ -33,6 +33,8 @@ const TIMER_INTERVAL_MS: u64 = 50;
 const NOTICE_MS: u64 = 4_000;
 /// Without faults, the cluster settles within this time. An unreachable node counts as dead after 10 s.
 const SETTLE_MS: u64 = 35_000;
+/// A node that is missing for this long may be declared dead.
+const SUSPECT_AFTER_MS: u64 = 9_000;
 
 /// Sizes and fault rates of one run.
 #[derive(Clone, Copy, Debug)]

@@ -5,15 +5,12 @@ use rand::seq::IndexedRandom;
 
 use super::network::{CATCH_UP_MS, DELAY_MS_MAX};
 use super::processes::BusNode;
-use super::{BusEvent, BusWorld};
+use super::{BusEvent, BusWorld, EXIT_DETECTION_MS};
 
 /// Membership reports a new node within this time.
 const DISCOVERY_MS: u64 = 500;
 /// Maximum number of nodes at a time.
 const NODES_MAX: usize = 5;
-
-/// Every node learns of a crash within this time.
-pub(super) const EXIT_DETECTION_MS: u64 = 5_000;
 
 impl BusWorld {
     pub(super) fn inject_fault(&mut self) {

@@ -11,7 +11,7 @@ use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use super::BusWorld;
-use super::faults::EXIT_DETECTION_MS;
+use super::EXIT_DETECTION_MS;
 use super::network::CATCH_UP_MS;
 use crate::checkers::bus_messages::{self, CountResult};
 

@@ -14,7 +14,7 @@ use orbweb_protocol::ids::Incarnation;
 use rand::Rng;
 use rand::seq::IteratorRandom as _;
 
-use super::faults::SUSPECT_AFTER_MS;
+use super::SUSPECT_AFTER_MS;
 use super::process::Message;
 use super::{BackupWorld, SETTLE_MS};
 use crate::checkers::php_application::CloseEvent;

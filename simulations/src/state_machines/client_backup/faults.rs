@@ -6,14 +6,12 @@ use orbweb_protocol::ids::Incarnation;
 use rand::Rng;
 
 use super::process::Process;
-use super::{BackupWorld, Due, Event, POLL_INTERVAL_MS, PeerState, Queue};
+use super::{BackupWorld, Due, Event, POLL_INTERVAL_MS, PeerState, Queue, SUSPECT_AFTER_MS};
 
 /// Other nodes mark a node as missing if it pauses for longer than this.
 const MISSING_AFTER_MS: u64 = 900;
 /// Within this time after a node resumes, all others can reach it again.
 const REDISCOVERY_MS: u64 = 3_000;
-/// A node that is missing for this long may be declared dead.
-pub(super) const SUSPECT_AFTER_MS: u64 = 9_000;
 /// A user whose node has died comes back within this time, or never.
 const RETURN_MS_MAX: u64 = 12_000;
 

@@ -12,7 +12,7 @@ use orbweb_gatewayworker::{Cluster, Roster, UserRouting};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::link::PROTOCOL_MAX;
 
-use super::faults::SUSPECT_AFTER_MS;
+use super::SUSPECT_AFTER_MS;
 
 /// Timeout for a response.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
