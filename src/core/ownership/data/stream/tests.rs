@@ -131,7 +131,7 @@ fn a_response_fits_in_a_frame() {
         "limited by the requester's byte budget"
     );
     // Recovery returns all missed publications or none.
-    assert_eq!(stream.resume(saved, READ_LEN_MAX), Resume::Unrecoverable);
+    assert_eq!(stream.resume(saved, READ_LEN_MAX), Resume::TooMany(1));
     assert_eq!(offsets(stream.resume(Position { offset: 2, ..saved }, READ_LEN_MAX)), [3, 4]);
 }
 
@@ -169,7 +169,7 @@ fn a_read_is_truncated_at_the_limit_and_recovery_is_all_or_nothing() {
     let max = READ_LEN_MAX as u64;
     let stream = stream(2 * READ_LEN_MAX as u32, 1..=max + 1);
     let position_at = |offset| Position { offset, ..stream.position() };
-    assert_eq!(stream.resume(position_at(0), READ_LEN_MAX), Resume::Unrecoverable);
+    assert_eq!(stream.resume(position_at(0), READ_LEN_MAX), Resume::TooMany(0));
     assert_eq!(
         offsets(stream.resume(position_at(1), READ_LEN_MAX)),
         (2..=max + 1).collect::<Vec<_>>()

@@ -85,7 +85,7 @@ fn a_commit_reports_whether_subscriptions_have_changed() {
     assert_eq!(change(1, UserChange::Unsubscribe(news())), UserNotification::None);
     assert_eq!(change(2, UserChange::Subscribe(news())), UserNotification::Connections);
     assert_eq!(change(3, UserChange::Subscribe(news())), UserNotification::None);
-    assert_eq!(change(4, set("k", "1")), UserNotification::None);
+    assert_eq!(change(4, set("k", "1")), UserNotification::Attributes);
     assert_eq!(change(5, UserChange::Unsubscribe(news())), UserNotification::Connections);
 }
 

@@ -1,4 +1,6 @@
 //! Tests of how the owner tracks the clients that requesters report.
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -24,6 +26,27 @@ fn large_info(client: u128) -> ClientInfo {
     let user = format!("user {}", client % 5).into();
     ClientInfo { user, conn_info: Bytes::from_static(&LARGE), ..info(client) }
 }
+
+/// A client of one of five users, with little info.
+fn small_info(client: u128) -> ClientInfo {
+    ClientInfo { conn_info: Bytes::new(), ..large_info(client) }
+}
+
+/// The requester of the client in [`NEARLY_FULL`].
+const OTHER: Incarnation = Incarnation(3);
+/// A room with one client, whose info leaves capacity for three small ones. It is built once, because hashing that info
+/// is slow in an unoptimised build.
+static NEARLY_FULL: LazyLock<Subscribers> = LazyLock::new(|| {
+    let bytes = PRESENCE_BYTES_MAX - info(99).size_bytes() - 3 * small_info(0).size_bytes();
+    let mut subscribers = Subscribers::default();
+    subscribers.subscribe(
+        OTHER,
+        &channel("room"),
+        true,
+        Some(ClientInfo { conn_info: vec![b' '; bytes].into(), ..info(99) }),
+    );
+    subscribers
+});
 
 fn interest(name: &str, present: &[u128]) -> ChannelInterest {
     ChannelInterest {
@@ -173,12 +196,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn all_clients_are_counted_even_if_presence_is_full(steps in steps()) {
-        let (mut subscribers, room) = (Subscribers::default(), channel("room"));
+        let (mut subscribers, room) = (NEARLY_FULL.clone(), channel("room"));
         let mut expected: BTreeMap<u128, Incarnation> = BTreeMap::new();
         for step in steps {
             match step {
                 Step::Subscribe(at, client) => {
-                    subscribers.subscribe(at, &room, true, Some(large_info(client)));
+                    subscribers.subscribe(at, &room, true, Some(small_info(client)));
                     expected.insert(client, at);
                 }
                 Step::Unsubscribe(at, client) => {
@@ -190,7 +213,7 @@ proptest! {
                     expected.retain(|_, requester| *requester != at);
                 }
                 Step::Replace(at, clients) => {
-                    let present = clients.iter().map(|client| large_info(*client)).collect();
+                    let present = clients.iter().map(|client| small_info(*client)).collect();
                     let reported = ChannelInterest { present, ..interest("room", &[]) };
                     subscribers.replace(at, vec![reported], &ALL);
                     expected.retain(|_, requester| *requester != at);
@@ -202,14 +225,14 @@ proptest! {
                 }
             }
             let users: BTreeSet<u128> = expected.keys().map(|client| client % 5).collect();
-            let stats = PresenceStats { clients: expected.len() as u64, users: users.len() as u64 };
+            let stats = PresenceStats { clients: expected.len() as u64 + 1, users: users.len() as u64 + 1 };
             prop_assert_eq!(subscribers.presence_stats(&room), stats);
-            prop_assert!(subscribers.present(&room).count() <= expected.len().min(3));
+            prop_assert!(subscribers.present(&room).count() <= expected.len().min(3) + 1);
             let listed_bytes = subscribers.present(&room).map(ClientInfo::size_bytes).sum::<usize>();
             prop_assert!(subscribers.bytes() >= listed_bytes && subscribers.bytes() < listed_bytes + 12 * 1_000);
         }
         subscribers.remove_requester(LEFT);
         subscribers.remove_requester(RIGHT);
-        prop_assert_eq!(subscribers, Subscribers::default());
+        prop_assert!(subscribers == *NEARLY_FULL);
     }
 }
