@@ -87,9 +87,14 @@ async def test_presence_shows_the_info_of_the_latest_token() -> None:
             return [client["conn_info"] for client in clients] == [{"lives": 3600}] * 2
 
         await eventually(shown)
-        # She is already present, so the refresh causes no second join event.
-        assert len(await alice.events.count(2, "join")) == 2
-        assert not alice.events.seen("leave")
+        # A member with new info leaves and joins again. If the token was refreshed first, she only joins.
+        for channel in channels:
+
+            def is_listed(channel: str = channel) -> bool:
+                joins, leaves = (alice.events.seen(kind, channel=channel) for kind in ("join", "leave"))
+                return len(leaves) <= 1 and len(joins) == len(leaves) + 1
+
+            await eventually(is_listed)
 
 
 async def test_keys_rotate_while_clients_stay_connected() -> None:
