@@ -263,7 +263,7 @@ rules! {
     ServeAfterExpiry = "serve-after-expiry",
     /// A pull lists where a stream's earlier epochs end, so an outdated replica doesn't send all of its publications.
     ListEarlierEpochs = "list-earlier-epochs",
-        /// A requester compares its member lists with the owners', and announces the joins and leaves that it has missed.
+    /// A requester compares its member lists with the owners', and announces the joins and leaves that it has missed.
     RepairMemberLists = "repair-member-lists",
     /// A new connection gets the messages in its inbox that no connection of its user has received.
     ReplayUnread = "replay-unread",

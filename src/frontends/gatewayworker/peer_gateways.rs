@@ -455,8 +455,8 @@ impl PeerGateways {
         self.peers.get(&node).map_or(0, |peer| peer.channel.unacked_bytes())
     }
 
-    /// Drops the backlogs that exceed the limit, and returns those of their peers that may still run. A failed peer is removed until it returns; with
-    /// the others, a full sync starts.
+    /// Drops the backlogs that exceed the limit, and returns those of their peers that may still run. A failed peer is
+    /// removed until it returns; with the others, a full sync starts.
     pub(super) fn reset_overflowed(
         &mut self,
         is_low_on_memory: impl Fn() -> bool,

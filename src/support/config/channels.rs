@@ -36,7 +36,7 @@ declare_settings! {
             allowed("a duration from 0s to 30days"), check(|ttl| *ttl <= HISTORY_TTL_MAX);
         /// Whether reconnecting clients receive the publications that they missed. Requires `history_size`.
         pub recovery: bool = false;
-                /// The publications that a subscriber recovers. stream: all that it missed. cache: only the last one, which a
+        /// The publications that a subscriber recovers. stream: all that it missed. cache: only the last one, which a
         /// new subscriber gets, too; for channels whose publications carry the whole state. Requires `recovery`.
         pub recovery_mode: RecoveryMode;
         /// Whether the channel's owner tracks who is subscribed. Adds a small cost to every subscribe.

@@ -18,7 +18,7 @@ declare_settings! {
         /// Whether non-anonymous clients may store attributes for their own user, with the RPC methods `session_set`,
         /// `session_get` and `session_delete`. The server API always may. Enabled by `dev`.
         pub allow_sessions: bool = false => reloadable, cluster_wide;
-                /// The attributes that clients may read; only the server API sees the others. An entry that ends with `*`
+        /// The attributes that clients may read; only the server API sees the others. An entry that ends with `*`
         /// matches all keys with that prefix.
         pub readable_attributes: Vec<String> = AttributeKeys::all() =>
             allowed("a list of keys, or of prefixes followed by *"),
@@ -104,7 +104,7 @@ declare_settings! {
         pub connect_hook: HookName => reloadable, cluster_wide;
         /// When a connection expires, the node asks this hook, instead of the client, whether to extend it.
         pub refresh_hook: HookName => reloadable, cluster_wide;
-                /// The hook that decides whether a client may subscribe to `@USER`, instead of `client.allow_status`. It is
+        /// The hook that decides whether a client may subscribe to `@USER`, instead of `client.allow_status`. It is
         /// called like a `subscribe_hook`.
         pub status_hook: HookName => reloadable, cluster_wide;
         /// The hook that handles RPC calls from clients, except for the node's built-in methods.

@@ -125,9 +125,8 @@ impl PendingQuery {
     pub(super) fn start_at(&mut self, position: Option<Position>) {
         if let Purpose::Subscribe { started, .. } = &mut self.purpose
             && let Query::Subscribe { recover, .. } = &mut self.query
-// These start before the first response in any case.
-&& !matches!(recover, Recover::Since(_) | Recover::Unread(_))
-
+            // These start before the first response in any case.
+            && !matches!(recover, Recover::Since(_) | Recover::Unread(_))
             && let Some(position) = position
         {
             (*started, *recover) = (true, Recover::From(position));

@@ -224,7 +224,7 @@ impl OwnerClient {
         Ok(if is_current_epoch { Recover::Offset(since.offset) } else { Recover::Unknown })
     }
 
-    /// Stores where a user's subscription begins, so that a device that is reconnecting misses nothing.
+    /// Stores where a user's subscription begins, so that a device that is reconnecting recovers from there.
     async fn store_start(
         &self,
         user: &str,

@@ -39,7 +39,7 @@ pub(crate) struct PendingReplay {
     pub(crate) position: Position,
     /// The offset after which the subscription's deliveries begin.
     pub(crate) up_to: u64,
-    /// Whether the client was told that it misses nothing. Otherwise expired publications are skipped.
+    /// Whether the reply reported a complete recovery. Otherwise expired publications are skipped.
     pub(crate) is_complete: bool,
 }
 

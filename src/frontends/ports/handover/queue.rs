@@ -1,4 +1,4 @@
-//! Packs any number of connections into one descriptor: a Unix socket in whose receive queue they wait. So a service
+//! Holds any number of connections in one descriptor: a Unix socket in whose receive queue they wait. So a service
 //! manager stores only that one.
 //!
 //! The first descriptor in the queue is a file in memory with the state of all connections. Their sockets follow, in

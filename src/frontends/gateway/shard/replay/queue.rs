@@ -1,4 +1,4 @@
-//! The replays of a shard, and whose turn it is. Each connection has one page in flight at most, and the shard a few.
+//! The replays of a shard, in a queue. Each connection has one page in flight at most, and the shard a few.
 use std::collections::{HashMap, VecDeque};
 
 use orbweb_protocol::channel::Channel;

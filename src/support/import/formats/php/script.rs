@@ -15,7 +15,7 @@ const OBJECTS_MAX: usize = 256;
 
 /// The objects to read.
 pub(crate) struct Class {
-    /// What the name of their class ends with.
+    /// The suffix of the class name.
     pub(crate) suffix: &'static str,
     /// The keys for the arguments of the constructor.
     pub(crate) parameters: &'static [&'static str],
