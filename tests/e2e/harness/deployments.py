@@ -198,10 +198,10 @@ def unit(it: Deployment) -> None:
 
     def install(node: Machine, config: str) -> None:
         (archive,) = assets().glob("orbweb-*-linux-*.tar.gz")
-        subprocess.run(["tar", "-xf", archive, "--strip-components=1", "-C", node.root / "root"], check=True)
-        shutil.copy(node.root / "root/orbweb", node.root / "usr/local/bin")
-        node.write("/root/orbweb.toml", config)
-        node.shell(f"cd /root\n{commands}")
+        subprocess.run(["tar", "-xf", archive, "--strip-components=1", "-C", node.root / "opt"], check=True)
+        shutil.copy(node.root / "opt/orbweb", node.root / "usr/local/bin")
+        node.write("/opt/orbweb.toml", config)
+        node.shell(f"cd /opt\n{commands}")
 
     systemd(it, "ORBWEB_SYSTEMD_ROOT", install)
 
