@@ -91,7 +91,8 @@ impl Router {
                 if PositionField::of(&change).is_some()
                     && context.protocol_version() < PROTOCOL_OF_SESSIONS =>
             {
-                context.fail(id, ErrorCode::NotAvailable);
+                let knows = context.knows_cluster();
+                context.fail(id, if knows { ErrorCode::NotAvailable } else { ErrorCode::Internal });
             }
             RequestKind::Operation(body) => self.operations.submit(id, to, body, context),
             RequestKind::Subscribe { client, info, recover } => {

@@ -34,6 +34,7 @@ fn sole_owner() -> SharedStateMachine {
         names,
         copies: 1,
         serving,
+        protocol_version: orbweb_protocol::link::PROTOCOL_MAX,
         ..ClusterState::default()
     };
     machine.handle(Event::ClusterState(cluster_state.into()), Millis(0), &mut Vec::new());

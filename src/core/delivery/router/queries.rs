@@ -83,7 +83,8 @@ pub(super) struct PendingQuery {
 
 impl PendingQuery {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
-        if self.sent_to.is_some() && self.query.is_at_most_once() {
+        // An owner may announce itself before this node knows which form of the query the cluster supports.
+        if !context.knows_cluster() || self.sent_to.is_some() && self.query.is_at_most_once() {
             return;
         }
         (self.sent_to, self.retry) = (Some(owner), Backoff::start(context.now, RETRY_INTERVAL_MS));
