@@ -43,6 +43,7 @@ OLDER(pthread_setspecific, "GLIBC_2.2.5");
 // glibc 2.28 doesn't export these.
 HIDDEN int stat64(const char *path, struct stat64 *out) { return syscall(SYS_stat, path, out); }
 HIDDEN int lstat64(const char *path, struct stat64 *out) { return syscall(SYS_lstat, path, out); }
+HIDDEN int fstat(int file, struct stat *out) { return syscall(SYS_fstat, file, out); }
 HIDDEN int fstat64(int file, struct stat64 *out) { return syscall(SYS_fstat, file, out); }
 HIDDEN pid_t gettid(void) { return syscall(SYS_gettid); }
 
