@@ -29,6 +29,8 @@ const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct DialFailure {
     /// The UDP address that this node dials.
     pub address: SocketAddr,
+    /// Whether gossip says that a live member advertises the address.
+    pub is_advertised: bool,
     /// Dials since a node last responded there, or since the start.
     pub attempts: u32,
     /// The likely cause of the last failure.
@@ -136,6 +138,14 @@ impl DialFailure {
     pub fn advice(&self) -> String {
         let port = self.address.port();
         match self.cause {
+            DialFailureCause::SelfDial if self.is_advertised => {
+                "set `mesh_advertise` on the node that advertises this address".to_owned()
+            }
+            DialFailureCause::NoResponse | DialFailureCause::NoRoute(_) if self.is_advertised => {
+                format!(
+                    "check that it runs and that UDP port {port} is open; if it is in a container or behind NAT, set `mesh_advertise` there"
+                )
+            }
             DialFailureCause::NoResponse => {
                 format!("check that it runs and that UDP port {port} is open")
             }
@@ -191,7 +201,12 @@ impl DialAttempts {
         };
         let cause = self.refine_cause(cause);
         let just_logged = self.count == 1 && cause.is_refusal(); // by `link.refused`
-        let dial_failure = DialFailure { address: target.address, attempts: self.count, cause };
+        let dial_failure = DialFailure {
+            address: target.address,
+            is_advertised: target.id.is_some(),
+            attempts: self.count,
+            cause,
+        };
         if just_logged {
             self.next_log.0 = Instant::now() + LOG_INTERVAL;
         } else if log_due {
@@ -220,7 +235,7 @@ impl DialAttempts {
         self.next_log = (Instant::now() + interval, (2 * interval).min(LOG_INTERVAL_MAX));
         self.logged = true;
         let peer = target.id.as_ref().map(ToString::to_string).unwrap_or_default();
-        let DialFailure { address, attempts, cause } = dial_failure;
+        let DialFailure { address, attempts, cause, .. } = dial_failure;
         let advice = dial_failure.advice();
         tracing::warn!(target: LOG, %address, peer, attempts, %cause, remedy = advice, "dial.failed");
     }

@@ -153,6 +153,12 @@ impl Handshake<'_> {
                 links,
             });
         }
+        if hello.advertise == config.advertise {
+            let address = config.advertise;
+            return refuse(Refusal::Other(format!(
+                "both advertise {address}, as containers on different hosts do: set `mesh_advertise` on each node to the address at which the others reach it"
+            )));
+        }
         Ok(version)
     }
 

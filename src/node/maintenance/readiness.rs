@@ -108,7 +108,12 @@ mod tests {
     use orbweb_transport::DialFailureCause;
 
     fn dial_failure(host: u8, cause: DialFailureCause) -> DialFailure {
-        DialFailure { address: ([10, 0, 0, host], 7400).into(), attempts: 3, cause }
+        DialFailure {
+            address: ([10, 0, 0, host], 7400).into(),
+            is_advertised: false,
+            attempts: 3,
+            cause,
+        }
     }
 
     #[test]

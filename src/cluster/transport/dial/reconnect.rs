@@ -134,7 +134,12 @@ impl Reconnector {
         match reached {
             Some(node) if node == self.mesh.incarnation() => {
                 let (address, attempts) = (self.target.address, self.redials + 1);
-                Some(DialFailure { address, attempts, cause: DialFailureCause::SelfDial })
+                Some(DialFailure {
+                    address,
+                    is_advertised: self.target.id.is_some(),
+                    attempts,
+                    cause: DialFailureCause::SelfDial,
+                })
             }
             Some(_) => None,
             None => Some(self.attempts.record_failure(&self.mesh, &self.target, failure).await),

@@ -182,3 +182,21 @@ async fn a_dial_failure_is_cleared_when_the_node_responds() {
         .await
         .unwrap_or_else(|_| panic!("still failing after {:?}", started.elapsed()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_advertise_the_same_address_name_the_setting() {
+    let secret = Secret::generate();
+    let container = |name| {
+        let builder = NodeBuilder::new(name, &secret);
+        let address = builder.config.advertise;
+        let node = builder.with(|config| config.advertise = ([127, 0, 0, 2], 7400).into()).start();
+        Node { address, ..node }
+    };
+    let (a, b) = (container("a"), container("b"));
+    a.dial(&b);
+    let failure = a.wait_for_dial_failure().await.to_string();
+    assert!(
+        failure.contains("127.0.0.2:7400") && failure.contains("`mesh_advertise`"),
+        "{failure}"
+    );
+}
