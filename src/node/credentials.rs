@@ -22,6 +22,7 @@ pub(super) fn load_credentials(config: &Config) -> anyhow::Result<NodeCredential
             .map(|secret| Secret::parse(secret.expose()).context("`previous_secret`"))
             .transpose()?,
         operator: read_certificates(&config.tls, read)?,
+        accepts_derived: config.tls.accept_derived,
         ..NodeCredentials::new(secret)
     })
 }

@@ -47,7 +47,12 @@ fn write_certificates(dir: &Path, ca: &TestCa, name: &str) -> LinkTls {
         std::fs::write(&path, text).expect("a writable directory");
         Some(path)
     };
-    LinkTls { ca: write("ca", pem.ca), cert: write("cert", pem.cert), key: write("key", pem.key) }
+    LinkTls {
+        ca: write("ca", pem.ca),
+        cert: write("cert", pem.cert),
+        key: write("key", pem.key),
+        accept_derived: false,
+    }
 }
 
 async fn startup_error(config: Config) -> String {

@@ -37,6 +37,8 @@ pub struct NodeCredentials {
     pub previous_secret: Option<Secret>,
     /// The operator's certificates, which replace those derived from the secret.
     pub operator: Option<OperatorPem>,
+    /// Whether the derived certificates are used in addition to the operator's.
+    pub accepts_derived: bool,
     /// The certificates in use. The peer layer fills the keyring when it starts.
     pub keyring: Keyring,
 }
@@ -44,7 +46,13 @@ pub struct NodeCredentials {
 impl NodeCredentials {
     /// Creates credentials that consist of one secret.
     pub fn new(secret: Secret) -> Self {
-        Self { secret, previous_secret: None, operator: None, keyring: Keyring::default() }
+        Self {
+            secret,
+            previous_secret: None,
+            operator: None,
+            accepts_derived: false,
+            keyring: Keyring::default(),
+        }
     }
 
     /// The secrets that are accepted, the node's own first.

@@ -23,6 +23,7 @@ use super::identity::NodeCredentials;
 pub use cert_error::{CertError, Date};
 pub(super) use cert_identity::CertIdentity;
 pub use keyring::Keyring;
+use keyring::KeyringKeys;
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::link::ALPN;
 pub use renewal::Renewal;
@@ -80,15 +81,19 @@ pub(super) struct Tls {
 impl Tls {
     /// Sets up certificates and verification for one node.
     pub(super) fn new(credentials: &NodeCredentials, node: &NodeId) -> Result<Self, TlsError> {
-        let (keys, hints) = match &credentials.operator {
-            Some(pem) => (files::load(pem, node)?, Vec::new()),
-            None => {
-                let keys = derived::generate(credentials.secrets(), node)?;
-                let hints = keys.roots.subjects();
-                (keys, hints)
-            }
+        let derived = match credentials.operator.is_none() || credentials.accepts_derived {
+            true => Some(derived::generate(credentials.secrets(), node)?),
+            false => None,
         };
-        let server_name = keys.leaves[0].server_name.clone();
+        // A peer without `tls.ca` has only derived certificates, so a node that accepts these asks for them.
+        let hints = derived.as_ref().map(|keys| keys.roots.subjects()).unwrap_or_default();
+        let server_name =
+            derived.as_ref().map_or(SERVER_NAME, |keys| &keys.leaves[0].server_name).to_owned();
+        let keys = match &credentials.operator {
+            Some(pem) => files::load(pem, node)?,
+            None => KeyringKeys::empty(),
+        };
+        let keys = keys.with_derived(derived.map(Arc::new));
         let keyring = credentials.keyring.clone();
         keyring.set(keys);
         let verifier = Arc::new(PeerVerifier { keyring: keyring.clone(), hints });

@@ -45,7 +45,8 @@ fn pem(kind: &str, der: &[u8]) -> Vec<u8> {
 fn config_with_files(pem: &OperatorPem) -> (Config, TempDir) {
     let dir = TempDir::new().expect("a directory");
     let path = |name| Some(dir.path().join(name));
-    let tls = LinkTls { ca: path("ca"), cert: path("cert"), key: path("key") };
+    let tls =
+        LinkTls { ca: path("ca"), cert: path("cert"), key: path("key"), accept_derived: false };
     write_files(&tls, pem);
     let config = Config {
         name: "n1".parse().expect("a valid name"),

@@ -229,6 +229,9 @@ declare_settings! {
         pub cert: Option<PathBuf>;
         /// The private key (PEM) for `tls.cert`.
         pub key: Option<PathBuf>;
+        /// Whether the node also uses the certificates that are derived from the secret, with peers that have no
+        /// `tls.ca`. Set it only while you [move a running cluster](security.md#moving-to-your-own-ca) to your CA or back.
+        pub accept_derived: bool = false;
     }
 }
 

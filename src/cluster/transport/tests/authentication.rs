@@ -111,6 +111,28 @@ async fn operator_certificates_link_only_nodes_with_the_same_secret_and_ca() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_accepts_derived_certificates_links_with_each_stage_of_a_move_to_a_ca() {
+    let (ca, secret) = (TestCa::new(), Secret::generate());
+    let moving =
+        |name| NodeCredentials { accepts_derived: true, ..ca.credentials(name, true, &secret) };
+    for other in
+        [NodeCredentials::new(secret.clone()), moving("b"), ca.credentials("b", true, &secret)]
+    {
+        for is_dialler in [true, false] {
+            let other = NodeCredentials { keyring: identity::Keyring::default(), ..other.clone() };
+            let mut a = start_with_credentials("a", moving("a"), &secret);
+            let mut b = start_with_credentials("b", other, &secret);
+            a.peers.renew_certificates(&moving("a").operator.unwrap()).unwrap();
+            if is_dialler { link(&mut a, &mut b).await } else { link(&mut b, &mut a).await }
+        }
+    }
+    let mut before = node("c", &secret);
+    let after = start_with_credentials("d", ca.credentials("d", true, &secret), &secret);
+    before.dial(&after);
+    assert_eq!(before.wait_for_refusal().await.0, Refusal::Secret);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_with_the_certificate_of_another_does_not_start() {
     let (ca, secret) = (TestCa::new(), Secret::generate());
     let setup = NodeBuilder::new("a", &secret)

@@ -25,7 +25,7 @@ pub(super) fn generate<'a>(
     let mut roots = RootCertStore::empty();
     let leaves = secrets.map(|secret| derived_leaf(secret, node, &mut roots));
     let leaves = leaves.collect::<Result<_, _>>()?;
-    Ok(KeyringKeys { leaves, roots: Arc::new(roots), files: None, validity: Vec::new() })
+    Ok(KeyringKeys { leaves, roots: Arc::new(roots), ..KeyringKeys::empty() })
 }
 
 /// Generates a certificate for a new key, signed by the CA that is derived from the secret. The cluster name is not an

@@ -54,6 +54,7 @@ pub(super) fn load(pem: &OperatorPem, node: &NodeId) -> Result<KeyringKeys, TlsE
         roots: Arc::new(roots),
         files: Some(pem.clone()),
         validity,
+        derived: None,
     })
 }
 

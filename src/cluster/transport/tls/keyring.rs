@@ -39,9 +39,12 @@ pub(super) struct KeyringKeys {
     pub(super) files: Option<OperatorPem>,
     /// The validity periods of the certificates in the files.
     pub(super) validity: Vec<Validity>,
+    /// The part of the keys that is derived from the secret. A renewal of the files keeps it.
+    pub(super) derived: Option<Arc<Self>>,
 }
 
 /// One of this node's leaf certificates, and the names by which peers request it.
+#[derive(Clone)]
 pub(super) struct Leaf {
     pub(super) key: Arc<CertifiedKey>,
     /// The server name by which a dialler requests it.
@@ -53,13 +56,7 @@ pub(super) struct Leaf {
 impl Keyring {
     /// Creates an empty keyring. `clock` supplies the time for validity checks.
     pub fn new(clock: WallClock) -> Self {
-        let keys = KeyringKeys {
-            leaves: Vec::new(),
-            roots: Arc::new(RootCertStore::empty()),
-            files: None,
-            validity: Vec::new(),
-        };
-        Self { keys: Arc::new(ArcSwap::from_pointee(keys)), clock }
+        Self { keys: Arc::new(ArcSwap::from_pointee(KeyringKeys::empty())), clock }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -102,6 +99,20 @@ impl fmt::Debug for Keyring {
 }
 
 impl KeyringKeys {
+    pub(super) fn empty() -> Self {
+        let roots = Arc::new(RootCertStore::empty());
+        Self { leaves: Vec::new(), roots, files: None, validity: Vec::new(), derived: None }
+    }
+
+    /// Adds the derived certificates, as the last choice, and their CAs.
+    pub(super) fn with_derived(mut self, derived: Option<Arc<Self>>) -> Self {
+        if let Some(derived) = &derived {
+            self.leaves.extend_from_slice(&derived.leaves);
+            Arc::make_mut(&mut self.roots).extend(derived.roots.roots.iter().cloned());
+        }
+        Self { derived, ..self }
+    }
+
     fn select(&self, is_requested: impl Fn(&Leaf) -> bool) -> Option<Arc<CertifiedKey>> {
         let leaf = self.leaves.iter().find(|leaf| is_requested(leaf)).or(self.leaves.first());
         leaf.map(|leaf| leaf.key.clone())

@@ -49,7 +49,7 @@ impl Peers {
         let Some(old) = current.files.as_ref().filter(|old| *old != pem) else {
             return Ok(Renewal::Unchanged);
         };
-        let keys = files::load(pem, &self.mesh.config.node)?;
+        let keys = files::load(pem, &self.mesh.config.node)?.with_derived(current.derived.clone());
         let renewal = Renewal::Renewed {
             certificate_changed: old.cert != pem.cert || old.key != pem.key,
             cas_changed: old.ca != pem.ca,
