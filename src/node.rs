@@ -14,6 +14,7 @@ mod forwarder;
 mod gatewayworker;
 mod handover;
 pub mod maintenance;
+mod members;
 mod metrics;
 mod open_files;
 mod outbox;

@@ -61,6 +61,9 @@ pub(crate) struct Arguments {
     /// The maximum number of plans per length and cluster. `--from 1` runs the next sample.
     #[arg(long, default_value_t = 60, requires = "plans", value_name = "PLANS")]
     pub(crate) sample: u64,
+    /// Run only the plans in which two or three nodes crash, drain, start and are replaced.
+    #[arg(long, requires = "plans")]
+    pub(crate) lifecycle: bool,
     /// Continue after failing plans, and print how many plans show each anomaly.
     #[arg(long, requires = "plans")]
     pub(crate) keep_going: bool,
@@ -97,9 +100,9 @@ impl Arguments {
     }
 
     pub(crate) fn plan_options(&self) -> PlanOptions {
-        let Self { seed, from, sample, keep_going, trace, .. } = *self;
+        let Self { seed, from, sample, lifecycle: only_lifecycle, keep_going, trace, .. } = *self;
         let (threads, without) = (self.threads(), self.without.clone());
-        PlanOptions { seed, from, sample, keep_going, threads, trace, without }
+        PlanOptions { seed, from, sample, only_lifecycle, keep_going, threads, trace, without }
     }
 
     /// Whether an option is given that applies only to whole-node runs.

@@ -159,9 +159,9 @@ mod tests {
         }
     }
 
-    /// Two of five nodes crash while a third, a seed, is leaving.
+    /// Two of four members restart empty, after a fifth node has left that is still a seed.
     #[test]
-    fn slots_resume_when_a_leaving_seed_has_restarted() {
+    fn slots_resume_without_a_seed_that_has_left() {
         run(Scenario::Values, 533, 0).expect("all jobs are delivered");
     }
 

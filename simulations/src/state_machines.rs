@@ -191,7 +191,7 @@ pub(crate) struct World {
     /// Whether to check each step of each node. Off while costs are measured; [`scaling`] then controls what nodes
     /// learn.
     checks_enabled: bool,
-    /// Whether syncs sometimes fail, and disks are reread and compared with memory.
+    /// Whether syncs sometimes fail, and disks are compacted often, reread and compared with memory.
     disk_checks_enabled: bool,
     /// The tick interval of nodes. It is longer than usual during a fault that lasts for minutes.
     tick_ms: u64,

@@ -26,6 +26,11 @@ pub(super) struct DoctorFlags {
 /// The checks of the cluster, the most severe first: the name, the message if it has no problem, and its health rules.
 const TOPICS: &[(&str, &str, &[&str])] = &[
     ("nodes", "all respond and are serving", &["unresponsive", "not_serving", "impaired"]),
+    (
+        "quorum",
+        "the members are enough to serve, also after restarts",
+        &["no_quorum", "bootstrap_expect"],
+    ),
     ("values", "no slot is missing its replicas", &["missing_values"]),
     ("links", "every node reaches every other", &["missing_links", "dial_failures"]),
     ("liveness connections", "TCP also works between all nodes", &["liveness_connections"]),

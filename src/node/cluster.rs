@@ -22,7 +22,7 @@ use orbweb_config::Config;
 use orbweb_config::CongestionControl;
 use orbweb_delivery::event::Event;
 use orbweb_gateway::socket::Listener;
-use orbweb_membership::{ClusterStateBuilder, Membership, MembershipConfig};
+use orbweb_membership::{ClusterStateBuilder, Membership, MembershipConfig, StoredMembers};
 use orbweb_ownership::placement::Placement;
 use orbweb_ownership::serving::{Serving, ServingGate};
 use orbweb_ownership::state::ClusterState;
@@ -53,6 +53,8 @@ pub(super) struct LocalMember {
     pub(super) redis: Option<String>,
     /// Whether the node has data from an earlier run.
     pub(super) is_recovering: bool,
+    /// The members on its disk, if it has one.
+    pub(super) stored: Option<StoredMembers>,
 }
 
 /// The links to the other nodes, and the membership.
@@ -100,6 +102,14 @@ pub(super) fn join(
     membership.weight = config.weight;
     membership.zone = config.zone.as_deref().map(Arc::from);
     membership.partition = config.partition;
+    membership.bootstrap_expect = config.bootstrap_expect.map(usize::from);
+    membership.stored = local_member.stored;
+    membership.key_groups = config
+        .values
+        .key_groups()
+        .configured()
+        .map(|id| u16::from_be_bytes(id.to_bytes()))
+        .collect();
     membership.gatewayworker = local_member.gatewayworker;
     membership.redis = local_member.redis;
     membership.starts_recovering = local_member.is_recovering;
@@ -143,10 +153,12 @@ pub(super) async fn start_serving<L: Listener>(
     match data.clone().zip(loaded_data) {
         Some((data, loaded_data)) => {
             let (set_state, snapshots) = (membership.state_setter(), membership.snapshots());
-            let node_context = node_context.clone();
+            let (node_context, commands) = (node_context.clone(), membership.commands());
             node.tasks.spawn_critical("data", async move {
-                set_state(data.restore(loaded_data, node_context.clone()).await);
-                data.journal(node_context, Some(snapshots)).await;
+                set_state(
+                    data.restore(loaded_data, node_context.clone(), Some(snapshots.clone())).await,
+                );
+                data.journal(node_context, Some((snapshots, commands))).await;
             });
         }
         None => node.tasks.spawn_background(
@@ -185,7 +197,7 @@ async fn serve_standalone<L: Listener>(
     loaded_data: Option<LoadedData>,
 ) -> anyhow::Result<()> {
     if let Some((data, loaded_data)) = node.data.clone().zip(loaded_data) {
-        data.restore(loaded_data, node.context.clone()).await;
+        data.restore(loaded_data, node.context.clone(), None).await;
         node.tasks.spawn_critical("data", data.journal(node.context.clone(), None));
     }
     let cluster_state = Arc::new(standalone_cluster_state(&shared.id, &shared.config));

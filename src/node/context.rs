@@ -20,6 +20,7 @@ use crate::node::maintenance::readiness;
 use orbweb_api::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
 use orbweb_api::{
     DrainState, KeyPlacement, MissingSlots, NodeContext, NodeRef, NodeReport, NodeState,
+    QuorumReport,
 };
 use orbweb_client::traces::Tracer;
 use orbweb_delivery::event::StateMachineStatus;
@@ -254,11 +255,19 @@ impl LocalNodeContext {
         failures
     }
 
+    fn quorum(&self) -> Option<QuorumReport> {
+        Some(self.query_handler.get()?.membership.as_ref()?.report(self.started_at.elapsed()))
+    }
+
     /// Describes the nodes that this node can't reach. Returns `None` if all known nodes are linked.
     fn unreachable_nodes_reason(&self) -> Option<String> {
         let unreachable = self.peers.as_ref()?.dial_failures();
         let snapshot = self.snapshot()?;
-        let is_waiting = !unreachable.is_empty() || (snapshot.has_seeds && !snapshot.has_link);
+        let has_no_seeds = snapshot.seeds.is_empty() && snapshot.unresolved_seeds.is_empty();
+        let is_explained =
+            has_no_seeds && self.quorum().is_some_and(|quorum| quorum.waits.is_some());
+        let is_waiting =
+            !unreachable.is_empty() || (snapshot.has_seeds && !snapshot.has_link && !is_explained);
         is_waiting.then(|| {
             readiness::waiting_reason(&snapshot.seeds, &snapshot.unresolved_seeds, &unreachable)
         })
@@ -295,9 +304,16 @@ impl NodeContext for LocalNodeContext {
         let linked = self.peers.as_ref().is_none_or(|peers| !peers.links().is_empty());
         reasons.extend(readiness::reasons(self.id.incarnation, &cluster_state, linked));
         if !cluster_state.serving.is_allowed() {
-            reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.restore_blocker()));
+            let restore_blocker = self.disk_health.as_ref().and_then(|disk| disk.restore_blocker());
+            reasons.extend(restore_blocker.or_else(|| self.quorum()?.waits));
             reasons.extend(self.snapshot().and_then(|it| it.lowest_version.problem()));
             reasons.extend(self.unreachable_nodes_reason());
+        }
+        if self.snapshot().is_some_and(|snapshot| snapshot.pending_key_groups().is_none()) {
+            reasons.push(
+                "its `values.groups` doesn't begin with the patterns that the cluster uses"
+                    .to_owned(),
+            );
         }
         if !self.was_ready.load(Ordering::Relaxed) {
             reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.blocking_error()));
@@ -368,6 +384,7 @@ impl NodeContext for LocalNodeContext {
             messages_per_s: query_handler.map(|it| it.event_log.message_rates().1),
             events_noted: query_handler.map(|it| it.event_log.event_count()),
             missing: query_handler.map(|it| it.event_log.missing()).unwrap_or_default(),
+            quorum: self.quorum(),
             round_trips_us: links.iter().map(round_trip).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             view_hash: format!("{:016x}", status.view_hash),

@@ -14,5 +14,6 @@ pub mod recovery;
 mod replication_monitor;
 pub mod restart_quorum;
 pub(crate) mod service_status;
+pub mod stable_membership;
 pub(crate) mod stats_collector;
 pub(crate) mod token_keys;

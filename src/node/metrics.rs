@@ -124,6 +124,9 @@ impl Metrics for NodeMetrics {
             "orbweb_values_expired" => counter(counters.values_expired),
             /// Cached values that this node has evicted. Growing while the hit rate falls: raise `values.memory_max`
             "orbweb_values_evicted" => counter(counters.values_evicted),
+            /// Merges of two replicas of a slot's values that had diverged. Any: after a partition or a restart, some keys may have
+            /// lost a write to a later one
+            "orbweb_values_merged" => counter(counters.values_merged),
             /// Bytes of presence entries. Large: shorten the info claim in tokens
             "orbweb_memory_presence" => gauge(status.stored_bytes.presence),
             /// Operations refused with error 507, because this node or a replica is out of memory. Any: add memory or

@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, watch};
 
+use super::members::MembershipControl;
 use super::port_probe::PortProbe;
 use crate::node::maintenance::event_log::EventLog;
 use crate::node::maintenance::missing_values;
@@ -20,7 +20,6 @@ use orbweb_delivery::event::Event;
 use orbweb_engine::EngineHandle;
 use orbweb_gateway::Incident;
 use orbweb_gateway::{GatewayStats, SubscriberLister};
-use orbweb_membership::Snapshot;
 use orbweb_ports::{PortProtocol, Ports};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
@@ -45,8 +44,8 @@ pub(super) struct QueryHandler {
     pub(super) memory: MemoryBudget,
     pub(super) ports: Ports,
     pub(super) jwks: Arc<JwksKeys>,
-    /// The snapshots of membership, and its queue of nodes to forget. `None` on a standalone node.
-    pub(super) membership: Option<(watch::Receiver<Arc<Snapshot>>, mpsc::Sender<NodeName>)>,
+    /// `None` on a standalone node.
+    pub(super) membership: Option<MembershipControl>,
 }
 
 impl QueryHandler {
@@ -109,23 +108,9 @@ impl QueryHandler {
         Some(slots)
     }
 
-    /// Stops reporting and dialing a node that won't return. Quorums don't change: only a majority may shrink them.
     async fn forget(&self, name: NodeName) -> ForgetResponse {
-        let Some((snapshots, forgotten)) = &self.membership else { return ForgetResponse::Unknown };
-        let snapshot = snapshots.borrow().clone();
-        if snapshot.members.iter().any(|member| member.id.name == name) {
-            return ForgetResponse::Running;
-        }
-        let address = snapshot.lost.iter().find(|(_, lost)| **lost == name).map(|(at, _)| at);
-        if !self.event_log.forget(&name) && address.is_none() {
-            return ForgetResponse::Unknown;
-        }
-        tracing::info!(peer = %name, "member.forgotten");
-        let _stopped = forgotten.send(name).await;
-        match address.is_some_and(|address| snapshot.seeds.contains(address)) {
-            true => ForgetResponse::Seed,
-            false => ForgetResponse::Forgotten,
-        }
+        let Some(membership) = &self.membership else { return ForgetResponse::Unknown };
+        membership.forget(name, &self.event_log).await
     }
 
     /// Handles a JSON query and returns the JSON response.
@@ -152,6 +137,12 @@ impl QueryHandler {
             }
             Some(ClusterQuery::GiveUpValues) => serde_json::to_vec(&self.give_up_values().await),
             Some(ClusterQuery::Forget { node }) => serde_json::to_vec(&self.forget(node).await),
+            Some(ClusterQuery::Recover) => {
+                if let Some(membership) = &self.membership {
+                    membership.recover(&self.event_log).await;
+                }
+                serde_json::to_vec(&true)
+            }
             None => Ok(UNKNOWN_QUERY_RESPONSE.to_vec()),
         };
         response.unwrap_or_else(|_| UNKNOWN_QUERY_RESPONSE.to_vec()).into()

@@ -5,7 +5,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Notify, mpsc};
 
 use super::clock::Clocks;
-use crate::node::maintenance::restart_quorum::StableMembership;
+use crate::node::maintenance::stable_membership::StableMembership;
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_client::store::ClusterConditions;

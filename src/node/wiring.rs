@@ -12,6 +12,7 @@ use super::environment::{Environment, MeshSockets};
 use super::forwarder::{Forwarder, InboundHandlers};
 use super::gatewayworker::GatewayWorkerSetup;
 use super::handover;
+use super::members::MembershipControl;
 use super::outbox::{OutboxReader, outbox_settings};
 use super::port_probe::PortProbe;
 use super::ports::{PortDependencies, PortSockets, redis_addresses};
@@ -33,7 +34,7 @@ use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext};
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::{EngineSender, ShardReceiver, SharedStateMachine};
 use orbweb_client::store::{LocalReader, Store};
-use orbweb_config::{Config, HostPort};
+use orbweb_config::{Config, HostPort, Partition};
 use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::{Engine, EngineHandle, Executor, LinkNotification, Outputs, Progress};
@@ -233,6 +234,10 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
     if config.data_dir.is_some() && config.data_sync.is_zero() {
         state_machine.disk().require_sync();
     }
+    if config.data_dir.is_some() && config.mesh_enabled() && config.partition == Partition::Majority
+    {
+        state_machine.disk().require_synced_votes();
+    }
     state_machine.set_shards(config.client.threads());
     state_machine.set_value_settings(config.values.to_settings());
     state_machine.set_webhook_filter(config.webhook_event_filter());
@@ -275,7 +280,8 @@ fn bind(
         gatewayworker: gatewayworker.as_ref().map(GatewayWorkerSetup::address),
         direct_links,
         redis: redis.as_ref().map(ToString::to_string),
-        is_recovering: loaded_data.is_some_and(|loaded_data| !loaded_data.on_disk.is_empty()),
+        is_recovering: loaded_data.is_some_and(|loaded_data| loaded_data.on_disk.has_state()),
+        stored: loaded_data.map(LoadedData::stored_members),
     };
     Ok((ProcessSockets { gatewayworker, ports, redis }, member))
 }
@@ -483,7 +489,13 @@ fn start_diagnostics<L: Listener>(
         memory: memory.clone(),
         ports: node.ports.clone(),
         jwks: node.jwks.clone(),
-        membership: node.membership.as_ref().map(|it| (it.snapshots(), it.forget_sender())),
+        membership: node.membership.as_ref().map(|it| MembershipControl {
+            snapshots: it.snapshots(),
+            commands: it.commands(),
+            stable: shared.stable_membership.clone(),
+            cluster_state: shared.cluster_state.clone(),
+            bootstrap_expect: shared.config.bootstrap_expect,
+        }),
     });
     let sources = event_log::Sources {
         node: name.clone(),

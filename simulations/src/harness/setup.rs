@@ -257,6 +257,8 @@ impl Setup {
             slots: self.slots,
             copies: self.copies,
             partition: self.partition,
+            // Other clusters count their seeds.
+            bootstrap_expect: (self.nodes % 2 == 1).then_some(self.nodes as u16),
             zone: self.zones.map(|zones| format!("z{}", node % zones)),
             data_dir: self.data_dir.clone(),
             client: config::ClientConfig {

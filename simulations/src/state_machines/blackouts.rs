@@ -1,6 +1,6 @@
 //! Blackouts: all nodes lose power at once, and restart from their disks. One disk may be lost, corrupted, full or
 //! outdated, or come back late. Everything that was acknowledged before the last sync must survive.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use rand::Rng;
@@ -11,6 +11,7 @@ use orbweb_api::{NodeReport, NodeState};
 use orbweb_config::{Config, Partition};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_storage::DataDirContents;
 
@@ -74,6 +75,16 @@ impl Power {
     /// would claim slots whose latest data is only on such a disk.
     pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// The disks of the nodes that wait for others.
+    pub(super) fn waiting_disks(&self) -> impl Iterator<Item = (usize, &RecoveredState)> {
+        self.waiting.iter().map(|(number, node)| (*number, &node.recovered))
+    }
+
+    /// The members for which those nodes wait.
+    pub(super) fn waiting_members(&mut self) -> impl Iterator<Item = &mut Members> {
+        self.waiting.values_mut().map(|node| &mut node.recovered.members)
     }
 
     /// Whether there has been a blackout.
@@ -175,8 +186,11 @@ impl World {
 
     /// A node has power again, and reads its disk.
     pub(super) fn power_on(&mut self, number: usize) -> anyhow::Result<()> {
-        let DataDirContents { on_disk: recovered, corrupt: damaged, .. } =
+        let DataDirContents { on_disk: mut recovered, corrupt: damaged, .. } =
             DataDirContents::read(self.disks.by_node.entry(number).or_default())?;
+        if self.config.majority {
+            recovered.require_membership_for_votes();
+        }
         self.outcome.mark("damaged file", damaged.len() as u64);
         self.power.waiting.insert(number, RecoveringNode { since: self.now, recovered });
         self.recover(number)
@@ -211,6 +225,8 @@ impl World {
             partition,
             ..Config::default()
         });
+        let has_majority = self.config.majority.then(|| self.has_live_majority(number, recovered));
+        let quorum = quorum.with_majority(has_majority.flatten());
         match next_step(
             &name,
             recovered.cluster_time_ms,
@@ -223,14 +239,23 @@ impl World {
                 self.schedule(SimEvent::Recover(number), POLL_INTERVAL_MS);
                 Ok(())
             }
-            RecoveryStep::Join(elapsed_ms) | RecoveryStep::Bootstrap(elapsed_ms) => {
+            step @ (RecoveryStep::Join(elapsed_ms) | RecoveryStep::Bootstrap(elapsed_ms)) => {
                 let Some(mut waiting) = self.power.waiting.remove(&number) else { return Ok(()) };
                 waiting.recovered.add_downtime(elapsed_ms, self.config.copies.into());
                 if let Some(outage) = self.power.outages.last_mut() {
                     outage.end = outage.end.min(self.now);
                 }
                 self.log(format_args!("n{number} restores its disk, aged by {elapsed_ms} ms"));
-                let node = self.start_with(number, false, Some(waiting.recovered))?;
+                let members: BTreeSet<_> =
+                    waiting.recovered.members.all().into_iter().cloned().collect();
+                let restarts_cluster =
+                    matches!(step, RecoveryStep::Bootstrap(_)) && !members.is_empty();
+                let is_alone = restarts_cluster && reports.len() == 1;
+                let node = self.start_with(number, is_alone, Some(waiting.recovered))?;
+                if let Some(started) = self.nodes.get_mut(&node).filter(|_| restarts_cluster) {
+                    started.majority.unseen.clone_from(&members);
+                    started.gate.restore(members);
+                }
                 let uptime_ms = |at| self.power.uptime_ms(at);
                 let started = &self.nodes[&node].machine;
                 disks::check_restored(

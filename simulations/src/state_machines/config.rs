@@ -81,10 +81,13 @@ pub(crate) struct RunConfig {
     pub(crate) value_interval_ms: u64,
     /// Interval between two isolations of single nodes; 0 disables them.
     pub(crate) isolate_interval_ms: u64,
-    /// Whether the network may partition, and faults may overlap and last long. All nodes are then seeds.
+    /// Whether the network may partition, and faults may overlap and last long.
     pub(crate) partitions: bool,
     /// Whether `partition` is `majority`.
     pub(crate) majority: bool,
+    /// Whether `join` is one name, which resolves only to the nodes in reach, and `bootstrap_expect` is set. Otherwise
+    /// all nodes are seeds.
+    pub(crate) one_seed: bool,
 }
 
 impl RunConfig {
@@ -155,6 +158,7 @@ impl RunConfig {
             isolate_interval_ms: 0,
             partitions: false,
             majority: false,
+            one_seed: false,
         };
         // In `crashes`, all positions must be recovered. So a reconnecting client must not miss more publications of a
         // channel than fit into one response.

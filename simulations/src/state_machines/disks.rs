@@ -75,6 +75,12 @@ impl World {
         if self.config.sync_before_ack {
             ownership.require_sync();
         }
+        if self.config.majority {
+            ownership.require_synced_votes();
+        }
+        if let Some(votes) = &recovered.votes {
+            ownership.restore_votes(votes, Millis(self.now));
+        }
         for (slot, recovered) in recovered.into_slots() {
             ownership.restore(slot, recovered, Millis(self.now));
         }
@@ -106,7 +112,11 @@ impl World {
     pub(super) fn write_disk(&mut self, node: Incarnation) -> anyhow::Result<()> {
         let present = self.nodes.values().map(|node| node.id.name.clone()).collect();
         let stable = self.nodes.get(&node).into_iter().flat_map(|node| node.gate.stable());
-        let members = Members { last_known: present, stable: stable.cloned().collect() };
+        let mut members = Members {
+            last_known: present,
+            stable: stable.cloned().collect(),
+            ..Members::default()
+        };
         let uptime_ms = self.power.uptime_ms(self.now);
         let Some(writer) = self.nodes.get_mut(&node) else { return Ok(()) };
         let Some(log) = self.disks.logs.get_mut(&node) else { return Ok(()) };
@@ -117,8 +127,13 @@ impl World {
         self.disks.by_node[&number].complete_sync();
         self.disks.synced_at.insert(number, self.now);
         self.disks.syncs += 1;
+        if let Some(membership) = writer.majority.written.take() {
+            writer.majority.quorum.record_saved(membership);
+        }
+        members.membership = writer.majority.quorum.to_save();
         let mut ownership = writer.machine.disk();
-        if self.disks.syncs.is_multiple_of(COMPACT_EVERY) {
+        // A compaction also writes what is committed, which a real node may not do for an hour.
+        if self.disks.syncs.is_multiple_of(COMPACT_EVERY) && self.disk_checks_enabled {
             ownership.rewrite(log.force_compaction());
         }
         let fails = self.config.sync_before_ack
@@ -137,6 +152,7 @@ impl World {
                 ownership.record_write_failure(batch_info.0, slots);
                 break;
             }
+            writer.majority.written = Some(members.membership.clone());
             awaited = Some(batch_info).filter(|(_, awaited)| *awaited).or(awaited);
             if !more {
                 break;

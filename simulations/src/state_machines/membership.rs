@@ -64,8 +64,8 @@ pub(crate) struct NodeFacts {
     pub(crate) repaired: bool,
     /// Its process was paused recently.
     pub(crate) stalled: bool,
-    /// Its side of a partition is large enough to serve.
-    pub(crate) majority: bool,
+    /// With `partition = "majority"`, whether its side of a partition is large enough to serve.
+    pub(crate) majority: Option<bool>,
 }
 
 /// Whether a node that sees these members may serve, according to the production [`ServingGate`].

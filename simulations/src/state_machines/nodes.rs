@@ -109,6 +109,8 @@ impl World {
         self.log(format_args!("{id} starts with replication factor {copies}"));
         let (seeded, gate_decision, serving) = (!first || self.config.partitions, None, None);
         let (ticks, paused, stall) = (0, None, StallDetector::new(GOSSIP_INTERVAL_MS));
+        let mut majority = MajorityState::default();
+        majority.quorum = self.new_quorum(recovered.as_ref());
         let new = Node {
             id,
             number,
@@ -118,7 +120,7 @@ impl World {
             zone,
             members,
             gate,
-            majority: MajorityState::default(),
+            majority,
             seeded,
             gate_decision,
             serving,
@@ -226,17 +228,17 @@ impl World {
         let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
         let facts = NodeFacts { seeded: node.seeded, repaired, stalled, majority };
         let serving = serving(&mut node.gate, &members, &node.id, facts, Millis(self.now));
-        let memberships = self.config.majority.then(|| node.majority.memberships());
+        let memberships = self.config.majority.then_some(&node.majority.sets);
+        let absent = node.majority.absent();
         let current = node.machine.ownership().cluster_state();
-        let is_current =
-            current.memberships.as_ref() == memberships && current.absent == node.majority.absent;
+        let is_current = current.memberships.as_ref() == memberships && current.absent == absent;
         if !changed && node.gate_decision == Some(serving) && is_current {
             return Ok(());
         }
         node.gate_decision = Some(serving);
         let mut cluster = cluster_state(&members, self.config.slots, serving);
         Arc::make_mut(&mut cluster).memberships = memberships.cloned();
-        Arc::make_mut(&mut cluster).absent.clone_from(&node.majority.absent);
+        Arc::make_mut(&mut cluster).absent = absent;
         self.dispatch(node_id, Event::ClusterState(cluster))
     }
 

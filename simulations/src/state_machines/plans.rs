@@ -1,8 +1,8 @@
 //! Enumerates short fault plans, runs each against the state machines, and checks the guarantees for values. Plans have
 //! long and overlapping faults that random runs rarely produce.
 //!
-//! [`plan`] defines plans, `enumerate` generates them, [`workload`] defines what clients do, and `anomalies.rs` checks
-//! the result. [`scripted`] runs a plan.
+//! [`plan`] defines plans, `enumerate` and `lifecycle` generate them, and [`workload`] defines what clients do.
+//! [`scripted`] runs a plan, `progress` decides when its cluster must serve, and `anomalies` checks the result.
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::panic::{self, AssertUnwindSafe};
@@ -16,7 +16,9 @@ use crate::scenario::Scenario;
 
 mod anomalies;
 mod enumerate;
+mod lifecycle;
 pub(crate) mod plan;
+mod progress;
 #[cfg(test)]
 mod regressions;
 mod scripted;
@@ -34,6 +36,8 @@ pub(crate) struct PlanOptions {
     pub(crate) from: u64,
     /// The maximum number of plans for each length and cluster.
     pub(crate) sample: u64,
+    /// Whether to run only the lifecycle plans.
+    pub(crate) only_lifecycle: bool,
     /// Whether to continue after a plan has failed.
     pub(crate) keep_going: bool,
     /// The number of plans that run at a time.
@@ -91,10 +95,17 @@ pub(crate) fn run_all(depth: usize, options: &PlanOptions) -> anyhow::Result<()>
 
 /// The plans of one length to run.
 fn sample(length: usize, options: &PlanOptions) -> Vec<Plan> {
-    let spaces: Vec<_> = enumerate::clusters().map(|it| PlanSpace::new(it, length)).collect();
+    let clusters = enumerate::clusters().filter(|_| !options.only_lifecycle);
+    let spaces: Vec<_> = clusters.map(|it| PlanSpace::new(it, length)).collect();
     let samples = spaces.iter().flat_map(|space| space.sample(options.sample, options.from));
-    let plans: Vec<Plan> = samples.collect();
-    let count: u128 = spaces.iter().map(PlanSpace::count).sum();
+    let mut plans: Vec<Plan> = samples.collect();
+    let mut count: u128 = spaces.iter().map(PlanSpace::count).sum();
+    for cluster in lifecycle::clusters().filter(|_| length <= lifecycle::STEPS_MAX) {
+        let all = lifecycle::plans(cluster, length);
+        count += all.len() as u128;
+        let indices = enumerate::sample_indices(all.len() as u128, options.sample, options.from);
+        plans.extend(indices.map(|index| all[index as usize].clone()));
+    }
     println!("length {length}: {} of {count} plans", plans.len());
     plans
 }

@@ -80,6 +80,9 @@ pub enum StoreError {
     /// This node has been unable to serve for a while.
     #[error("this node sees too few nodes to serve; try again, or use another node")]
     NotServing,
+    /// This node has a key group that others lack, or lacks one that they use.
+    #[error("the nodes have different values of `values.groups`; try again when they are equal")]
+    GroupsDiffer,
     /// No owner responded to a read within a few seconds.
     #[error("the read timed out; try again")]
     ReadTimeout,
@@ -242,7 +245,8 @@ impl Store {
         self.inner
             .local
             .as_ref()
-            .filter(|_| !must_queue && self.inner.groups.is_ready(key))?
+            .filter(|_| !must_queue && self.inner.groups.is_ready(key))
+            .filter(|_| self.inner.conditions.pending_groups() == Some(0))?
             .read(key)
     }
 
@@ -332,6 +336,7 @@ impl Store {
         if !self.is_serving() {
             return Err(StoreError::NotServing);
         }
+        self.check_groups(&kind)?;
         let (caller, reply) = oneshot::channel();
         let request = WaitingRequest { kind, caller };
         let request =

@@ -11,7 +11,7 @@ use orbweb_ownership::serving::{Observation, Serving, ServingGate};
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
-use orbweb_protocol::ids::NodeName;
+use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
 
@@ -81,7 +81,7 @@ fn build_cluster_state(
             has_link: snapshot.has_link,
             stalled: snapshot.stalled || !snapshot.healthy,
             fully_replicated,
-            has_majority: snapshot.has_majority,
+            has_majority: snapshot.majority.as_ref().map(|majority| majority.is_present),
             leaving: &snapshot.leaving_names(),
         },
     );
@@ -98,17 +98,25 @@ fn build_cluster_state(
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
-        memberships: snapshot.stable_memberships.clone(),
+        memberships: snapshot.majority.as_ref().map(|majority| majority.sets.clone()),
         absent: snapshot.missing_seeds.clone(),
         placement: cache.placement(view, &zones, slots),
         planned: cache.placement(&planned, &zones, slots),
         zones,
         view: view.clone(),
         joining,
-        live: snapshot.members.iter().map(|member| member.id.incarnation).collect(),
+        live: restored(snapshot).map(|id| id.incarnation).collect(),
         copies,
         serving,
     }
+}
+
+/// The live members that have restored their disks. The others would respond to a claim without their data.
+fn restored(snapshot: &Snapshot) -> impl Iterator<Item = &NodeId> {
+    let members = snapshot.members.iter();
+    members
+        .filter(|member| member.metadata.state != MemberState::Recovering)
+        .map(|member| &member.id)
 }
 
 /// Turns membership snapshots into cluster states, and detects when the state changes.
@@ -138,9 +146,15 @@ impl ClusterStateBuilder {
         self.gate.restore(stable);
     }
 
-    /// The stable membership, sorted.
-    pub fn stable_membership(&self) -> impl Iterator<Item = &NodeName> + Clone {
-        self.gate.stable()
+    /// Removes a member that won't return from the stable membership.
+    pub fn forget(&mut self, name: &NodeName) {
+        self.unseen.remove(name);
+        self.gate.forget(name);
+    }
+
+    /// The gate, which has the stable membership.
+    pub fn gate(&self) -> &ServingGate {
+        &self.gate
     }
 
     /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
@@ -162,13 +176,13 @@ impl ClusterStateBuilder {
             &mut self.gate,
             &mut self.cache,
         );
-        self.unseen.retain(|name| snapshot.members.iter().all(|member| member.id.name != *name));
+        self.unseen.retain(|name| restored(snapshot).all(|id| id.name != *name));
         state.absent.extend(self.unseen.iter().map(NodeName::to_string));
         if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
             return None;
         }
         // Most calls return above, so they don't clone the names of hundreds of nodes.
-        let names = snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone()));
+        let names = restored(snapshot).map(|id| (id.incarnation, id.name.clone()));
         let state = Arc::new(ClusterState { names: names.collect(), ..state });
         self.last = Some(state.clone());
         Some(state)
@@ -298,9 +312,14 @@ mod tests {
         assert_eq!(first.memberships, None);
         snapshot.dead = vec![live_member("c", 3).id];
         assert_eq!(builder.observe(&snapshot, true, Millis(1)).unwrap().dead, [Incarnation(3)]);
-        snapshot.stable_memberships = Some([vec![NameHash(1)]].into());
+        let sets: BTreeSet<_> = [vec![NameHash(1)]].into();
+        snapshot.majority = Some(orbweb_ownership::quorum::Majority {
+            is_present: true,
+            is_live: None,
+            sets: sets.clone(),
+        });
         let last = builder.observe(&snapshot, true, Millis(2)).unwrap();
-        assert_eq!(last.memberships, snapshot.stable_memberships);
+        assert_eq!(last.memberships, Some(sets));
     }
 
     #[test]

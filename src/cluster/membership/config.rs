@@ -1,5 +1,4 @@
 //! The configuration that the node passes to membership at startup.
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -8,10 +7,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::key_groups::KeyGroupState;
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
 use orbweb_config::{Partition, ZONE_BYTES_MAX};
-use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_ownership::quorum::{NameHash, Quorum, QuorumState};
+use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::membership::{MemberAddress, Membership};
 use orbweb_runtime::memory::Headroom;
 use orbweb_runtime::tasks::Spawner;
 
@@ -51,6 +53,12 @@ pub struct MembershipConfig {
     pub zone: Option<Arc<str>>,
     /// Which sides of a network partition keep serving.
     pub partition: Partition,
+    /// With `partition = "majority"`, how many nodes that remember nothing may start a cluster.
+    pub bootstrap_expect: Option<usize>,
+    /// What this node has read from its disk, if it has one.
+    pub stored: Option<StoredMembers>,
+    /// The hashes of the patterns in `values.groups`.
+    pub key_groups: Vec<u16>,
     /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
     /// The `HOST:PORT` at which Redis clients reach this node, if it serves them.
@@ -65,6 +73,17 @@ pub struct MembershipConfig {
     pub address_lookup: AddressLookup,
     /// Spawns the membership task.
     pub spawner: Spawner,
+}
+
+/// The members of a node's previous run.
+#[derive(Clone, Debug, Default)]
+pub struct StoredMembers {
+    /// The sets from which majorities were counted.
+    pub membership: Membership,
+    /// The other nodes. They are dialed like lost members.
+    pub addresses: Vec<MemberAddress>,
+    /// The node's name in that run, if it has changed.
+    pub former_name: Option<NodeName>,
 }
 
 /// Settings of the phi accrual failure detector. With the defaults, a silent node is declared dead after 0.5 to 0.8 s,
@@ -113,6 +132,9 @@ impl MembershipConfig {
             weight: 1,
             zone: None,
             partition: Partition::default(),
+            bootstrap_expect: None,
+            stored: None,
+            key_groups: Vec::new(),
             gatewayworker: None,
             redis: None,
             starts_recovering: false,
@@ -133,6 +155,27 @@ impl MembershipConfig {
         address == self.link_address || self.own_addresses.iter().any(is_own)
     }
 
+    /// The other nodes on this node's disk.
+    pub(super) fn stored_addresses(&self) -> &[MemberAddress] {
+        self.stored.as_ref().map_or(&[], |stored| &stored.addresses)
+    }
+
+    /// Whether this node knows that it isn't the whole cluster, whatever its seeds are.
+    pub(super) fn expects_peers(&self) -> bool {
+        self.partition == Partition::Majority && self.bootstrap_expect > Some(1)
+            || !self.stored_addresses().is_empty()
+    }
+
+    /// The quorum with which this node starts, if `partition` is `majority`.
+    pub(super) fn quorum(&self) -> Option<Quorum> {
+        let quorum =
+            (self.partition == Partition::Majority).then(|| Quorum::new(self.bootstrap_expect))?;
+        let Some(StoredMembers { membership, former_name, .. }) = &self.stored else {
+            return Some(quorum);
+        };
+        Some(quorum.with_disk(membership.clone(), former_name.as_ref().map(NameHash::of)))
+    }
+
     /// The metadata that this node gossips at startup.
     pub(super) fn initial_metadata(
         &self,
@@ -146,7 +189,8 @@ impl MembershipConfig {
             unlinked: Some(Vec::new()),
             member_digest: None,
             distrusted: Vec::new(),
-            stable_memberships: BTreeSet::new(),
+            quorum: QuorumState::default(),
+            key_groups: Some(KeyGroupState { configured: self.key_groups.clone(), active: None }),
             protocol: self.protocol,
             copies: self.copies,
             slots: self.slots,

@@ -1,7 +1,8 @@
 //! Members and snapshots for tests, also those of other crates.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use orbweb_ownership::quorum::{Membership, QuorumState};
 use orbweb_ownership::view::View;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, NodeId};
@@ -27,7 +28,8 @@ pub fn live_member(name: &str, incarnation: u128) -> LiveMember {
             unlinked: None,
             member_digest: None,
             distrusted: Vec::new(),
-            stable_memberships: BTreeSet::new(),
+            quorum: QuorumState::default(),
+            key_groups: None,
             protocol: 1,
             copies: 2,
             slots: 16384,
@@ -59,8 +61,9 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
         lost: BTreeMap::new(),
         stalled: false,
         gossip_interval_ms: 100,
-        has_majority: true,
-        stable_memberships: None,
+        majority: None,
+        membership_to_save: Membership::default(),
+        absent: BTreeMap::new(),
         missing_seeds: Vec::new(),
         healthy: true,
         replaced_by: None,

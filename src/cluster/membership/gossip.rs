@@ -13,6 +13,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::Command;
 use super::config::MembershipConfig;
 use super::discovery::Discovery;
 use super::live_nodes::{LiveNodes, parse_observation};
@@ -25,7 +26,7 @@ use super::stall::TICK_MS;
 use super::standby::LocalHealth;
 use super::transport::ChannelTransport;
 use super::versions::LowestVersion;
-use orbweb_protocol::ids::{NodeId, NodeName};
+use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::reachability::ProbeResult;
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
@@ -55,7 +56,7 @@ pub(super) struct GossipContext {
     pub(super) headroom: watch::Receiver<Headroom>,
     pub(super) gateways: watch::Receiver<Vec<SocketAddrV4>>,
     pub(super) local_health: watch::Receiver<LocalHealth>,
-    pub(super) forgotten: mpsc::Receiver<NodeName>,
+    pub(super) commands: mpsc::Receiver<Command>,
     pub(super) stop: CancellationToken,
 }
 
@@ -212,7 +213,7 @@ impl GossipTask {
                 Ok(()) = self.context.local_health.changed() => {
                     self.member_tracker.set_local_health(*self.context.local_health.borrow_and_update());
                 }
-                Some(name) = self.context.forgotten.recv() => self.member_tracker.forget(&name),
+                Some(command) = self.context.commands.recv() => self.execute(command),
                 _ = tick.tick() => is_tick = true,
             }
             let now = self.now();
@@ -229,6 +230,16 @@ impl GossipTask {
             self.announce_gateways(handle, &mut gateways).await;
             self.probe_unknown_addresses(handle);
         }
+    }
+
+    fn execute(&mut self, command: Command) {
+        let snapshot = self.snapshots.borrow().clone();
+        let is_joining = *self.context.state.borrow() == MemberState::Joining;
+        if command == Command::Recover && is_joining && snapshot.members.len() == 1 {
+            // There is no peer to catch up from.
+            metadata::advance_state(&self.context.state, MemberState::Up);
+        }
+        self.member_tracker.execute(command, &snapshot.members);
     }
 
     fn now(&self) -> Millis {
@@ -286,8 +297,13 @@ impl GossipTask {
                 if metadata.impairment != announced.impairment {
                     state.set(metadata::IMPAIRMENT, metadata.encode_impairment());
                 }
-                if metadata.stable_memberships != announced.stable_memberships {
-                    state.set(metadata::STABLE_MEMBERSHIPS, metadata.encode_stable_memberships());
+                if metadata.quorum != announced.quorum {
+                    for (key, value) in metadata::quorum::encode(&metadata.quorum) {
+                        state.set(key, value);
+                    }
+                }
+                if let Some(groups) = &metadata.key_groups {
+                    state.set(metadata::KEY_GROUPS, groups.encode());
                 }
             })
             .await;
@@ -376,6 +392,9 @@ fn log_changes(before: &Snapshot, after: &Snapshot) {
             }
             _ => {}
         }
+    }
+    if before.pending_key_groups().is_some() && after.pending_key_groups().is_none() {
+        tracing::error!("values.groups_differ");
     }
     let LowestVersion { version, member, .. } = &after.lowest_version;
     if *version != before.lowest_version.version {

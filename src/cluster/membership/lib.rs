@@ -11,7 +11,8 @@
 //!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
 //!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others),
-//!   [`versions`] (the lowest protocol version). It asks [`orbweb_ownership::quorum`] whether this
+//!   [`versions`] (the lowest protocol version), [`absent`] (members that have failed or left), [`key_groups`] (which
+//!   key groups are active). It asks [`orbweb_ownership::quorum`] whether this
 //!   side of a partition may serve.
 //! - [`seeds`]: resolves the seed addresses; [`discovery`]: which addresses to try next; [`transport`]: chitchat's socket;
 //!   `live_nodes`: the nodes that chitchat reports as live; `gossip`: the task.
@@ -33,12 +34,14 @@ use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::reachability::ProbeResult;
 use orbweb_runtime::memory::Headroom;
 
+pub mod absent;
 pub mod cluster_state_builder;
 pub mod config;
 pub mod confirmed_deaths;
 pub mod discovery;
 pub mod fixtures;
 mod gossip;
+pub mod key_groups;
 pub mod links;
 mod live_nodes;
 pub mod liveness;
@@ -55,7 +58,7 @@ pub mod versions;
 pub mod view_tracker;
 
 pub use cluster_state_builder::ClusterStateBuilder;
-pub use config::{FailureDetector, MembershipConfig};
+pub use config::{FailureDetector, MembershipConfig, StoredMembers};
 pub use metadata::MemberState;
 pub use snapshot::Snapshot;
 
@@ -88,6 +91,17 @@ pub enum MembershipError {
     GossipInterval(u128),
 }
 
+/// A request from the rest of the node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// A missing member won't return. It is no longer dialed, and a majority removes it from the membership.
+    Forget(NodeName),
+    /// The disk has this [`Snapshot::membership_to_save`].
+    Saved(orbweb_protocol::membership::Membership),
+    /// All missing members are gone for good, so the live ones are the whole cluster.
+    Recover,
+}
+
 /// A handle to the running membership task. Dropping it stops the task.
 #[derive(Debug)]
 pub struct Membership {
@@ -96,7 +110,7 @@ pub struct Membership {
     headroom: watch::Sender<Headroom>,
     gateways: watch::Sender<Vec<SocketAddrV4>>,
     local_health: watch::Sender<standby::LocalHealth>,
-    forgotten: mpsc::Sender<NodeName>,
+    commands: mpsc::Sender<Command>,
     stop: DropGuard,
     task: JoinHandle<()>,
 }
@@ -126,7 +140,7 @@ impl Membership {
         let headroom = watch::Sender::new(Headroom::Enough);
         let gateways = watch::Sender::new(Vec::new());
         let local_health = watch::Sender::default();
-        let (forgotten, forgotten_rx) = mpsc::channel(1);
+        let (commands, commands_rx) = mpsc::channel(1);
         let spawner = config.spawner.clone();
         let stop = CancellationToken::new();
         let gossip_task = gossip::GossipTask::new(gossip::GossipContext {
@@ -142,7 +156,7 @@ impl Membership {
             headroom: headroom.subscribe(),
             gateways: gateways.subscribe(),
             local_health: local_health.subscribe(),
-            forgotten: forgotten_rx,
+            commands: commands_rx,
             stop: stop.clone(),
             linked,
             probe_results,
@@ -156,7 +170,7 @@ impl Membership {
             headroom,
             gateways,
             local_health,
-            forgotten,
+            commands,
             stop: stop.drop_guard(),
             task,
         })
@@ -198,9 +212,9 @@ impl Membership {
         self.local_health.clone()
     }
 
-    /// Returns the sender for the names of lost members that won't return. Their addresses are no longer dialed.
-    pub fn forget_sender(&self) -> mpsc::Sender<NodeName> {
-        self.forgotten.clone()
+    /// Returns the sender for commands.
+    pub fn commands(&self) -> mpsc::Sender<Command> {
+        self.commands.clone()
     }
 
     /// Announces that this node is leaving. It drops out of every view within a few gossip intervals. It keeps

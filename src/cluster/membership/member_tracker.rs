@@ -3,6 +3,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::Command;
+use super::absent::AbsentMembers;
 use super::config::{AddressLookup, MembershipConfig};
 use super::confirmed_deaths::ConfirmedDeaths;
 use super::links::LinkReport;
@@ -16,10 +18,10 @@ use super::stall::StallDetector;
 use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
 use super::versions::VersionTracker;
 use super::view_tracker::ViewTracker;
-use orbweb_config::Partition;
-use orbweb_ownership::quorum::{Quorum, QuorumObservation};
+use orbweb_ownership::quorum::{Majority, Peer, Quorum, QuorumObservation};
 use orbweb_ownership::view::{Candidate, NameHash, View};
-use orbweb_protocol::ids::{NodeId, NodeName};
+use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::link::PROTOCOL_OF_MEMBERSHIP;
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
 use orbweb_protocol::time::Millis;
 
@@ -33,7 +35,7 @@ pub const LOST_MEMBERS_MAX: usize = 64;
 /// the list of missing links, because a newly discovered node has no links yet. In larger clusters, the full lists
 /// would dominate the gossip traffic.
 pub const FULL_LINK_LIST_NODES_MAX: usize = 100;
-/// How long the address of a lost member is retried.
+/// How long the address of a lost member is retried, unless a quorum counts it.
 pub const LOST_MEMBER_TTL_MS: u64 = 3_600_000;
 /// For this long after an input has changed, the tracker builds a snapshot at every tick. All its short timers have
 /// expired by then.
@@ -87,6 +89,9 @@ pub struct MemberTracker {
     versions: VersionTracker,
     /// `Some` only if `partition` is `majority`.
     quorum: Option<Quorum>,
+    /// Whether only the seeds indicate the size of a new cluster.
+    counts_seeds: bool,
+    absent: AbsentMembers,
     address_lookup: AddressLookup,
     lost: BTreeMap<SocketAddr, LostMember>,
     /// When the last snapshot was built.
@@ -100,6 +105,11 @@ impl MemberTracker {
     pub fn new(config: &MembershipConfig) -> Self {
         let millis = |duration: std::time::Duration| duration.as_millis() as u64;
         let gossip_interval_ms = millis(config.detector.gossip_interval);
+        let lost = config.stored_addresses().iter().map(|member| {
+            let id = NodeId { name: member.name.clone(), incarnation: Incarnation(0) };
+            (member.address, LostMember { id, lost_at: Millis(0) })
+        });
+        let quorum = config.quorum();
         let me = LiveMember {
             id: config.id.clone(),
             address: config.link_address,
@@ -118,9 +128,11 @@ impl MemberTracker {
             links: LinkReport::default(),
             view_tracker: ViewTracker::new(config.id.incarnation),
             versions: VersionTracker::new(config.protocol_min),
-            quorum: (config.partition == Partition::Majority).then(Quorum::default),
+            counts_seeds: quorum.is_some() && config.bootstrap_expect.is_none(),
+            quorum,
+            absent: AbsentMembers::new(config.stored_addresses()),
             address_lookup: config.address_lookup.clone(),
-            lost: BTreeMap::new(),
+            lost: lost.collect(),
             last_snapshot_at: Millis(0),
             last_change_at: Millis(0),
         }
@@ -142,9 +154,20 @@ impl MemberTracker {
         self.versions.record_gossiped(&nodes, now);
     }
 
-    /// Stops dialing a lost member.
-    pub fn forget(&mut self, name: &NodeName) {
-        self.lost.retain(|_, lost| lost.id.name != *name);
+    /// Executes a command. `live` are the members of the last snapshot.
+    pub fn execute(&mut self, command: Command, live: &[Arc<LiveMember>]) {
+        if let Command::Forget(name) = &command {
+            self.lost.retain(|_, lost| lost.id.name != *name);
+        }
+        if let Command::Recover = command {
+            self.lost.clear();
+        }
+        let Some(quorum) = &mut self.quorum else { return };
+        match command {
+            Command::Forget(name) => quorum.forget(NameHash::of(&name)),
+            Command::Saved(membership) => quorum.record_saved(membership),
+            Command::Recover => quorum.recover(&peers(live)),
+        }
     }
 
     /// Records that an input or the snapshot has changed.
@@ -191,7 +214,23 @@ impl MemberTracker {
             Arc::make_mut(&mut self.me).metadata.distrusted = distrusted;
         }
         let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
-        let majority = self.has_majority(now, stalled, &view, &members, missing_seeds.len());
+        let lowest_version = self.versions.observe(&members, now);
+        let majority = self.quorum.as_mut().map(|quorum| {
+            let observation = QuorumObservation {
+                me: self.me.id.incarnation,
+                stalled,
+                view: &view,
+                live: &peers(&members),
+                missing_seeds: missing_seeds.len(),
+                is_mixed: lowest_version.version < PROTOCOL_OF_MEMBERSHIP,
+            };
+            let majority = quorum.observe(now, observation);
+            if self.me.metadata.quorum != *quorum.state() {
+                Arc::make_mut(&mut self.me).metadata.quorum = quorum.state().clone();
+            }
+            majority
+        });
+        self.prune(now, &members, majority.as_ref());
         // A relay would bypass the handshake, which refuses a member that is too old.
         let mut relays = relays(&self.me.id, &members, inputs.linked);
         for member in members.iter().filter(|member| !self.versions.supports(member)) {
@@ -200,9 +239,10 @@ impl MemberTracker {
         Snapshot {
             me: self.me.id.clone(),
             view,
-            lowest_version: self.versions.observe(&members, now),
-            has_majority: majority,
-            stable_memberships: self.quorum.as_ref().map(|quorum| quorum.stable().clone()),
+            lowest_version,
+            majority,
+            membership_to_save: self.quorum.as_ref().map(Quorum::to_save).unwrap_or_default(),
+            absent: self.absent.0.clone(),
             missing_seeds,
             dial_targets: self.dial_targets(&members, inputs.seeds),
             relays,
@@ -247,6 +287,14 @@ impl MemberTracker {
         let links = if others.len() >= FULL_LINK_LIST_NODES_MAX { vec![] } else { linked };
         let mut metadata = self.me.metadata.clone();
         (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
+        if let Some(groups) = &mut metadata.key_groups {
+            let is_running =
+                inputs.state > MemberState::Joining || others.iter().any(|it| it.has_joined());
+            groups.observe(
+                others.iter().filter_map(|it| it.metadata.key_groups.as_ref()),
+                is_running,
+            );
+        }
         // A node that is joining or leaving gets no slots anyway.
         metadata.impairment = match inputs.state {
             MemberState::Up => {
@@ -260,14 +308,14 @@ impl MemberTracker {
         }
     }
 
-    /// The seeds that aren't in the view, if the setting `partition` is `majority`.
+    /// The seeds that aren't in the view, if they count.
     fn missing_seeds(
         &self,
         view: &View,
         members: &[Arc<LiveMember>],
         seeds: &Seeds,
     ) -> Vec<String> {
-        if self.quorum.is_none() {
+        if !self.counts_seeds {
             return Vec::new();
         }
         let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
@@ -279,42 +327,11 @@ impl MemberTracker {
         })
     }
 
-    /// Whether the setting `partition` lets this node serve with this view.
-    fn has_majority(
-        &mut self,
-        now: Millis,
-        stalled: bool,
-        view: &View,
-        members: &[Arc<LiveMember>],
-        missing_seeds: usize,
-    ) -> bool {
-        let Some(quorum) = &mut self.quorum else { return true };
-        let leaving = members.iter().filter(|member| member.metadata.state == MemberState::Leaving);
-        let leaving: Vec<_> = leaving.map(|member| member.id.name.clone()).collect();
-        let gossiped: Vec<_> = members
-            .iter()
-            .map(|member| (member.id.incarnation, &member.metadata.stable_memberships))
-            .collect();
-        let me = self.me.id.incarnation;
-        let observation = QuorumObservation {
-            me,
-            stalled,
-            view,
-            leaving: &leaving,
-            missing_seeds,
-            gossiped: &gossiped,
-        };
-        let majority = quorum.observe(now, observation);
-        if self.me.metadata.stable_memberships != *quorum.stable() {
-            Arc::make_mut(&mut self.me).metadata.stable_memberships = quorum.stable().clone();
-        }
-        majority
-    }
-
     /// The live members of this cluster, sorted by name. This node's own entry doesn't come from gossip.
     fn members(&mut self, now: Millis, stalled: bool, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
         for dead in self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths)
         {
+            self.absent.insert(&dead, now);
             if dead.metadata.state != MemberState::Leaving {
                 self.lost.insert(dead.address, LostMember { id: dead.id.clone(), lost_at: now });
             }
@@ -334,7 +351,7 @@ impl MemberTracker {
         if self.me.metadata.member_digest != digest {
             Arc::make_mut(&mut self.me).metadata.member_digest = digest;
         }
-        self.prune_lost(now, &members);
+
         members
     }
 
@@ -356,12 +373,20 @@ impl MemberTracker {
         self.me.metadata.slots == member.metadata.slots
     }
 
-    fn prune_lost(&mut self, now: Millis, members: &[Arc<LiveMember>]) {
+    /// Forgets the members that are back, or have been gone for long.
+    fn prune(&mut self, now: Millis, members: &[Arc<LiveMember>], majority: Option<&Majority>) {
+        let is_counted = |name: &NodeName| majority.is_some_and(|majority| majority.counts(name));
+        self.absent.prune(members, is_counted);
         if !self.lost.is_empty() {
             let present: BTreeSet<SocketAddr> =
                 members.iter().map(|member| member.address).collect();
             self.lost.retain(|address, lost| {
-                now.since(lost.lost_at) < LOST_MEMBER_TTL_MS && !present.contains(address)
+                let is_awaited =
+                    now.since(lost.lost_at) < LOST_MEMBER_TTL_MS || is_counted(&lost.id.name);
+                // A member on this node's disk may be back at another address.
+                let has_moved = lost.id.incarnation == Incarnation(0)
+                    && !self.absent.0.contains_key(&lost.id.name);
+                is_awaited && !has_moved && !present.contains(address)
             });
         }
         while self.lost.len() > LOST_MEMBERS_MAX {
@@ -382,4 +407,13 @@ impl MemberTracker {
         }
         targets
     }
+}
+
+fn peers(members: &[Arc<LiveMember>]) -> Vec<Peer<'_>> {
+    let peers = members.iter().map(|member| Peer {
+        id: &member.id,
+        is_leaving: member.metadata.state == MemberState::Leaving,
+        state: &member.metadata.quorum,
+    });
+    peers.collect()
 }

@@ -1,5 +1,4 @@
 //! The metadata that a member gossips about itself. It rarely changes, and is under 1 KiB without the lists of nodes.
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddrV4;
 use std::str::FromStr;
@@ -8,12 +7,15 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::watch;
 
+use super::key_groups::KeyGroupState;
 use super::standby::Impairment;
 use orbweb_config::ZONE_BYTES_MAX;
-use orbweb_ownership::quorum::{NAMES_MAX, Names};
+use orbweb_ownership::quorum::QuorumState;
 use orbweb_ownership::view::{IncarnationHash, Links, NameHash};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::Headroom;
+
+pub(super) mod quorum;
 
 /// Maximum length of the client URL in bytes, because it is gossiped to every node.
 pub const URL_BYTES_MAX: usize = 256;
@@ -78,8 +80,10 @@ pub struct MemberMetadata {
     /// The nodes that it saw leave the view and whose re-entry delay (flap damping) hasn't passed, sorted. Empty if it
     /// doesn't gossip this list.
     pub distrusted: Vec<IncarnationHash>,
-    /// The stable memberships on which it bases its quorum. Empty unless its `partition` is `majority`.
-    pub stable_memberships: BTreeSet<Names>,
+    /// The membership on which it bases its quorum. Empty unless its `partition` is `majority`.
+    pub quorum: QuorumState,
+    /// Its key groups. Release 0.4 doesn't gossip them.
+    pub key_groups: Option<KeyGroupState>,
     /// The newest peer protocol version that it supports.
     pub protocol: u32,
     /// Its configured replication factor. The smallest value among the members applies.
@@ -161,8 +165,8 @@ const WEIGHT: &str = "weight";
 const ZONE: &str = "zone";
 /// Gossip key of the impairment.
 pub(super) const IMPAIRMENT: &str = "impaired";
-/// Gossip key of the stable memberships.
-pub(super) const STABLE_MEMBERSHIPS: &str = "stable";
+/// Gossip key of the key groups.
+pub(super) const KEY_GROUPS: &str = "groups";
 /// Gossip key of the headroom.
 pub(super) const HEADROOM: &str = "room";
 /// Gossip key of the headroom for values. It is separate because release 0.3 treats an unknown headroom as exhausted.
@@ -190,6 +194,12 @@ impl MemberMetadata {
             // Gossip delivers keys in this order, so no peer sees the member without its zone.
             pairs.insert(0, (ZONE, zone.to_string()));
         }
+        if let Some(groups) = &self.key_groups {
+            pairs.insert(0, (KEY_GROUPS, groups.encode()));
+        }
+        if self.quorum != QuorumState::default() {
+            pairs.splice(0..0, quorum::encode(&self.quorum));
+        }
         if self.impairment.is_some() {
             pairs.push((IMPAIRMENT, self.encode_impairment().to_owned()));
         }
@@ -201,9 +211,6 @@ impl MemberMetadata {
         }
         if self.headroom != Headroom::Enough {
             pairs.extend(encode_headroom(self.headroom).map(|(key, text)| (key, text.to_owned())));
-        }
-        if !self.stable_memberships.is_empty() {
-            pairs.push((STABLE_MEMBERSHIPS, self.encode_stable_memberships()));
         }
         if let Some(address) = self.gatewayworker {
             pairs.push((GATEWAYWORKER, address.to_string()));
@@ -263,15 +270,6 @@ impl MemberMetadata {
         encode_list(self.distrusted.iter().map(|node| node.0))
     }
 
-    /// Encodes the value of [`STABLE_MEMBERSHIPS`]: comma-separated lists of name hashes.
-    pub(super) fn encode_stable_memberships(&self) -> String {
-        let lists = self
-            .stable_memberships
-            .iter()
-            .map(|names| encode_list(names.iter().map(|name| name.0)));
-        lists.collect::<Vec<_>>().join(",")
-    }
-
     /// Parses the metadata from gossip key-value pairs. Unknown keys are ignored.
     pub fn parse<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Result<Self, MetadataError> {
         let required = |key: &'static str| value_of(key).ok_or(MetadataError::Missing(key));
@@ -301,9 +299,8 @@ impl MemberMetadata {
                 value_of(DISTRUSTED).unwrap_or(""),
                 IncarnationHash,
             )?,
-            stable_memberships: parse_stable_memberships(
-                value_of(STABLE_MEMBERSHIPS).unwrap_or(""),
-            )?,
+            quorum: quorum::parse(&value_of)?,
+            key_groups: value_of(KEY_GROUPS).and_then(KeyGroupState::parse),
             protocol: parse_number(PROTOCOL, required(PROTOCOL)?)?,
             copies,
             slots: parse_number(SLOTS, required(SLOTS)?)?,
@@ -402,14 +399,6 @@ fn parse_member_digest(text: &str) -> Option<MemberDigest> {
     let parse_hex = |digits: &str| u32::from_str_radix(digits, 16).ok();
     let (count, hash_sum) = text.split_at_checked(8)?;
     Some(MemberDigest { count: parse_hex(count)?, hash_sum: parse_hex(hash_sum)? })
-}
-
-fn parse_stable_memberships(text: &str) -> Result<BTreeSet<Names>, MetadataError> {
-    let lists = text.split(',').filter(|list| !list.is_empty());
-    let lists = lists.map(|list| parse_list(STABLE_MEMBERSHIPS, list, NameHash));
-    let stable = lists.collect::<Result<BTreeSet<Names>, _>>()?;
-    let name_count: usize = stable.iter().map(Vec::len).sum();
-    if name_count <= NAMES_MAX { Ok(stable) } else { Err(invalid_value(STABLE_MEMBERSHIPS, text)) }
 }
 
 #[cfg(test)]

@@ -30,7 +30,8 @@ pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(90);
 pub struct Seeds {
     /// Addresses that aren't this node's own, sorted.
     pub addresses: Vec<SocketAddr>,
-    /// Whether any seed is another node. A name that hasn't resolved yet counts as another node.
+    /// Whether any seed is another node, or this node expects peers for another reason. A name that hasn't resolved yet
+    /// counts as another node.
     pub has_remote: bool,
     /// The names that haven't resolved yet.
     pub unresolved: Vec<String>,
@@ -76,7 +77,8 @@ impl Seeds {
         }
         seeds.addresses.sort_unstable();
         seeds.addresses.dedup();
-        seeds.has_remote = !seeds.addresses.is_empty() || !seeds.unresolved.is_empty();
+        seeds.has_remote =
+            !seeds.addresses.is_empty() || !seeds.unresolved.is_empty() || config.expects_peers();
         seeds
     }
 }

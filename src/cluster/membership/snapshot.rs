@@ -3,12 +3,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::absent::AbsentMember;
 use super::metadata::{MemberDigest, MemberMetadata, MemberState};
 use super::versions::LowestVersion;
-use orbweb_ownership::quorum::Names;
+use orbweb_ownership::quorum::Majority;
 use orbweb_ownership::view::{Member, NameHash, View};
 use orbweb_ownership::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::membership::{MemberAddress, Membership};
 use orbweb_protocol::reachability::DialTarget;
 use orbweb_runtime::memory::Headroom;
 
@@ -75,11 +77,13 @@ pub struct Snapshot {
     pub view: View,
     /// The lowest protocol version of any live or recently seen member.
     pub lowest_version: LowestVersion,
-    /// Whether the setting `partition` lets this node serve. It is false on the minority side of a network partition.
-    pub has_majority: bool,
-    /// With `partition = "majority"`, the stable memberships on which this node bases its quorum.
-    pub stable_memberships: Option<BTreeSet<Names>>,
-    /// With `partition = "majority"`, the seeds that aren't in the view.
+    /// With `partition = "majority"`, the member sets, and whether this node has a majority of each.
+    pub majority: Option<Majority>,
+    /// The membership that this node must write to its disk, and then report with [`crate::Command::Saved`].
+    pub membership_to_save: Membership,
+    /// The members that have failed or left, by name.
+    pub absent: BTreeMap<NodeName, AbsentMember>,
+    /// With `partition = "majority"` but without `bootstrap_expect`, the seeds that aren't in the view.
     pub missing_seeds: Vec<String>,
     /// The addresses to link with: those of the other live members, the seeds, and recently lost members.
     pub dial_targets: Vec<DialTarget>,
@@ -89,7 +93,7 @@ pub struct Snapshot {
     pub seeds: Vec<SocketAddr>,
     /// The seed names that have never resolved.
     pub unresolved_seeds: Vec<String>,
-    /// Whether there is a seed that isn't this node itself.
+    /// Whether there is a seed that isn't this node itself, or this node expects peers for another reason.
     pub has_seeds: bool,
     /// Whether there is a working link to a peer.
     pub has_link: bool,
@@ -112,6 +116,32 @@ impl Snapshot {
     /// This node, with the metadata that it gossips.
     pub fn me(&self) -> Option<&LiveMember> {
         self.member(self.me.incarnation)
+    }
+
+    /// Whether the setting `partition` lets this node serve. It is false on the minority side of a network partition.
+    pub fn has_majority(&self) -> bool {
+        self.majority.as_ref().is_none_or(|majority| majority.is_present)
+    }
+
+    /// The nodes that this node should dial after a restart: the live and the lost members, and those that quorums count.
+    pub fn addresses_to_save(&self) -> Vec<MemberAddress> {
+        let live =
+            self.members.iter().filter(|it| it.id != self.me).map(|it| (&it.id.name, it.address));
+        let is_counted =
+            |name| self.majority.as_ref().is_some_and(|majority| majority.counts(name));
+        let absent = self.absent.iter().map(|(name, it)| (name, it.address));
+        let absent = absent
+            .filter(|(name, address)| self.lost.get(address) == Some(name) || is_counted(name));
+        live.chain(absent)
+            .map(|(name, address)| MemberAddress { name: name.clone(), address })
+            .collect()
+    }
+
+    /// How many of this node's key groups aren't active yet. `None` if it lacks one that is.
+    pub fn pending_key_groups(&self) -> Option<usize> {
+        self.me()
+            .and_then(|me| me.metadata.key_groups.as_ref())
+            .map_or(Some(0), |groups| groups.pending())
     }
 
     /// The live member of this incarnation.

@@ -7,6 +7,9 @@ use super::{DataDirError, LogFiles, segment_path};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{Record, SegmentError, SegmentHeader, SegmentReader};
 
+/// A shorter file without a header has no other record either: a power loss has cut it off.
+const HEADER_BYTES_MAX: usize = 256;
+
 /// The contents of a data directory, and its corrupt files.
 #[derive(Debug, Default)]
 pub struct DataDirContents {
@@ -31,7 +34,13 @@ impl DataDirContents {
             {
                 return Err(io::Error::new(error.kind(), format!("file {number}: {error}")));
             }
+            let is_blank = bytes.as_ref().is_ok_and(|bytes| bytes.len() < HEADER_BYTES_MAX);
             if let Err(error) = contents.read_segment(number, bytes) {
+                let is_cut_off = matches!(error, SegmentError::Truncated(_))
+                    || error == SegmentError::MissingHeader && is_blank;
+                if !is_cut_off {
+                    contents.on_disk.mark_records_lost();
+                }
                 contents.on_disk.mark_corrupt(number);
                 contents.corrupt.push((number, error));
             }

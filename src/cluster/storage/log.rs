@@ -2,12 +2,14 @@
 //! which file, and which files can be deleted. It never changes bytes that were synced, so a power loss at any point
 //! leaves a readable log.
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
 use super::LogFiles;
 use super::compaction::{SegmentFile, SegmentIndex};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, append};
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::membership::Votes;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// The buffer size at which records are handed to the OS.
@@ -29,6 +31,8 @@ pub struct DiskLog<F> {
     header: SegmentHeader,
     /// The members as recorded in the last file.
     members: Option<Members>,
+    /// The last votes that were written. Each new file repeats them.
+    votes: Option<Arc<Votes>>,
     index: SegmentIndex,
     /// Whether the last file can be appended to.
     appendable: bool,
@@ -48,7 +52,18 @@ impl<F: LogFiles> DiskLog<F> {
         let (members, appendable, written_bytes) = (None, false, 0);
         let header = SegmentHeader { first_file_of_run: next_number, ..header };
         let unsynced = existing.last().copied();
-        Ok(Self { files, header, members, index, appendable, unsynced, next_number, written_bytes })
+        let votes = on_disk.votes.clone();
+        Ok(Self {
+            files,
+            header,
+            members,
+            votes,
+            index,
+            appendable,
+            unsynced,
+            next_number,
+            written_bytes,
+        })
     }
 
     /// Sets a smaller segment size.
@@ -180,14 +195,20 @@ impl<F: LogFiles> DiskLog<F> {
                     ..self.header.clone()
                 }),
             )?;
+            if let Some(votes) = &self.votes {
+                add(&mut bytes, &Record::Votes(votes.clone()))?;
+            }
             self.members = None;
         }
         if self.members.as_ref() != Some(members) {
             members.records().iter().try_for_each(|record| add(&mut bytes, record))?;
         }
         add(&mut bytes, &Record::ClusterTime { ms: cluster_time_ms })?;
-        let (mut length, mut written_slots) = (0, Vec::new());
+        let (mut length, mut written_slots, mut votes) = (0, Vec::new(), self.votes.clone());
         for record in records {
+            if let Record::Votes(new) = &record {
+                votes = Some(new.clone());
+            }
             written_slots.extend(slot_of(&record));
             add(&mut bytes, &record)?;
             if bytes.len() >= WRITE_BUFFER_BYTES {
@@ -199,6 +220,7 @@ impl<F: LogFiles> DiskLog<F> {
         self.files.append(&bytes)?;
         self.files.sync()?;
         length += bytes.len() as u64;
+        self.votes = votes;
         self.record_sync(length, written_slots, members);
         Ok(())
     }
@@ -264,6 +286,8 @@ fn slot_of(record: &Record) -> Option<(Slot, bool)> {
         Record::MergedSnapshot { snapshot, .. } => Some((snapshot.slot, false)),
         Record::Header(_)
         | Record::Members { .. }
+        | Record::Membership { .. }
+        | Record::Votes(_)
         | Record::ClusterTime { .. }
         | Record::CleanShutdown => None,
     }

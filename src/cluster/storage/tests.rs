@@ -34,7 +34,7 @@ fn names(names: &[&str]) -> Vec<NodeName> {
 }
 
 fn members(last_known: &[&str], stable: &[&str]) -> Members {
-    Members { last_known: names(last_known), stable: names(stable) }
+    Members { last_known: names(last_known), stable: names(stable), ..Members::default() }
 }
 
 fn no_members() -> Members {

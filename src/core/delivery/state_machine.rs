@@ -71,6 +71,9 @@ impl StateMachine {
 
     /// Handles one event and appends the resulting actions to `actions`, in order.
     pub fn handle(&mut self, event: Event, now: Millis, actions: &mut Vec<Action>) {
+        if self.ownership.is_closed() {
+            return;
+        }
         let (slots, mut out) = (self.slots, std::mem::take(&mut self.out));
         let is_tick = matches!(event, Event::Tick);
         match event {
@@ -147,6 +150,9 @@ impl StateMachine {
     /// Handles a request as part of a batch; another event must follow immediately. Buffered output, such as changes
     /// for followers, is sent with that event, so one frame serves many requests.
     pub fn handle_batched(&mut self, request: Request, now: Millis, actions: &mut Vec<Action>) {
+        if self.ownership.is_closed() {
+            return;
+        }
         let mut out = std::mem::take(&mut self.out);
         let mut context = context(self.slots, &self.ownership, now, &mut out, actions);
         self.router.handle_request(request, &mut context);

@@ -73,6 +73,10 @@
 //! node on the ring from another zone is a follower, too (`cluster/state.rs`). While the view has two zones, a change is
 //! committed only when nodes of two zones store it (`slot/zones.rs`). Zones move no owner.
 //!
+//! **Restarts.** With `partition = "majority"`, the nodes agree on the membership (`cluster/quorum.rs`), and a node with a
+//! disk stores each promise and replica set before it confirms them (`slot/votes.rs`). Its next run restores them
+//! (`procedures/stored_votes.rs`), and so counts at once.
+//!
 //! **Standby.** A member that can't do its part stays in the view, so it counts towards every quorum. But it comes last
 //! in each preference list (`cluster/placement.rs`), so the others claim its slots. Before it returns, it catches up like
 //! a joining node (`procedures/learner.rs`).

@@ -23,4 +23,5 @@ mod requests;
 pub mod restore;
 pub(crate) mod slots;
 pub(crate) mod snapshot_transfer;
+mod stored_votes;
 pub mod webhooks;

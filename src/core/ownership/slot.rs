@@ -38,4 +38,5 @@ pub(crate) mod transit;
 pub(crate) mod unsynced;
 mod users;
 pub(crate) mod values;
+pub(crate) mod votes;
 mod zones;

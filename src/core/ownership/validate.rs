@@ -115,8 +115,10 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             live,
             failed: departed,
             replica_sets,
+            predecessors,
             ..
         }) => {
+            ensure(predecessors.len() <= NODES_MAX, InvalidFrame::Nodes)?;
             values::check_known_sets(replica_sets, slots)?;
             ensure(live.len().max(departed.len()) <= NODES_MAX, InvalidFrame::Nodes)?;
             // An epoch of the receiver itself is harmless: the receiver has started another claim since its request.
@@ -426,6 +428,7 @@ mod tests {
             let (claim, attempt, part, last) = (1, 0, 0, true);
             let (rejected, digests, interest) = (vec![], vec![], vec![]);
             let promise = ClaimResponse {
+                predecessors: vec![],
                 claim,
                 attempt,
                 part,

@@ -1,7 +1,7 @@
 //! The on-disk format. The crate `orbweb-storage` manages the files; this module defines their contents.
 //!
-//! A disk stores data, never identity. A restarted node is a new incarnation, and treats the data on its disk like a
-//! snapshot pulled from another node. `ownership::replay` applies the records the way a follower applies changes.
+//! A restarted node is a new incarnation, and treats the data on its disk like a snapshot pulled from another node. It
+//! also gets back its membership and its votes. `ownership::replay` applies the records the way a follower applies changes.
 //!
 //! **Segments.** A file is a sequence of frames: a 4-byte length, an 8-byte checksum, and a [`Record`] in MessagePack.
 //! The first record is a [`SegmentHeader`]. It states the format, so that every later version can read the file. Times
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::ids::{Epoch, NodeName, Slot};
+use crate::membership::{MemberAddress, Membership, Votes};
 use crate::peer::{Change, SlotSnapshot};
 pub use segment::{SIGNATURE_BYTES, SegmentReader, append, has_signature};
 
@@ -87,6 +88,17 @@ pub enum Record {
     /// The node shut down cleanly, so no record before this one is missing.
     #[serde(rename = "End")]
     CleanShutdown,
+    // Release 0.4 skips the following records: see `disk/segment.rs`. Each file repeats them before its first
+    // `ClusterTime`. A file without them makes the earlier ones invalid, because its node has run without updating them.
+    /// The membership, and where its nodes were last seen.
+    Membership {
+        /// Empty unless `partition` is `majority`.
+        membership: Membership,
+        /// The node dials them at its next start, like seeds.
+        addresses: Vec<MemberAddress>,
+    },
+    /// All promises and replica sets.
+    Votes(Arc<Votes>),
 }
 
 /// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.
@@ -94,8 +106,12 @@ pub enum Record {
 pub struct Members {
     /// The nodes that wait for each other after a full cluster restart.
     pub last_known: Vec<NodeName>,
-    /// The stable membership, from which majorities are counted. Empty on disks of earlier versions.
+    /// The nodes of which a degraded node must see half. Empty on disks of earlier versions.
     pub stable: Vec<NodeName>,
+    /// With `partition = "majority"`, the membership from which majorities are counted instead.
+    pub membership: Membership,
+    /// Where the other nodes were last seen.
+    pub addresses: Vec<MemberAddress>,
 }
 
 impl Members {
@@ -112,9 +128,14 @@ impl Members {
         }
     }
 
-    /// The two records that store these lists.
-    pub fn records(&self) -> [Record; 2] {
-        [&self.stable, &self.last_known].map(|names| Record::Members { names: names.clone() })
+    /// The records that store these lists.
+    pub fn records(&self) -> [Record; 3] {
+        let Self { last_known, stable, membership, addresses } = self.clone();
+        [
+            Record::Members { names: stable },
+            Record::Members { names: last_known },
+            Record::Membership { membership, addresses },
+        ]
     }
 }
 

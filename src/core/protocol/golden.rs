@@ -122,6 +122,7 @@ fn peer_frames_match_released_versions() {
         backup::frames(),
         collections::frames(),
         sessions::frames(),
+        vec![replicas::promise_with_predecessors()],
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));

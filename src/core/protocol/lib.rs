@@ -16,6 +16,7 @@ pub mod headroom;
 pub mod histogram;
 pub mod ids;
 pub mod link;
+pub mod membership;
 pub mod message;
 pub mod msgpack;
 pub mod mutant;

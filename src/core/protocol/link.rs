@@ -53,6 +53,9 @@ pub const PROTOCOL_OF_MEMBER_DIGESTS: u16 = 6;
 pub const PROTOCOL_OF_SESSIONS: u16 = 6;
 /// The first version with `Subscription::mutes_join_leave`.
 pub const PROTOCOL_OF_MUTED_JOINS: u16 = 6;
+/// The first version in which members gossip a membership with versions, and name their predecessors to a claimant
+/// (`ClaimResponse::predecessors`).
+pub const PROTOCOL_OF_MEMBERSHIP: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

@@ -220,6 +220,26 @@ rules! {
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a restarted node doesn't count towards a majority.
     RestartedDontVote = "restarted-dont-vote",
+    /// Nodes that remember no membership have a majority only if they are as many as `bootstrap_expect`.
+    BootstrapExpect = "bootstrap-expect",
+    /// A new member set counts alone only once the nodes that know it have a majority of each earlier one.
+    JointMajority = "joint-majority",
+    /// A node with a disk accepts a new member set only once it has stored it.
+    StoreMembership = "store-membership",
+    /// A member with a disk stays in the membership if its removal doesn't make the majority smaller.
+    RetainMembers = "retain-members",
+    /// A leaving node stays until the others have a majority without it.
+    LeaveAfterCommit = "leave-after-commit",
+    /// With `partition = "majority"`, a node with a disk confirms a promise or a replica set only once it has stored it.
+    StoreVotes = "store-votes",
+    /// A restarted node counts as the replica that its predecessor was only if its disk is complete.
+    CompleteDisk = "complete-disk",
+    /// After an unclean failover, the changes of the missing replicas are merged, even if they seem uncommitted.
+    MarkUncleanFailover = "mark-unclean-failover",
+    /// Without `partition = "majority"`, a new replica set commits an empty change before its first write.
+    ConfirmNewSet = "confirm-new-set",
+    /// A node without a stable membership takes over from a leaving one.
+    SucceedLeavingNode = "succeed-leaving-node",
     /// A later duplicate of a refused operation on values doesn't run.
     RefusedStaysRefused = "refused-stays-refused",
     /// An owner reports a key as expired only once its replicas have deleted it.

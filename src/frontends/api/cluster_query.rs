@@ -45,6 +45,8 @@ pub enum ClusterQuery {
         /// The name of that node.
         node: NodeName,
     },
+    /// Declares that no missing member will return. The response is `true`.
+    Recover,
 }
 
 /// A node's response to the request to forget another node.

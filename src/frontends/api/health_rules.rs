@@ -1,4 +1,5 @@
 //! The health rules of a cluster: each condition on the node reports, with its threshold, severity and messages.
+mod members;
 mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,8 @@ const PACKET_BYTES_MIN: u16 = 1_252;
 /// All rules, the most severe first.
 pub(super) const RULES: &[Rule] = &[
     ("unresponsive", Critical, Cluster(unresponsive)),
-    ("missing_nodes", Critical, Cluster(missing_nodes)),
+    ("no_quorum", Critical, Cluster(members::no_quorum)),
+    ("missing_nodes", Critical, Cluster(members::missing_nodes)),
     ("missing_values", Critical, Cluster(missing_values)),
     ("not_serving", Critical, EachNode(not_serving)),
     ("orphaned_replicas", Critical, EachNode(orphaned_replicas)),
@@ -38,6 +40,7 @@ pub(super) const RULES: &[Rule] = &[
     ("dial_failures", Warning, Cluster(dial_failures)),
     ("certificates", Warning, Cluster(certificates)),
     ("copies_mismatch", Warning, Cluster(copies_mismatch)),
+    ("settings_mismatch", Warning, Cluster(settings_mismatch)),
     ("view_mismatch", Warning, Cluster(view_mismatch)),
     ("joining_or_leaving", Info, EachNode(joining_or_leaving)),
     ("uneven_zones", Advice, Cluster(placement::uneven_zones)),
@@ -47,7 +50,7 @@ pub(super) const RULES: &[Rule] = &[
     ("path_mtu", Advice, Cluster(path_mtu)),
     ("clock_skew", Advice, Cluster(clock_skew)),
     ("open_files", Advice, EachNode(open_files)),
-    ("settings_mismatch", Advice, Cluster(settings_mismatch)),
+    ("bootstrap_expect", Advice, Cluster(members::bootstrap_expect)),
     ("version_mismatch", Advice, Cluster(version_mismatch)),
 ];
 
@@ -122,18 +125,6 @@ fn unresponsive(nodes: &[NodeReport]) -> Vec<Problem> {
         Problem::diagnosis(format!("{warning} to {}", nodes[0].name), remedy).with_warning(warning)
     };
     nodes.iter().filter(|node| node.state == NodeState::Silent).map(problem).collect()
-}
-
-/// Reports the nodes that others consider missing. Skips a node that is restarting, which is already listed.
-fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
-    let mut missing: BTreeSet<_> = nodes.iter().flat_map(|node| &node.missing).collect();
-    missing.retain(|name| nodes.iter().all(|node| node.name != **name));
-    let warning = |name| {
-        format!(
-            "{name} disappeared without leaving the cluster: restart it, or run `orbweb forget {name}`"
-        )
-    };
-    missing.into_iter().map(warning).map(Problem::warning).collect()
 }
 
 /// Reports the slots, summed over all nodes, whose latest values are on missing nodes.
@@ -351,11 +342,13 @@ fn settings_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
     }
     let tables: BTreeSet<_> =
         with_diagnostics(nodes).flat_map(|(_, it)| it.settings.keys()).collect();
-    let remedy =
-        "compare `orbweb config show` on both, make the settings equal, and reload (SIGHUP)";
+    let remedy = "compare `orbweb config show` on both, make the settings equal, and reload (SIGHUP) or restart";
     let problem = |table: &String| {
         let description = format!("`{table}` differs between nodes: {}", differing(table)?);
-        Some(Problem::diagnosis(description, remedy))
+        Some(
+            Problem::diagnosis(&description, remedy)
+                .with_warning(format!("{description}: {remedy}")),
+        )
     };
     // A different number of keys also changes the table `api`, and is reported only once.
     let api_keys = api_keys_mismatch(nodes).filter(|_| differing("api").is_none());
@@ -364,10 +357,10 @@ fn settings_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
 
 fn api_keys_mismatch(nodes: &[NodeReport]) -> Option<Problem> {
     let groups = disagreement(nodes, |node| node.checkup.as_ref()?.api_keys_fingerprint.as_ref())?;
-    Some(Problem::diagnosis(
-        format!("`api.keys` differs between nodes: {}", join(groups.into_values(), " / ")),
-        "give all nodes the same keys, and reload (SIGHUP)",
-    ))
+    let description =
+        format!("`api.keys` differs between nodes: {}", join(groups.into_values(), " / "));
+    let remedy = "give all nodes the same keys, and reload (SIGHUP)";
+    Some(Problem::diagnosis(&description, remedy).with_warning(format!("{description}: {remedy}")))
 }
 
 fn version_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {

@@ -62,11 +62,15 @@ pub use methods::cluster::ClusterStatus;
 pub use methods::forget::ForgetResult;
 pub use methods::missing_values::GiveUpValuesResult;
 pub use methods::monitoring::{ClusterEvents, Top};
+pub use methods::recover::RecoverResult;
 pub use methods::timeline;
 pub use methods::users::USERS_MAX;
 pub use methods::values::VALUES_READ_BYTES_MAX;
 pub use metrics::ApiMetrics;
-pub use report::{KeyPlacement, MissingSlots, NodeRef, NodeReport, NodeState, ServingState};
+pub use report::{
+    KeyPlacement, MissingMember, MissingSlots, NodeRef, NodeReport, NodeState, QuorumReport,
+    ServingState,
+};
 pub use requester::Requester;
 pub use routes::{admin_router, client_router};
 pub use state::{Api, BODY_BYTES_MAX, EngineAccess};

@@ -11,6 +11,7 @@ pub(super) mod forget;
 pub(super) mod missing_values;
 pub(super) mod monitoring;
 mod overview;
+pub(super) mod recover;
 mod rpc;
 mod sessions;
 mod subscriptions;
@@ -29,7 +30,7 @@ use super::schema::FieldSpec;
 use orbweb_config::ApiRight;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 17] = [
+const METHODS: [&[ApiMethod]; 18] = [
     channels::METHODS,
     users::METHODS,
     sessions::METHODS,
@@ -47,6 +48,7 @@ const METHODS: [&[ApiMethod]; 17] = [
     drain::METHODS,
     missing_values::METHODS,
     forget::METHODS,
+    recover::METHODS,
 ];
 
 /// The definition of a method.

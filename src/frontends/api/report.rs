@@ -89,6 +89,8 @@ object! {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<NodeName> =
         optional(List(&Text, UNBOUNDED), "Nodes that disappeared without announcing a drain.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    quorum: Option<QuorumReport> = optional(Object(QUORUM_REPORT), "The members that its quorums count, if it has peers.");
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     round_trips_us: BTreeMap<NodeName, u64> =
         optional(Map(&Unsigned), "Round-trip times to linked nodes, in microseconds.");
@@ -99,6 +101,11 @@ object! {
 }
 
 impl NodeReport {
+    /// Whether the node serves only after more nodes have started, or after a recovery.
+    pub fn is_blocked(&self) -> bool {
+        self.quorum.as_ref().is_some_and(|quorum| quorum.blocked)
+    }
+
     /// The placeholder report for a node that doesn't respond. All its numbers are 0.
     pub fn unresponsive(id: NodeId, client_url: String, link_address: Option<String>) -> Self {
         Self {
@@ -138,6 +145,7 @@ impl NodeReport {
             messages_per_s: None,
             events_noted: None,
             missing: Vec::new(),
+            quorum: None,
             round_trips_us: BTreeMap::new(),
             version: String::new(),
             view_hash: String::new(),
@@ -158,6 +166,66 @@ pub enum NodeState {
     Leaving,
     /// The node is known through gossip, but didn't respond to the request for its report. All its numbers are 0.
     Silent,
+}
+
+object! {
+    /// The membership as one node sees it.
+    #[derive(Default)]
+    pub QuorumReport, QUORUM_REPORT:
+    majority: bool = required(Bool, "Whether its `partition` is `majority`.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bootstrap_expect: Option<u32> = optional(Unsigned, "That setting.");
+    members: u32 = required(Unsigned, "The number of members, including the missing ones.");
+    counted: bool = required(Bool, "Whether the node is one of them.");
+    missing: Vec<MissingMember> = required(List(&Object(MISSING_MEMBER), UNBOUNDED), "The members that aren't live.");
+    blocked: bool = required(Bool, "Whether it serves only after more nodes have started, or after `recover_cluster`.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    waits: Option<String> = optional(Text, "For which nodes it waits before it serves, and why.");
+}
+
+object! {
+    /// A member that quorums count, and that isn't live.
+    pub MissingMember, MISSING_MEMBER:
+    id: String = required(Text, "The hash of its name.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<NodeName> = optional(Text, "Its name, if the node has ever seen it.");
+    missing_s: u64 = required(Unsigned, "For how long the node hasn't seen it, in seconds; at most the node's uptime.");
+}
+
+impl MissingMember {
+    /// Merges the lists of all nodes, sorted by name.
+    pub fn all(nodes: &[NodeReport]) -> Vec<Self> {
+        let mut all: BTreeMap<&str, Self> = BTreeMap::new();
+        for member in nodes.iter().flat_map(|node| &node.quorum).flat_map(|quorum| &quorum.missing)
+        {
+            let known = all.entry(&member.id).or_insert_with(|| member.clone());
+            if member.name.is_some() && (known.name.is_none() || member.missing_s > known.missing_s)
+            {
+                known.clone_from(member);
+            }
+        }
+        let is_live = |it: &Self| nodes.iter().any(|node| Some(&node.name) == it.name.as_ref());
+        let mut all: Vec<Self> = all.into_values().filter(|it| !is_live(it)).collect();
+        all.sort_by(|left, right| left.name.cmp(&right.name));
+        all
+    }
+
+    /// Lists members for use in a message.
+    pub fn join(members: &[Self]) -> String {
+        match members {
+            [] => "other nodes".to_owned(),
+            members => members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+        }
+    }
+}
+
+impl fmt::Display for MissingMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => name.fmt(f),
+            None => write!(f, "#{}", self.id),
+        }
+    }
 }
 
 object! {

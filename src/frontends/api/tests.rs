@@ -54,6 +54,7 @@ fn node_ref(name: &str) -> NodeRef {
 
 fn report() -> NodeReport {
     NodeReport {
+        quorum: None,
         name: "n1".parse().expect("a name"),
         incarnation: Incarnation(7),
         state: NodeState::Up,
@@ -160,7 +161,7 @@ impl NodeContext for FakeContext {
                 {"time_ms": since_ms, "clients": 4, "messages_per_s": 9, "memory_bytes": 70, "latency_us": 250}
             ]}),
             ClusterQuery::TokenKeys => json!(null),
-            ClusterQuery::Leave => json!(true),
+            ClusterQuery::Leave | ClusterQuery::Recover => json!(true),
             ClusterQuery::Forget { .. } => json!("forgotten"),
             ClusterQuery::GiveUpValues => json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]}),
         };

@@ -63,6 +63,7 @@ impl From<StoreError> for Resp {
             StoreError::Busy
             | StoreError::NoReplica
             | StoreError::NotServing
+            | StoreError::GroupsDiffer
             | StoreError::ReadTimeout => Self::error(format!("TRYAGAIN {error}")),
             StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
             // Not `TRYAGAIN`: some client libraries would retry the command automatically.

@@ -10,7 +10,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::lost_replicas::LostReplicas;
 use super::missing_values::MissingValuesLog;
 use super::replication_monitor::{Notice, ReplicationMonitor};
-use super::restart_quorum::StableMembership;
+use super::stable_membership::{StableChange, StableMembership};
 use crate::node::shared::SharedHandles;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_client::store::ClusterConditions;
@@ -103,9 +103,13 @@ impl ClusterStateTask {
             // allows.
             let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
             let now = (self.clock)();
-            if let Some(names) = self.stable.take_restored() {
-                self.builder.restore(names);
+            for change in self.stable.take_changes() {
+                match change {
+                    StableChange::Replace(names) => self.builder.restore(names),
+                    StableChange::Forget(name) => self.builder.forget(&name),
+                }
             }
+            conditions.set_pending_groups(snapshot.pending_key_groups());
             if let Some(cluster_state) = self.builder.observe(&snapshot, repaired, now) {
                 self.log_replication_factor(&snapshot);
                 self.cluster_state.store(cluster_state.clone());
@@ -113,7 +117,7 @@ impl ClusterStateTask {
                     return;
                 }
             }
-            self.stable.update(self.builder.stable_membership());
+            self.stable.update(self.builder.gate());
             let headrooms = snapshot.headrooms();
             if headrooms != self.headrooms {
                 self.headrooms.clone_from(&headrooms);
@@ -130,6 +134,7 @@ impl ClusterStateTask {
             }
             lost_replicas.observe(&cluster_state, now);
             missing_values.observe(&status.missing_values, now);
+            missing_values.observe_merges(status.counters.values_merged, now);
         }
     }
 

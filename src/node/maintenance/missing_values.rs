@@ -31,6 +31,8 @@ pub(super) struct MissingValuesLog {
     /// When the next warning about unclean failovers is due, while some slots lack their latest values.
     unclean_failover_due: Option<Millis>,
     has_warned: bool,
+    /// The number of merges at the last warning about them, and its time.
+    merges: (u64, Millis),
 }
 
 impl MissingValuesLog {
@@ -47,6 +49,15 @@ impl MissingValuesLog {
                 tracing::warn!(target: LOG_TARGET, slots = slots.abandoned, nodes, command, "values.abandoned");
             }
             Notice::Resolved => tracing::info!(target: LOG_TARGET, "values.resolved"),
+        }
+    }
+
+    /// Logs the merges since the last call, at most once a second. `total` counts those since the start.
+    pub(super) fn observe_merges(&mut self, total: u64, now: Millis) {
+        let (logged, at) = self.merges;
+        if total > logged && now.since(at) >= WARN_AFTER_MS {
+            tracing::warn!(target: LOG_TARGET, slots = total - logged, "values.merged");
+            self.merges = (total, now);
         }
     }
 

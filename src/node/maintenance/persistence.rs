@@ -4,23 +4,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify, oneshot, watch};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::node::maintenance::recovery::{
     AwaitedNodes, CLOCK_SYNC_INTERVAL, Recovered, max_cluster_time, recover,
 };
-use crate::node::maintenance::restart_quorum::{RestartQuorum, StableMembership};
+use crate::node::maintenance::restart_quorum::RestartQuorum;
+use crate::node::maintenance::stable_membership::{StableChange, StableMembership};
 use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
 use orbweb_client::mailbox::EngineSender;
-use orbweb_config::Config;
+use orbweb_config::{Config, Partition};
 use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::EngineHandle;
-use orbweb_membership::{MemberState, Snapshot};
+use orbweb_membership::{Command, MemberState, Snapshot, StoredMembers};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
 use orbweb_protocol::ids::{NodeName, Slot};
+use orbweb_runtime::tasks::lock;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
 use orbweb_storage::log::{DiskLog, WriteError};
@@ -63,7 +65,12 @@ pub(crate) struct Persistence {
     /// `None` until the state machines have the restored data, and after the node has stopped. The directory must not
     /// be modified then.
     log: Mutex<Option<DiskLog<BoxedLogFiles>>>,
+    /// The members that were last written.
+    saved_members: std::sync::Mutex<Members>,
 }
+
+/// The snapshots of membership, and its queue of commands.
+pub(crate) type MembershipHandle = (watch::Receiver<Arc<Snapshot>>, mpsc::Sender<Command>);
 
 /// The parts of the node that [`Persistence`] works with.
 pub(crate) struct PersistenceHandles {
@@ -78,6 +85,15 @@ pub(crate) struct PersistenceHandles {
 pub(crate) struct LoadedData {
     pub(crate) on_disk: RecoveredState,
     log: DiskLog<BoxedLogFiles>,
+    former_name: Option<NodeName>,
+}
+
+impl LoadedData {
+    /// The members with which membership starts.
+    pub(crate) fn stored_members(&self) -> StoredMembers {
+        let Members { membership, addresses, .. } = self.on_disk.members.clone();
+        StoredMembers { membership, addresses, former_name: self.former_name.clone() }
+    }
 }
 
 /// The write-ahead log, and the result of a write to it.
@@ -111,7 +127,10 @@ impl Persistence {
         }
         if config.mesh_address().is_none() {
             // The node is standalone, so its previous peers can't connect.
-            on_disk.members = Members::default();
+            (on_disk.members, on_disk.votes) = (Members::default(), None);
+        }
+        if config.partition == Partition::Majority {
+            on_disk.require_membership_for_votes();
         }
         for (number, damage) in damaged {
             tracing::warn!(file = %segment_path(path, number).display(), %damage, "data.damaged");
@@ -128,7 +147,7 @@ impl Persistence {
         let log = DiskLog::new(files, header, &on_disk)
             .map_err(|cause| DataDirError::Io { path: path.clone(), cause })?;
         let persistence = Self {
-            health: Arc::new(DiskHealth::new(cluster_clock, config.data_sync, former_name)),
+            health: Arc::new(DiskHealth::new(cluster_clock, config.data_sync, former_name.clone())),
             path: path.clone(),
             storage,
             sync_interval: config.data_sync,
@@ -139,8 +158,9 @@ impl Persistence {
             engine,
             flush_requested,
             log: Mutex::default(),
+            saved_members: on_disk.members.clone().into(),
         };
-        Ok(Some((persistence, LoadedData { on_disk, log })))
+        Ok(Some((persistence, LoadedData { on_disk, log, former_name })))
     }
 
     /// Waits for the nodes whose data may be newer, and then restores the loaded data into the state machines. From
@@ -149,13 +169,19 @@ impl Persistence {
         &self,
         loaded: LoadedData,
         context: Arc<dyn NodeContext>,
+        snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
     ) -> MemberState {
-        let LoadedData { on_disk, log } = loaded;
-        let Recovered { on_disk, state, members } =
-            recover(on_disk, context, &self.health, self.wait_timeout, self.quorum).await;
+        let LoadedData { on_disk, log, .. } = loaded;
+        let has_majority = || snapshots.as_ref()?.borrow().majority.as_ref()?.is_live;
+        let quorum = || self.quorum.with_majority(has_majority());
+        let Recovered { mut on_disk, state, members } =
+            recover(on_disk, context, &self.health, &self.stable, self.wait_timeout, quorum).await;
         self.health.record_sync(on_disk.cluster_time_ms, 0);
         if let Some(members) = members {
-            self.stable.restore(members.all().into_iter().cloned().collect());
+            self.stable.change(StableChange::Replace(members.all().into_iter().cloned().collect()));
+        }
+        if let Some(votes) = on_disk.votes.take() {
+            self.engine.call(move |machine, now| machine.disk().restore_votes(&votes, now)).await;
         }
         for (slot, on_disk) in on_disk.into_slots() {
             let restore = move |machine: &mut StateMachine, now| {
@@ -184,16 +210,17 @@ impl Persistence {
     pub(crate) async fn journal(
         self: Arc<Self>,
         context: Arc<dyn NodeContext>,
-        snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
+        membership: Option<MembershipHandle>,
     ) {
         // Cancel-safe, and never returns.
         tokio::select! {
             () = self.sync_cluster_time(context) => {}
-            () = self.write_loop(snapshots) => {}
+            () = self.write_loop(membership) => {}
         }
     }
 
-    async fn write_loop(&self, snapshots: Option<watch::Receiver<Arc<Snapshot>>>) {
+    async fn write_loop(&self, membership: Option<MembershipHandle>) {
+        let (mut snapshots, commands) = membership.unzip();
         let mut ticker = interval(if self.sync_interval.is_zero() {
             CLOCK_WRITE_INTERVAL
         } else {
@@ -204,27 +231,46 @@ impl Persistence {
         let mut backoff = RETRY_BACKOFF[0];
         let mut clock_written_at = Instant::now();
         loop {
+            let saved = lock(&self.saved_members).membership.clone();
+            let membership_changes = async {
+                let changed =
+                    snapshots.as_mut()?.wait_for(|snapshot| snapshot.membership_to_save != saved);
+                changed.await.ok().map(drop)
+            };
             tokio::select! {
                 _ = ticker.tick() => {}
                 () = self.flush_requested.notified() => {}
+                Some(()) = membership_changes => {}
             }
-            if let Some(snapshots) = &snapshots {
-                awaited_nodes.observe(member_names(&snapshots.borrow()));
+            let mut members = Members { stable: self.stable.names(), ..Members::default() };
+            if let Some(snapshot) = snapshots.as_ref().map(|snapshots| snapshots.borrow().clone()) {
+                awaited_nodes.observe(member_names(&snapshot));
+                (members.last_known, members.addresses) =
+                    (awaited_nodes.names(), snapshot.addresses_to_save());
+                members.membership.clone_from(&snapshot.membership_to_save);
             }
             let mut log = self.log.lock().await;
             let Some(open_log) = log.take() else { return };
-            let write_clock = clock_written_at.elapsed() >= CLOCK_WRITE_INTERVAL;
-            let members =
-                Members { last_known: awaited_nodes.names(), stable: self.stable.names() };
-            let Some((open_log, written)) = self.write_all(open_log, members, write_clock).await
+            let is_changed = members.membership != saved;
+            let write_clock = is_changed || clock_written_at.elapsed() >= CLOCK_WRITE_INTERVAL;
+            let Some((open_log, written)) =
+                self.write_all(open_log, members.clone(), write_clock).await
             else {
                 return;
             };
+            if written.is_ok() {
+                lock(&self.saved_members).clone_from(&members);
+            }
             *log = Some(open_log);
             drop(log);
             clock_written_at = if write_clock { Instant::now() } else { clock_written_at };
             match written {
-                Ok(()) => backoff = RETRY_BACKOFF[0],
+                Ok(()) => {
+                    backoff = RETRY_BACKOFF[0];
+                    if let Some(commands) = commands.as_ref().filter(|_| is_changed) {
+                        let _stopped = commands.send(Command::Saved(members.membership)).await;
+                    }
+                }
                 Err(WriteError { cause, .. }) => {
                     tracing::error!(error = %cause, again_in = ?backoff, "data.failed");
                     sleep(backoff).await;
@@ -313,8 +359,9 @@ impl Persistence {
         handed_over: bool,
     ) -> Result<(), DataDirError> {
         let Some(log) = self.log.lock().await.take() else { return Ok(()) };
-        let present = members.into_iter().collect();
-        let members = Members { last_known: present, stable: self.stable.names() };
+        let (last_known, stable) = (members.into_iter().collect(), self.stable.names());
+        let members = Members { last_known, stable, ..lock(&self.saved_members).clone() };
+        self.engine.call(|machine, _| machine.disk().close()).await;
         let Some((log, mut written)) = self.write_all(log, members.clone(), false).await else {
             return Ok(());
         };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::node::maintenance::restart_quorum::RestartQuorum;
+use crate::node::maintenance::stable_membership::{StableMembership, StartupWait};
 use orbweb_api::{NodeContext, NodeReport, NodeState};
 use orbweb_membership::MemberState;
 use orbweb_ownership::replay::RecoveredState;
@@ -135,13 +136,15 @@ pub struct Recovered {
     pub members: Option<Members>,
 }
 
-/// Waits up to `wait_timeout` for the nodes whose data may be newer, and then until `quorum` is met.
+/// Waits up to `wait_timeout` for the nodes whose data may be newer, and then until the current `quorum` is met, or an
+/// operator recovers the cluster.
 pub async fn recover(
     mut on_disk: RecoveredState,
     context: Arc<dyn NodeContext>,
     health: &DiskHealth,
+    stable: &StableMembership,
     wait_timeout: Duration,
-    quorum: RestartQuorum,
+    quorum: impl Fn() -> RestartQuorum,
 ) -> Recovered {
     let clock = &health.clock;
     let (started_at, mut logged_at) = (Instant::now(), None::<Instant>);
@@ -152,11 +155,19 @@ pub async fn recover(
     let (elapsed_ms, state, members, knows_cluster) = loop {
         let reports = context.cluster().await;
         apply_renames(&mut on_disk.members, &reports);
+        if let Some(names) = stable.recovered() {
+            on_disk.members.last_known = names.into_iter().collect();
+            on_disk.members.stable.clear();
+        }
         let may_wait = started_at.elapsed() < wait_timeout;
-        match next_step(&me, on_disk.cluster_time_ms, &on_disk.members, &reports, may_wait, quorum)
-        {
+        let (members, quorum) = (&on_disk.members, quorum());
+        match next_step(&me, on_disk.cluster_time_ms, members, &reports, may_wait, quorum) {
             RecoveryStep::Wait(missing) => {
                 health.set_restore_blocker(Some(waiting_reason(&missing, may_wait)));
+                let live = reports.iter().map(|report| &report.name).collect();
+                let is_blocked = !quorum.is_met(&live, &members.all());
+                let members = members.all().into_iter().cloned().collect();
+                stable.set_startup_wait(Some(StartupWait { members, is_blocked }));
                 if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                     let remaining = wait_timeout.saturating_sub(started_at.elapsed());
                     log_waiting(&missing, may_wait.then_some(remaining));
@@ -176,7 +187,8 @@ pub async fn recover(
         sleep(POLL_INTERVAL).await;
     };
     health.set_restore_blocker(None);
-    on_disk.add_downtime(elapsed_ms, quorum.replication_factor());
+    stable.set_startup_wait(None);
+    on_disk.add_downtime(elapsed_ms, quorum().replication_factor());
     clock.pause_at(on_disk.cluster_time_ms);
     // A node with a new disk doesn't know yet whether its cluster is running or still waiting.
     if knows_cluster {
@@ -194,7 +206,7 @@ fn waiting_reason(missing: &[NodeName], may_wait: bool) -> String {
         true => format!("waits for {names}, for `data_wait` at most: their data may be newer"),
         false => format!(
             "waits for {names}: without them, it sees too few of its previous peers, which may still be serving \
-             elsewhere; if they are permanently lost, start it with `degraded = \"accept\"`"
+             elsewhere; if they are permanently lost, run `orbweb recover`"
         ),
     }
 }
@@ -241,7 +253,8 @@ mod tests {
         may_wait: bool,
     ) -> RecoveryStep {
         let names = |nodes: &[&str]| nodes.iter().copied().map(name).collect();
-        let members = Members { last_known: names(present), stable: names(stable) };
+        let members =
+            Members { last_known: names(present), stable: names(stable), ..Members::default() };
         let quorum = RestartQuorum::from_config(&Config { copies: 2, ..Config::default() });
         next_step(&name("a"), 1_000, &members, reports, may_wait, quorum)
     }
@@ -270,7 +283,8 @@ mod tests {
     fn nodes_that_all_have_new_names_find_each_other() {
         let names = |nodes: &[&str]| -> Vec<NodeName> { nodes.iter().copied().map(name).collect() };
         let present = names(&["a", "old-b", "old-c"]);
-        let mut members = Members { stable: present.clone(), last_known: present };
+        let mut members =
+            Members { stable: present.clone(), last_known: present, ..Members::default() };
         let renamed = |now: &str, before: &str| {
             let former_name = Some(name(before));
             NodeReport { former_name, ..report(now, NodeState::Joining, 1_000) }

@@ -2,11 +2,9 @@
 //! rule is the same as for a running node: a side of a partition that is too small refuses to serve, and a restart must
 //! not make it serve stale data.
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 use orbweb_config::{Config, DegradedMode, Partition};
 use orbweb_protocol::ids::NodeName;
-use orbweb_runtime::tasks::lock;
 
 /// The settings that define the quorum for a restart.
 #[derive(Clone, Copy, Debug)]
@@ -14,6 +12,8 @@ pub struct RestartQuorum {
     replication_factor: usize,
     degraded: DegradedMode,
     partition: Partition,
+    /// Whether the live nodes have a majority of the membership, if any of them remembers one.
+    has_majority: Option<bool>,
 }
 
 impl RestartQuorum {
@@ -24,7 +24,14 @@ impl RestartQuorum {
             replication_factor: usize::from(*copies),
             degraded: *degraded,
             partition: *partition,
+            has_majority: None,
         }
+    }
+
+    /// Lets the membership decide, if the live nodes remember one. Disks of release 0.4 have only lists of names.
+    #[must_use]
+    pub fn with_majority(self, has_majority: Option<bool>) -> Self {
+        Self { has_majority, ..self }
     }
 
     /// Returns the configured replication factor.
@@ -34,6 +41,9 @@ impl RestartQuorum {
 
     /// Whether the `seen` nodes, including this one, may proceed, given the previous `members`.
     pub fn is_met(self, seen: &BTreeSet<&NodeName>, members: &BTreeSet<&NodeName>) -> bool {
+        if let Some(has_majority) = self.has_majority {
+            return has_majority;
+        }
         let twice_present = 2 * members.intersection(seen).count();
         let all_present = twice_present == 2 * members.len();
         let majority_ok = twice_present > members.len() || self.partition == Partition::Serve;
@@ -43,38 +53,6 @@ impl RestartQuorum {
             DegradedMode::Accept => true,
         };
         all_present || (majority_ok && (seen.len() >= self.replication_factor || degraded_ok))
-    }
-}
-
-/// Passes the stable membership from the task that computes it to the disk, and back after a restart.
-#[derive(Debug, Default)]
-pub struct StableMembership {
-    current: Mutex<BTreeSet<NodeName>>,
-    restored: Mutex<Option<BTreeSet<NodeName>>>,
-}
-
-impl StableMembership {
-    /// Sets the current stable membership.
-    pub fn update<'a>(&self, names: impl Iterator<Item = &'a NodeName> + Clone) {
-        let mut current = lock(&self.current);
-        if !current.iter().eq(names.clone()) {
-            *current = names.cloned().collect();
-        }
-    }
-
-    /// Returns the current names, sorted.
-    pub fn names(&self) -> Vec<NodeName> {
-        lock(&self.current).iter().cloned().collect()
-    }
-
-    /// Restores the stable membership from before the outage of all nodes.
-    pub fn restore(&self, names: BTreeSet<NodeName>) {
-        *lock(&self.restored) = Some(names);
-    }
-
-    /// Takes the restored membership. Only the first call returns it.
-    pub fn take_restored(&self) -> Option<BTreeSet<NodeName>> {
-        lock(&self.restored).take()
     }
 }
 

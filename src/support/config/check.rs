@@ -9,7 +9,8 @@ use super::error::Problem;
 use super::permissions::Permissions;
 use super::web_origin::OriginPattern;
 use super::{
-    Config, GatewayWorkerConfig, ListenerProtocol, Namespace, RecoveryMode, SlowConsumerPolicy,
+    Config, GatewayWorkerConfig, ListenerProtocol, Namespace, Partition, RecoveryMode,
+    SlowConsumerPolicy,
 };
 
 mod events;
@@ -71,6 +72,7 @@ impl Config {
             );
         }
         warnings.extend(self.log.level.warnings());
+        warnings.extend(self.mesh_warnings());
         warnings.extend(self.hook_warning());
         let (notice, notice_max) = (self.drain_notice, self.drain_timeout / 2);
         if notice > notice_max && self.origins.contains_key("drain_notice") {
@@ -124,6 +126,23 @@ impl Config {
             }
         }
         problems.extend(api.keys.duplicate_error());
+    }
+
+    fn mesh_warnings(&self) -> impl Iterator<Item = String> {
+        let may_serve_alone = self.mesh_enabled()
+            && self.partition == Partition::Majority
+            && self.bootstrap_expect.is_none();
+        let warnings = [
+            (
+                may_serve_alone,
+                "`partition` is majority, but `bootstrap_expect` isn't set: a node that restarts empty and reaches no other may serve alone, and grant locks that are held; set it to the number of nodes",
+            ),
+            (
+                self.tls.accept_derived && self.tls.ca.is_some(),
+                "`tls.accept_derived` is on, so peers need no certificate from `tls.ca`: remove it once all nodes have one",
+            ),
+        ];
+        warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
     }
 
     /// Reports contradictions in the settings for links between nodes.

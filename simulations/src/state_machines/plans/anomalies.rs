@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{bail, ensure};
 
 use super::scripted::Observation;
-use super::workload::{ACCOUNTS, CONSTANT, COUNTER, SESSION, TRANSFER_BASE};
+use super::workload::{ACCOUNTS, CONSTANT, COUNTER, FIRST_LOCK, SESSION, TRANSFER_BASE};
 use crate::checkers::linearizable::{Call, Operation, Response};
 
 /// A kind of violated guarantee.
@@ -25,6 +25,10 @@ pub(crate) enum Anomaly {
     ValueIsLost,
     /// Requests fail after all faults have ended.
     Unavailable,
+    /// A lock that was granted is gone at the end, though all disks are whole.
+    WriteIsUndone,
+    /// A majority runs and holds the data, and doesn't serve or doesn't let a node drain.
+    NoProgress,
 }
 
 /// The violated guarantees of a run, each with its evidence.
@@ -48,8 +52,14 @@ pub(super) fn find_anomalies(observation: &Observation) -> Anomalies {
     if !observation.slot.was_lost() {
         record(Anomaly::DeletedValueReappears, check_deleted(observation));
         record(Anomaly::ValueIsLost, check_not_lost(observation));
+    }
+    if observation.has_whole_disks {
+        record(Anomaly::WriteIsUndone, check_locks_kept(observation));
+    }
+    if !observation.slot.was_lost() || observation.has_recovered {
         record(Anomaly::Unavailable, check_available(observation));
     }
+    anomalies.extend(observation.no_progress.clone().map(|it| (Anomaly::NoProgress, it)));
     anomalies.extend(
         observation.minority_served.clone().map(|evidence| (Anomaly::MinorityServes, evidence)),
     );
@@ -91,6 +101,19 @@ fn check_deleted(observation: &Observation) -> anyhow::Result<()> {
 fn check_not_lost(observation: &Observation) -> anyhow::Result<()> {
     for (read, values) in last_reads(observation, CONSTANT) {
         ensure!(values != [None], "I18: a value was acknowledged and never deleted, but {read}");
+    }
+    Ok(())
+}
+
+/// No lock is ever released, so each one that was granted has a holder, even after a split brain.
+fn check_locks_kept(observation: &Observation) -> anyhow::Result<()> {
+    for (&lock, history) in observation.histories.range(FIRST_LOCK..) {
+        let is_granted =
+            |call: &&Call| matches!(call.response(), Some((_, Response::Changed(true))));
+        let Some(grant) = history.calls().iter().find(is_granted) else { continue };
+        for (read, values) in last_reads(observation, lock) {
+            ensure!(values != [None], "I14: {grant}, and then {read}");
+        }
     }
     Ok(())
 }

@@ -14,7 +14,9 @@ const STRIDE: u128 = (1 << 61) - 1;
 /// The cluster configurations for which plans are generated.
 pub(super) fn clusters() -> impl Iterator<Item = ClusterSpec> {
     let settings = [(true, false), (false, false), (true, true), (false, true)];
-    let both = |(majority, disks)| [3, 5].map(|nodes| ClusterSpec { nodes, majority, disks });
+    let both = |(majority, disks)| {
+        [3, 5].map(|nodes| ClusterSpec { nodes, majority, disks, one_seed: majority && nodes == 3 })
+    };
     settings.into_iter().flat_map(both)
 }
 
@@ -36,10 +38,8 @@ impl PlanSpace {
 
     /// Returns at most `max` distinct plans. Each `round` returns the next sample.
     pub(super) fn sample(&self, max: u64, round: u64) -> impl Iterator<Item = Plan> {
-        let (count, max) = (self.count(), u128::from(max));
-        let first = u128::from(round) * max;
-        let indices = first..first + count.min(max);
-        indices.map(move |index| self.plan((index % count).wrapping_mul(STRIDE) % count))
+        let count = self.count();
+        sample_indices(count, max, round).map(move |index| self.plan(index))
     }
 
     fn plan(&self, mut index: u128) -> Plan {
@@ -52,13 +52,22 @@ impl PlanSpace {
     }
 }
 
+/// Returns at most `max` distinct indices below `count`. Each `round` returns the next sample.
+pub(super) fn sample_indices(count: u128, max: u64, round: u64) -> impl Iterator<Item = u128> {
+    let first = u128::from(round) * u128::from(max);
+    let indices = first..first + count.min(max.into());
+    indices.map(move |index| (index % count).wrapping_mul(STRIDE) % count)
+}
+
 /// All possible steps.
 fn steps(cluster: ClusterSpec, is_first: bool) -> Vec<Step> {
     let mut steps = Vec::new();
     for (overlaps, fault, roles) in faults(cluster, is_first) {
         for wait_ms in WAITS_MS {
             let step = |writers| Step { overlaps, fault, roles: roles.clone(), wait_ms, writers };
-            steps.extend(Writers::value_variants().iter().copied().map(step));
+            steps.extend(
+                [Writers::Nobody, Writers::Inside, Writers::Outside, Writers::Both].map(step),
+            );
         }
     }
     steps
@@ -77,7 +86,8 @@ fn faults(cluster: ClusterSpec, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)
             Fault::Pause | Fault::Kill | Fault::Crash => true,
             Fault::Wipe => cluster.disks,
             Fault::Restart => roles.len() == 1,
-            Fault::Heal => false,
+            // `lifecycle.rs` enumerates the first three.
+            Fault::Stop | Fault::Start | Fault::Replace | Fault::Heal => false,
         };
         for roles in sets.iter().filter(is_applicable) {
             faults.push((false, fault, roles.clone()));
@@ -95,7 +105,10 @@ mod tests {
 
     #[test]
     fn successive_samples_cover_each_plan_once() {
-        let space = PlanSpace::new(ClusterSpec { nodes: 3, majority: true, disks: false }, 1);
+        let space = PlanSpace::new(
+            ClusterSpec { nodes: 3, majority: true, disks: false, one_seed: false },
+            1,
+        );
         assert_eq!(space.count(), 27 * 4 * 4);
         let plans = (0..4).flat_map(|round| space.sample(27 * 4, round));
         let plans: BTreeSet<String> = plans.map(|plan| plan.to_string()).collect();

@@ -22,7 +22,7 @@ pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
 }
 
-/// The nodes and their settings. The replication factor is 2, and each node has all others as seeds.
+/// The nodes and their settings. The replication factor is 2.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ClusterSpec {
     pub(crate) nodes: usize,
@@ -30,6 +30,9 @@ pub(crate) struct ClusterSpec {
     pub(crate) majority: bool,
     /// Whether nodes have disks, and acknowledge only what is synced.
     pub(crate) disks: bool,
+    /// Whether `join` is one name, which resolves only to the nodes in reach, and `bootstrap_expect` is set. Otherwise
+    /// each node has all others as seeds.
+    pub(crate) one_seed: bool,
 }
 
 /// A fault, the clients that write during it, and the time until the next step.
@@ -60,6 +63,12 @@ pub(crate) enum Fault {
     Wipe,
     /// They leave gracefully, and restart.
     Restart,
+    /// They drain, and stay down until the fault ends.
+    Stop,
+    /// They start after `Kill` or `Stop`, while other faults continue.
+    Start,
+    /// They are killed for good, and nodes with new names and empty disks take their roles.
+    Replace,
     /// No new fault: the earlier faults end.
     Heal,
 }
@@ -74,14 +83,19 @@ pub(crate) enum Writers {
     Outside,
     /// Clients of both, at those times and later.
     Both,
+    /// Clients of one node, once, when the cluster has had time to adapt. So no later change shows that theirs are
+    /// committed.
+    Late,
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ClusterSpec { nodes, majority, disks } = self.cluster;
+        let ClusterSpec { nodes, majority, disks, one_seed } = self.cluster;
         let partition = if majority { "majority" } else { "serve" };
         let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
-        write!(f, "{nodes} {partition}{}: {}", if disks { " disks" } else { "" }, steps.join("; "))
+        let disks = if disks { " disks" } else { "" };
+        let one_seed = if one_seed { " one-seed" } else { "" };
+        write!(f, "{nodes} {partition}{disks}{one_seed}: {}", steps.join("; "))
     }
 }
 
@@ -110,13 +124,18 @@ impl FromStr for Plan {
 
 fn parse_cluster(text: &str) -> anyhow::Result<ClusterSpec> {
     let tokens: Vec<&str> = text.split_whitespace().collect();
-    let [nodes, partition @ ("serve" | "majority"), ref disks @ ..] = tokens[..] else {
-        bail!("invalid cluster {text:?}: expected NODES serve|majority [disks]");
+    let [nodes, partition @ ("serve" | "majority"), ref flags @ ..] = tokens[..] else {
+        bail!("invalid cluster {text:?}: expected NODES serve|majority [disks] [one-seed]");
     };
-    ensure!(matches!(disks, [] | ["disks"]), "expected `disks` or a colon after {partition:?}");
+    let is_known = |flag: &&str| ["disks", "one-seed"].contains(flag);
+    ensure!(
+        flags.iter().all(is_known),
+        "expected `disks`, `one-seed` or a colon after {partition:?}"
+    );
     let nodes = nodes.parse().ok().filter(|nodes| NODES.contains(nodes));
     let nodes = nodes.with_context(|| format!("expected a number of nodes within {NODES:?}"))?;
-    Ok(ClusterSpec { nodes, majority: partition == "majority", disks: !disks.is_empty() })
+    let (disks, one_seed) = (flags.contains(&"disks"), flags.contains(&"one-seed"));
+    Ok(ClusterSpec { nodes, majority: partition == "majority", disks, one_seed })
 }
 
 fn parse_step(text: &str, cluster: ClusterSpec) -> anyhow::Result<Step> {

@@ -16,6 +16,26 @@ const REGRESSIONS: &[(&str, &str)] = &[
     ("disks_come_back_late", "4 serve disks: kill ab 300s nobody"),
     ("substitute_commits_in_the_minority", "5 majority: cut ac 6s both"),
     ("lease_in_the_minority", "5 majority: cut ac 1s outside"),
+    (
+        "last_writes_vanish_when_the_older_disk_starts_first",
+        "2 serve disks one-seed: stop a 15s late; +stop b 1s nobody; +start a 15s late",
+    ),
+    (
+        "last_writes_vanish_after_crashes",
+        "2 serve disks one-seed: kill b 15s late; +kill a 1s nobody; +start b 15s late",
+    ),
+    (
+        "drain_hangs_while_its_only_peer_returns",
+        "2 serve one-seed: kill b 1s nobody; +stop a 1s nobody; +start b 15s nobody",
+    ),
+    (
+        "two_of_three_nodes_run_and_serve_nothing",
+        "3 majority disks one-seed: stop a 15s late; +kill b 1s nobody; +start a 15s late",
+    ),
+    (
+        "node_that_finds_only_itself_ignores_majority",
+        "3 majority one-seed: cut c 1s nobody; +crash c 15s both",
+    ),
 ];
 
 /// The number of seeds per plan. The seed decides when nodes detect a fault.

@@ -8,7 +8,8 @@ use orbweb_delivery::event::{Event, TICK_MS};
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::ids::{Incarnation, Slot};
 
-use super::plan::{ClusterSpec, Fault, Plan, Step};
+use super::plan::{ClusterSpec, Fault, Plan, Step, Writers};
+use super::progress::ProgressOracle;
 use super::workload::{self, Invocation, OFFSETS_MS, Side};
 use crate::checkers::linearizable::ValueHistory;
 use crate::disk::Disk;
@@ -28,12 +29,18 @@ const REQUEST_MS: u64 = 500;
 /// A node that has exited restarts after this time, unless it is held down.
 const RESTART_MS: u64 = 1_000;
 /// A leaving node exits after this time, even if no node has taken over its slots.
-const DRAIN_MS: u64 = 3_000;
+const DRAIN_MS: u64 = 10_000;
+/// A cluster has adapted to a fault after this time: it has detected it, and its timers have expired.
+const ADAPTED_MS: u64 = 14_000;
+/// A drain gets this long after the last fault.
+const HANDOVER_MS: u64 = 7_000;
 /// Interval of the checks for nodes that must start or exit.
 const SUPERVISE_MS: u64 = 100;
 /// After the faults, clients try up to this many times, at this interval, until all their requests succeed.
 const ATTEMPTS_MAX: usize = 8;
 const ATTEMPT_INTERVAL_MS: u64 = 5_000;
+/// After this many failed attempts, an operator runs `orbweb recover`, if the oracle allows that.
+const ATTEMPTS_BEFORE_RECOVERY: usize = 4;
 
 /// The histories of a run's clients, and the guarantees that apply to them.
 pub(crate) struct Observation {
@@ -44,6 +51,12 @@ pub(crate) struct Observation {
     pub(crate) is_available: bool,
     /// When clients started their last attempt.
     pub(crate) last_attempt_at: u64,
+    /// Whether the nodes have disks, and none was lost.
+    pub(crate) has_whole_disks: bool,
+    /// Whether an operator has recovered the cluster in the end.
+    pub(crate) has_recovered: bool,
+    /// I24: the first time that the cluster made no progress although it had to.
+    pub(crate) no_progress: Option<String>,
 }
 
 /// A world whose faults come from a plan. Nodes are identified by their numbers.
@@ -57,6 +70,13 @@ struct ScriptedWorld {
     exited: BTreeMap<usize, u64>,
     /// Leaving nodes, with their numbers and the times at which they started to leave.
     leaving: BTreeMap<Incarnation, (usize, u64)>,
+    oracle: ProgressOracle,
+    no_progress: Option<String>,
+    has_lost_disk: bool,
+    /// When a node was last killed or started, or began to drain.
+    last_fault_at: u64,
+    /// Whether the plan has cut or paused a node so far. The oracle knows nothing of these faults.
+    was_disrupted: bool,
 }
 
 /// Runs a plan. Fails only if the cluster does not form, or a per-node check fails.
@@ -64,7 +84,18 @@ pub(crate) fn run(plan: &Plan, seed: u64, timeline: Timeline) -> anyhow::Result<
     let world = World::new(RunConfig::for_plan(plan.cluster), seed, timeline);
     let world = World { memory_pressure: false, disk_checks_enabled: false, ..world };
     let (roles, held_down, exited, leaving) = Default::default();
-    let mut scripted = ScriptedWorld { world, roles, held_down, exited, leaving };
+    let mut scripted = ScriptedWorld {
+        world,
+        roles,
+        held_down,
+        exited,
+        leaving,
+        oracle: ProgressOracle::new(plan.cluster.nodes),
+        no_progress: None,
+        has_lost_disk: false,
+        last_fault_at: 0,
+        was_disrupted: false,
+    };
     scripted.form_cluster()?;
     for (number, step) in plan.steps.iter().enumerate() {
         scripted.step(number, step).with_context(|| format!("in step {number}"))?;
@@ -113,13 +144,56 @@ impl ScriptedWorld {
                 self.invoke(node, workload::reads(offset_ms))?;
             }
         }
+        if step.wait_ms >= ADAPTED_MS + REQUEST_MS {
+            self.run_for(started_at + ADAPTED_MS - self.world.now)?;
+            self.check_progress()?;
+            if let Some((side, node)) =
+                self.writers(&faulty).pop().filter(|_| step.writers == Writers::Late)
+            {
+                self.invoke(
+                    node,
+                    workload::writes(number, Writers::Both, side, workload::LAST_WRITE_MS),
+                )?;
+            }
+        }
         self.run_for(started_at + step.wait_ms.min(SLOW_TICKS_AFTER_MS) - self.world.now)?;
         self.run_with_slow_ticks(step.wait_ms.saturating_sub(SLOW_TICKS_AFTER_MS))
+    }
+
+    /// Lets every node read, and compares the result with the oracle.
+    fn check_progress(&mut self) -> anyhow::Result<()> {
+        let (now, running) = (self.world.now, self.running());
+        running.iter().try_for_each(|node| self.invoke(*node, workload::probe()))?;
+        self.run_for(REQUEST_MS)?;
+        if self.was_disrupted {
+            return Ok(());
+        }
+        if self.has_succeeded_since(now) && self.world.nodes.len() == running.len() {
+            self.oracle.record_serving(&running);
+        } else if self.oracle.must_serve(&running) {
+            let evidence =
+                format!("I24: at {now} ms, the nodes {running:?} hold the data and don't serve");
+            self.no_progress.get_or_insert(evidence);
+        }
+        Ok(())
+    }
+
+    /// The nodes whose processes run, even if they still wait for others.
+    fn running(&self) -> BTreeSet<usize> {
+        self.roles.iter().copied().filter(|number| !self.exited.contains_key(number)).collect()
+    }
+
+    /// The running nodes that don't drain.
+    fn staying(&self) -> BTreeSet<usize> {
+        let leaving = self.leaving.values().map(|(number, _)| *number).collect();
+        &self.running() - &leaving
     }
 
     /// Ends the faults that a step replaces, and applies its partition. So the step's first writes hit a partition that
     /// no node has detected yet.
     fn prepare(&mut self, step: &Step, faulty: &[usize]) -> anyhow::Result<()> {
+        self.was_disrupted |= matches!(step.fault, Fault::Cut | Fault::Isolate | Fault::Pause);
+        self.last_fault_at = self.world.now;
         let mut sides = if step.overlaps { self.world.sides.clone() } else { Sides::default() };
         match step.fault {
             Fault::Cut => sides.add_side(faulty),
@@ -156,28 +230,55 @@ impl ScriptedWorld {
         match (fault, self.node(number)) {
             (Fault::Pause, Some(node)) => self.world.pause_until_resumed(node),
             (Fault::Restart, Some(node)) => self.leave(node, number)?,
+            (Fault::Stop, node) => {
+                self.held_down.insert(number);
+                match node {
+                    Some(node) => self.leave(node, number)?,
+                    None => self.kill(number),
+                }
+            }
+            (Fault::Start, _) => drop(self.held_down.remove(&number)),
+            (Fault::Replace, _) => self.replace(number),
             (Fault::Kill, _) => {
                 self.kill(number);
                 self.held_down.insert(number);
             }
             (Fault::Crash, _) => self.kill(number),
-            (Fault::Wipe, _) => {
-                self.kill(number);
-                self.world.disks.by_node.insert(number, Disk::default());
-                self.world.observe_wipe(number);
-            }
+            (Fault::Wipe, _) => self.wipe(number),
             _ => {}
         }
         Ok(())
     }
 
+    fn wipe(&mut self, number: usize) {
+        self.kill(number);
+        if self.world.has_disks() {
+            self.world.disks.by_node.insert(number, Disk::default());
+            self.world.observe_wipe(number);
+        }
+        self.oracle.record_wipe(number);
+        self.has_lost_disk = true;
+    }
+
+    /// Gives the role of a node to one with a new name, which starts soon.
+    fn replace(&mut self, number: usize) {
+        self.wipe(number);
+        self.oracle.record_replacement(number);
+        self.exited.remove(&number);
+        let new = self.roles.iter().max().map_or(0, |last| last + 1);
+        self.roles.iter_mut().filter(|it| **it == number).for_each(|it| *it = new);
+        self.exited.insert(new, self.world.now);
+    }
+
     fn leave(&mut self, node: Incarnation, number: usize) -> anyhow::Result<()> {
         let leaver = self.world.nodes.get_mut(&node);
-        let Some(leaver) = leaver.filter(|it| it.state == State::Up && it.paused.is_none()) else {
+        let Some(leaver) = leaver.filter(|it| it.state != State::Leaving && it.paused.is_none())
+        else {
             return Ok(());
         };
         leaver.state = State::Leaving;
         self.leaving.insert(node, (number, self.world.now));
+        self.oracle.record_drain(&self.staying());
         self.world.gossip_state(node, State::Leaving);
         self.world.dispatch(node, Event::Leave)
     }
@@ -190,6 +291,8 @@ impl ScriptedWorld {
         }
         if self.world.has_disks() {
             self.world.power_off(number);
+        } else {
+            self.oracle.record_wipe(number);
         }
         self.exited.insert(number, self.world.now);
     }
@@ -197,7 +300,11 @@ impl ScriptedWorld {
     /// Acts as a process supervisor: kills nodes that take too long to leave, and restarts those that have exited.
     fn supervise(&mut self) -> anyhow::Result<()> {
         for (node, (number, since)) in self.leaving.clone() {
-            if !self.world.nodes.contains_key(&node) || self.world.now >= since + DRAIN_MS {
+            let has_left = !self.world.nodes.contains_key(&node);
+            if has_left || self.world.now >= since + DRAIN_MS {
+                if !has_left {
+                    self.check_drain(number);
+                }
                 self.leaving.remove(&node);
                 self.kill(number);
             }
@@ -205,6 +312,10 @@ impl ScriptedWorld {
         for (number, at) in self.exited.clone() {
             if self.world.now >= at + RESTART_MS && !self.held_down.contains(&number) {
                 self.exited.remove(&number);
+                self.last_fault_at = self.world.now;
+                if !self.leaving.is_empty() {
+                    self.oracle.record_drain(&self.staying());
+                }
                 match self.world.has_disks() {
                     true => self.world.power_on(number)?,
                     false => drop(self.world.start(number, false)?),
@@ -214,14 +325,29 @@ impl ScriptedWorld {
         Ok(())
     }
 
+    /// Checks a node that has reached its drain timeout.
+    fn check_drain(&mut self, number: usize) {
+        let now = self.world.now;
+        let had_time = now >= self.last_fault_at + HANDOVER_MS && !self.staying().is_empty();
+        if had_time && !self.was_disrupted && self.oracle.must_drain(&self.running()) {
+            let evidence = format!("I24: at {now} ms, n{number} reaches its drain timeout");
+            self.no_progress.get_or_insert(evidence);
+        }
+    }
+
     /// Ends all faults. Clients of all nodes retry until they succeed twice in a row, because a late merge may still
     /// change values.
     fn finish(mut self, steps: usize) -> anyhow::Result<Observation> {
         self.world.log("faults stop");
         self.world.set_partition(Sides::default())?;
         self.revive()?;
-        let (mut successes, mut last_attempt_at) = (0, 0);
-        for _ in 0..ATTEMPTS_MAX {
+        let (mut successes, mut last_attempt_at, mut has_recovered) = (0, 0, false);
+        for attempt in 0..ATTEMPTS_MAX {
+            let is_stuck = attempt >= ATTEMPTS_BEFORE_RECOVERY && successes == 0;
+            if is_stuck && self.oracle.may_need_operator(&self.running()) {
+                has_recovered = true;
+                self.world.recover_cluster()?;
+            }
             self.run_for(ATTEMPT_INTERVAL_MS - REQUEST_MS)?;
             last_attempt_at = self.world.now;
             for node in self.roles.clone() {
@@ -238,6 +364,7 @@ impl ScriptedWorld {
                 break;
             }
         }
+        let has_whole_disks = self.world.has_disks() && !self.has_lost_disk;
         let World { clients, mut observer, .. } = self.world;
         Ok(Observation {
             histories: clients.histories,
@@ -245,6 +372,9 @@ impl ScriptedWorld {
             minority_served: observer.minority_served,
             is_available: successes > 0,
             last_attempt_at,
+            has_whole_disks,
+            has_recovered,
+            no_progress: self.no_progress,
         })
     }
 
@@ -284,11 +414,12 @@ impl ScriptedWorld {
 
 impl RunConfig {
     /// A cluster with one slot and a fast, lossless network. Only its plan injects faults.
-    fn for_plan(ClusterSpec { nodes, majority, disks }: ClusterSpec) -> Self {
+    fn for_plan(ClusterSpec { nodes, majority, disks, one_seed }: ClusterSpec) -> Self {
         Self {
             scenario: if disks { Scenario::Blackouts } else { Scenario::Crashes },
             nodes,
             majority,
+            one_seed,
             sync_before_ack: disks,
             partitions: true,
             slots: 1,

@@ -17,7 +17,8 @@ pub(super) const FIRST_LOCK: usize = 4;
 /// When clients act, in milliseconds after the fault: at once, while nodes detect it, and after their timeouts.
 pub(crate) const OFFSETS_MS: [u64; 8] = [0, 400, 650, 700, 750, 900, 5_000, 12_000];
 /// The times with writes.
-const WRITES_MS: [u64; 4] = [0, 700, 5_000, 12_000];
+const WRITES_MS: [u64; 4] = [0, 700, 5_000, LAST_WRITE_MS];
+pub(super) const LAST_WRITE_MS: u64 = 12_000;
 /// The times with transfers.
 const TRANSFERS_MS: [u64; 2] = [0, 5_000];
 /// [`Writers::Inside`] writes only before this time.
@@ -47,6 +48,7 @@ pub(crate) fn writes(step: usize, writers: Writers, side: Side, offset_ms: u64) 
         Writers::Inside => side == Side::Inside && offset_ms < EARLY_MS,
         Writers::Outside => side == Side::Outside,
         Writers::Both => true,
+        Writers::Late => false,
     };
     if !writes || !WRITES_MS.contains(&offset_ms) {
         return Vec::new();
@@ -72,6 +74,11 @@ pub(crate) fn writes(step: usize, writers: Writers, side: Side, offset_ms: u64) 
 pub(crate) fn reads(offset_ms: u64) -> Vec<Invocation> {
     let histories = if offset_ms < EARLY_MS { &[COUNTER][..] } else { &[COUNTER, SESSION] };
     histories.iter().map(|history| (*history, Operation::Read(vec![0]))).collect()
+}
+
+/// The request that shows whether a node serves.
+pub(crate) fn probe() -> Vec<Invocation> {
+    vec![(CONSTANT, Operation::Read(vec![0]))]
 }
 
 /// The requests of each node after the faults. The read of the accounts is a transaction, so it needs a commit.

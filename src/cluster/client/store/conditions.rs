@@ -1,8 +1,8 @@
-//! Tracks whether this node has been unable to serve for long. The store then fails
+//! Tracks which key groups the cluster uses, and whether this node has been unable to serve for long. The store then fails
 //! fast, so that callers know that their requests didn't run. A request that was sent would time out with an unknown
 //! outcome.
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::state::ClusterState;
@@ -18,6 +18,8 @@ const _: () =
 pub struct ClusterConditions {
     unavailable_since: Mutex<Option<Millis>>,
     has_long_outage: AtomicBool,
+    /// `usize::MAX` if this node lacks an active group.
+    pending_groups: AtomicUsize,
 }
 
 impl ClusterConditions {
@@ -29,6 +31,16 @@ impl ClusterConditions {
         *unavailable_since = is_unavailable.then(|| unavailable_since.unwrap_or(now));
         let is_long_ago = |time| now.since(time) >= OWNER_TIMEOUT_MS;
         self.has_long_outage.store(unavailable_since.is_some_and(is_long_ago), Ordering::Relaxed);
+    }
+
+    /// Sets how many patterns at the end of `values.groups` other nodes still lack. `None` if this node lacks one that
+    /// the cluster uses.
+    pub fn set_pending_groups(&self, pending: Option<usize>) {
+        self.pending_groups.store(pending.unwrap_or(usize::MAX), Ordering::Relaxed);
+    }
+
+    pub(super) fn pending_groups(&self) -> Option<usize> {
+        Some(self.pending_groups.load(Ordering::Relaxed)).filter(|pending| *pending != usize::MAX)
     }
 
     /// Whether this node has been unable to serve for longer than the request timeout.

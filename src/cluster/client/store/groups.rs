@@ -61,14 +61,7 @@ impl Groups {
         &self,
         request: WaitingRequest,
     ) -> Result<Option<WaitingRequest>, StoreError> {
-        let unready = |key: &ValueKey| key.group().filter(|_| !self.is_ready(key));
-        let group = match &request.kind {
-            RequestKind::Operation(OperationBody::Values(it)) => {
-                it.request.keys().find_map(unready)
-            }
-            RequestKind::Read(Query::Values(query)) => query.key().and_then(unready),
-            _ => None,
-        };
+        let group = find_group(&request.kind, |key| !self.is_ready(key));
         let Some(group) = group else { return Ok(Some(request)) };
         let mut state = lock(&self.state);
         if state.ready.contains(&group) {
@@ -84,7 +77,29 @@ impl Groups {
     }
 }
 
+/// The group of the first key of a request that has one and satisfies the predicate.
+fn find_group(kind: &RequestKind, is_wanted: impl Fn(&ValueKey) -> bool) -> Option<GroupId> {
+    let wanted = |key: &ValueKey| key.group().filter(|_| is_wanted(key));
+    match kind {
+        RequestKind::Operation(OperationBody::Values(it)) => it.request.keys().find_map(wanted),
+        RequestKind::Read(Query::Values(query)) => query.key().and_then(wanted),
+        _ => None,
+    }
+}
+
 impl Store {
+    /// Fails if other nodes would look for a key of this request in another slot.
+    pub(super) fn check_groups(&self, kind: &RequestKind) -> Result<(), StoreError> {
+        let pending = self.inner.conditions.pending_groups().ok_or(StoreError::GroupsDiffer)?;
+        let is_pending = |key: &ValueKey| {
+            self.groups().configured().rev().take(pending).any(|it| key.group() == Some(it))
+        };
+        match pending > 0 && find_group(kind, is_pending).is_some() {
+            true => Err(StoreError::GroupsDiffer),
+            false => Ok(()),
+        }
+    }
+
     /// The groups that determine the slots of keys.
     pub fn groups(&self) -> &KeyGroups {
         &self.inner.groups.patterns

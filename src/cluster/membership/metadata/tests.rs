@@ -1,7 +1,9 @@
 //! Tests of the gossip encoding of the metadata.
 use std::collections::BTreeMap;
 
+use super::quorum::{MEMBERSHIP, UNVERSIONED_SETS};
 use super::*;
+use orbweb_ownership::quorum::{Durability, MemberSet, Membership};
 
 fn sample_metadata() -> MemberMetadata {
     MemberMetadata {
@@ -14,7 +16,8 @@ fn sample_metadata() -> MemberMetadata {
         unlinked: None,
         member_digest: None,
         distrusted: vec![IncarnationHash(7)],
-        stable_memberships: BTreeSet::new(),
+        quorum: QuorumState::default(),
+        key_groups: None,
         protocol: 1,
         copies: 2,
         slots: 16384,
@@ -89,19 +92,41 @@ fn the_list_of_missing_links_can_replace_the_list_of_links() {
 }
 
 #[test]
-fn stable_memberships_are_gossiped_if_there_are_any() {
-    let lists = [vec![NameHash(1), NameHash(2), NameHash(3)], vec![NameHash(2)]];
-    let metadata = MemberMetadata { stable_memberships: lists.into(), ..sample_metadata() };
+fn the_membership_is_gossiped_with_versions_and_also_for_release_0_4() {
+    let set = |version, names: &[u32]| MemberSet {
+        version,
+        names: names.iter().copied().map(NameHash).collect(),
+    };
+    let quorum = QuorumState {
+        membership: Membership { committed: 10, sets: [set(10, &[1, 2, 3]), set(11, &[2])].into() },
+        is_unversioned: false,
+        durability: Durability::Unsaved,
+        former_name: Some(NameHash(7)),
+    };
+    let metadata = MemberMetadata { quorum, ..sample_metadata() };
     let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
-    assert_eq!(pairs[STABLE_MEMBERSHIPS], "000000010000000200000003,00000002");
+    assert_eq!(pairs[MEMBERSHIP], "a;unsaved;00000007;a:000000010000000200000003,b:00000002");
+    assert_eq!(pairs[UNVERSIONED_SETS], "000000010000000200000003,00000002");
     assert_eq!(parse_pairs(&pairs), Ok(metadata));
+
+    for invalid in
+        ["", "a;saved;", "a;lost;;", "a;saved;;b:", "a;saved;;00000002", "ffffffffffffffff;saved;;"]
+    {
+        pairs.insert(MEMBERSHIP.to_owned(), invalid.to_owned());
+        assert_eq!(parse_pairs(&pairs), Err(invalid_value(MEMBERSHIP, invalid)));
+    }
+
+    pairs.remove(MEMBERSHIP);
+    let of_old_node = parse_pairs(&pairs).unwrap().quorum;
+    assert!(of_old_node.is_unversioned);
+    assert_eq!(of_old_node.membership.sets, [set(0, &[1, 2, 3]), set(0, &[2])].into());
     let list = |first: usize| {
         (first..first + LINKS_MAX).map(|name| format!("{name:08x}")).collect::<String>()
     };
-    pairs.insert(STABLE_MEMBERSHIPS.to_owned(), format!("{},{}", list(0), list(1)));
+    pairs.insert(UNVERSIONED_SETS.to_owned(), format!("{},{}", list(0), list(1)));
     let refused = parse_pairs(&pairs);
     assert!(
-        matches!(refused, Err(MetadataError::Invalid { key: STABLE_MEMBERSHIPS, .. })),
+        matches!(refused, Err(MetadataError::Invalid { key: UNVERSIONED_SETS, .. })),
         "{refused:?}"
     );
 }

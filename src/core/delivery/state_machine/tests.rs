@@ -22,6 +22,7 @@ mod regressions;
 mod removal;
 mod replicas;
 mod replication_factor;
+mod restarts;
 mod sessions;
 mod slow_links;
 mod status;

@@ -50,8 +50,8 @@ pub struct Observation<'a> {
     pub stalled: bool,
     /// Whether all slots that this node owns are fully replicated.
     pub fully_replicated: bool,
-    /// False if this node may not serve because it is on the minority side of a partition, however many nodes it sees.
-    pub has_majority: bool,
+    /// With `partition = "majority"`, whether this node is on the majority side of a partition.
+    pub has_majority: Option<bool>,
     /// The names of the nodes that have announced their departure.
     pub leaving: &'a [NodeName],
 }
@@ -82,6 +82,8 @@ pub struct ServingGate {
     last_full: BTreeSet<NodeName>,
     /// Since when the view has had too few nodes, but enough of the stable membership.
     enough_since: Option<Millis>,
+    /// Whether the last view had too few of the members.
+    lacks_members: bool,
 }
 
 impl ServingGate {
@@ -97,31 +99,37 @@ impl ServingGate {
             newcomers: BTreeMap::new(),
             last_full: BTreeSet::new(),
             enough_since: None,
+            lacks_members: false,
         }
     }
 
-    /// Restores the stable membership that the node had before the whole cluster went down.
+    /// Sets the stable membership: the one from before the whole cluster went down, or an operator's choice.
     pub fn restore(&mut self, stable: BTreeSet<NodeName>) {
         self.had_link = !stable.is_empty();
         self.had_peer = stable.len() > 1;
         self.stable = stable;
         self.newcomers.clear();
+        self.last_full.clear();
+    }
+
+    /// Removes a member that won't return.
+    pub fn forget(&mut self, name: &NodeName) {
+        self.stable.remove(name);
+        self.newcomers.remove(name);
+        self.last_full.remove(name);
     }
 
     /// Processes an observation, and returns whether this node may serve. Call this whenever the observation changes,
     /// and about every 100 ms to drive the timers.
     pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
-        if !self.had_view && !observation.has_seeds && self.stable.is_empty() {
-            // A node without seeds starts a cluster, so its first view is the whole cluster.
+        if self.stable.is_empty() && self.is_first_membership(observation) {
             self.stable = names_of(observation.view).cloned().collect();
         }
         self.had_view |= !observation.view.is_empty();
         self.had_link |= observation.has_link;
         self.had_peer |= observation.has_link || observation.view.len() > 1;
         for name in observation.leaving {
-            self.stable.remove(name);
-            self.newcomers.remove(name);
-            self.last_full.remove(name);
+            self.forget(name);
         }
         self.track_newcomers(now, observation);
         if observation.stalled {
@@ -140,6 +148,25 @@ impl ServingGate {
         self.stable.iter()
     }
 
+    /// The nodes that count although they aren't in the stable membership yet, in order.
+    pub fn newcomers(&self) -> impl Iterator<Item = &NodeName> + Clone {
+        self.newcomers.keys()
+    }
+
+    /// Whether this node refuses to serve because it sees less than half of the members.
+    pub fn lacks_members(&self) -> bool {
+        self.lacks_members
+    }
+
+    /// Whether a node without a stable membership takes its view for the cluster: it has no seeds and so starts one, it
+    /// sees enough nodes for all replicas, or a leaving node hands over to this view.
+    fn is_first_membership(&self, observation: Observation<'_>) -> bool {
+        let succeeds = !observation.leaving.is_empty() && !is_disabled(Rule::SucceedLeavingNode);
+        !self.had_view && !observation.has_seeds
+            || !observation.stalled
+                && (observation.view.len() >= observation.copies.into() || succeeds)
+    }
+
     fn track_newcomers(&mut self, now: Millis, observation: Observation<'_>) {
         // Without a stable membership, there is nothing to take half of.
         if self.stable.is_empty() || is_disabled(Rule::JoiningNodesCount) {
@@ -151,8 +178,10 @@ impl ServingGate {
     }
 
     fn evaluate(&mut self, now: Millis, observation: Observation<'_>) -> Serving {
+        self.lacks_members = false;
         let waits_for_link = observation.has_seeds && !self.had_link;
-        if waits_for_link || observation.view.is_empty() || !observation.has_majority {
+        if waits_for_link || observation.view.is_empty() || observation.has_majority == Some(false)
+        {
             self.enough_since = None;
             return Serving::No;
         }
@@ -164,6 +193,7 @@ impl ServingGate {
             return Serving::Standalone;
         }
         if !self.sees_enough(observation) {
+            self.lacks_members = self.degraded == DegradedPolicy::Half;
             self.enough_since = None;
             return Serving::No;
         }
@@ -182,7 +212,9 @@ impl ServingGate {
             DegradedPolicy::Half => {
                 let half =
                     !self.stable.is_empty() && self.contains_half_of_stable(observation.view);
-                half && self.sees_half_with_newcomers(observation) || self.sees_all(observation)
+                half && self.sees_half_with_newcomers(observation)
+                    || self.sees_all(observation)
+                    || observation.has_majority == Some(true)
             }
         }
     }

@@ -45,11 +45,10 @@ pub struct ClusterState {
     pub zones: Zones,
     /// Nodes whose process is known to have exited recently.
     pub dead: Vec<Incarnation>,
-    /// With `partition = "majority"`, the stable memberships that this node takes into account.
+    /// With `partition = "majority"`, the member sets of which a majority is needed.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
-    /// Unreachable nodes: the members recorded on this node's disk that it hasn't seen since, and with `partition =
-    /// "majority"` the seeds that aren't in the view. They are the only evidence of other nodes once all nodes on this
-    /// side have restarted.
+    /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
+    /// hasn't seen since, and with `partition = "majority"` but without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,
 }
 
@@ -68,7 +67,7 @@ impl ClusterState {
         hash.digest()
     }
 
-    /// Whether the nodes that satisfy the predicate are a majority of each stable membership, or of the view if there
+    /// Whether the nodes that satisfy the predicate are a majority of each member set, or of the view if there
     /// is none. A node that is still joining doesn't count: it may have restarted and lost a promise.
     pub(crate) fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         let has_joined = |node| self.view.contains(node) || is_disabled(Rule::JoinBeforeCounting);
@@ -78,9 +77,9 @@ impl ClusterState {
         )
     }
 
-    /// Whether all members satisfy the predicate and [`Self::absent`] lists no unreachable node.
+    /// Whether all members satisfy the predicate.
     pub(crate) fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
-        self.absent.is_empty() && self.meets_threshold(is_counted, |counted, all| counted == all)
+        self.meets_threshold(is_counted, |counted, all| counted == all)
     }
 
     fn meets_threshold(

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::ids::{Incarnation, NodeId};
+pub use orbweb_protocol::membership::NameHash;
 
 #[cfg(test)]
 mod tests;
@@ -98,18 +99,6 @@ impl View {
             hash.update(&node.0.to_le_bytes());
         }
         hash.digest()
-    }
-}
-
-/// A hash of a node's name, used in the link lists that members gossip. It is short because every node stores all
-/// lists.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct NameHash(pub u32);
-
-impl NameHash {
-    /// Hashes a name. All nodes of a cluster must use the same function.
-    pub fn of(name: &NodeName) -> Self {
-        Self(xxh3_64(name.as_str().as_bytes()) as u32)
     }
 }
 

@@ -272,6 +272,14 @@ impl SlotData {
         }
     }
 
+    /// Records that the owner of `epoch` continues the values without having heard from a registered replica.
+    pub fn record_unclean_failover(&mut self, epoch: Epoch) {
+        self.invalidate_digest();
+        if let Some(table) = self.values.existing_mut() {
+            table.record_unclean_failover(epoch);
+        }
+    }
+
     /// Records that there is still interest in a stream.
     pub fn touch_stream(&mut self, channel: &Channel, now: Millis) {
         if let Some(mut stream) = self.streams.get_mut(channel) {

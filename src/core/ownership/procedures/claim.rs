@@ -332,6 +332,7 @@ impl Ownership {
             let same = if omissions.same_live_nodes { &claim.request.live[..] } else { &[] };
             claim.add_acceptors(&[same, &response.live].concat(), &self.node, now, out);
             claim.values.record_sets(from, &response.replica_sets, &mut self.node.registry, now);
+            claim.values.record_predecessors(from, &response.predecessors);
         }
         let NodeState { me, departures, cluster, .. } = &mut self.node;
         departures.merge_reported(&response.failed, *me, cluster, now);

@@ -25,9 +25,21 @@ impl DiskState<'_> {
         self.node.journal.unsynced.enable();
     }
 
+    /// Makes this node send a promise or register a replica set only once its disk has it. Call this before the first
+    /// event.
+    pub fn require_synced_votes(&mut self) {
+        self.node.votes.require_sync();
+    }
+
+    /// Records that this node acknowledges nothing more. Once the last batch is written, the disk is complete.
+    pub fn close(&mut self) {
+        self.node.votes.is_closed = true;
+    }
+
     /// Starts to buffer writes for the disk. The disk may already have data for the slots in `known`.
     pub fn enable_journal(&mut self, known: impl IntoIterator<Item = Slot>) {
         self.node.journal.enabled = true;
+        self.node.votes.record_change();
         let slots_with_data = self.node.slots_with_data.clone();
         self.rewrite(known.into_iter().chain(slots_with_data));
     }
@@ -45,17 +57,25 @@ impl DiskState<'_> {
         let slot_records =
             |slot| slots.get(slot).map(|slot| slot.to_records(now)).unwrap_or_default();
         let applied = |slot| slots.get(slot).and_then(SlotState::applied_range);
-        self.node.journal.take_batch(priority, slot_records, applied)
+        let mut batch = self.node.journal.take_batch(priority, slot_records, applied);
+        let is_last = self.node.votes.is_closed && !batch.has_more;
+        if self.node.votes.start_batch(batch.number) || is_last {
+            batch.votes = Some(self.votes(is_last || self.node.journal.unsynced.is_enabled()));
+        }
+        batch.has_waiters |= self.node.votes.has_waiters();
+        batch
     }
 
     /// Records that a write takes too long. It may still succeed.
     pub fn record_stall(&mut self) {
         self.node.journal.unsynced.record_stall();
+        self.node.votes.record_failure();
     }
 
     /// Records that a batch couldn't be written. These slots must be rewritten in full.
     pub fn record_write_failure(&mut self, number: u64, slots: Vec<Slot>) {
         self.node.journal.unsynced.record_write_failure(number);
+        self.node.votes.record_failure();
         self.rewrite(slots);
     }
 }
@@ -69,11 +89,18 @@ impl Ownership {
     /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.
     #[inline]
     pub fn needs_disk_write(&mut self) -> bool {
-        self.node.journal.unsynced.needs_disk_write()
+        self.node.journal.unsynced.needs_disk_write() | self.node.votes.needs_disk_write()
+    }
+
+    /// Whether [`DiskState::close`] was called.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.node.votes.is_closed
     }
 
     /// Handles the notification that the batch with this number and all earlier ones are synced.
     pub fn handle_synced(&mut self, number: u64, now: Millis, out: &mut Output) {
+        self.node.votes.record_synced(number, out);
         let mut acks: BTreeMap<Incarnation, Vec<FollowAck>> = BTreeMap::new();
         for InFlightBatch { ranges: applied, snapshots, .. } in
             self.node.journal.unsynced.record_synced(number)

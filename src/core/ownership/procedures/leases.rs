@@ -38,11 +38,6 @@ impl Leases {
         self.last_event_at.is_some_and(|last| now.since(last) >= STALL_MS)
     }
 
-    /// Milliseconds until all leases that this node has granted to an owner have expired.
-    pub(super) fn remaining_grant_ms(&self, owner: Incarnation, now: Millis) -> u32 {
-        self.granted.get(&owner).map_or(0, |at| GRANT_MS.saturating_sub(now.since(*at)) as u32)
-    }
-
     /// Records that a grantor has confirmed a request sent at `at`. If enough grantors have confirmed the slot
     /// recently, returns the time of the oldest of their requests.
     fn record_confirmation(
@@ -75,6 +70,12 @@ impl Ownership {
             self.slots.all_owned().for_each(|slot| slot.state.lease.invalidate(now));
         }
         self.leases.last_event_at = Some(now);
+    }
+
+    /// Milliseconds until all leases have expired that this node, or its predecessor, has granted to an owner.
+    pub(super) fn remaining_grant_ms(&self, owner: Incarnation, now: Millis) -> u32 {
+        let granted_at = self.leases.granted.get(&owner).copied().max(self.node.votes.restored_at);
+        granted_at.map_or(0, |at| GRANT_MS.saturating_sub(now.since(at)) as u32)
     }
 
     /// Sends the lease requests that are due.

@@ -163,13 +163,19 @@ impl Ownership {
         self.node.pending.orphan_report = OrphanReportTimer::default();
     }
 
-    /// Whether other nodes have all of this node's data, and no slot depends on it as a registered replica.
+    /// Whether other nodes have all of this node's data, and need it neither as a registered replica nor for a majority.
     pub fn is_handoff_complete(&self) -> bool {
         let is_handed_off = |slot: &SlotState| {
             (!slot.has_data() || slot.handoff().replicated_digest == slot.digest())
                 && !slot.is_last_registered_replica(&self.node)
         };
-        is_disabled(Rule::StayUntilReplicated) || self.slots.iter().all(is_handed_off)
+        let cluster = &self.node.cluster;
+        let is_needed = cluster.memberships.is_some()
+            && cluster.serving.is_allowed()
+            && !cluster.is_majority(|_| true)
+            && !is_disabled(Rule::LeaveAfterCommit);
+        !is_needed
+            && (is_disabled(Rule::StayUntilReplicated) || self.slots.iter().all(is_handed_off))
     }
 }
 

@@ -93,6 +93,7 @@ impl Ownership {
                 }
             }
             if self.node.registry.close_batch() {
+                self.node.votes.record_change();
                 self.send_batches(now, out);
                 self.count_registrations();
             }
@@ -132,9 +133,18 @@ impl Ownership {
 
     /// Sends each live node the batches that it is missing, unless a frame to it is in flight.
     pub(crate) fn send_batches(&mut self, now: Millis, out: &mut Output) {
-        let NodeState { me, cluster, registry, transit, .. } = &mut self.node;
+        let NodeState { me, cluster, registry, transit, votes, .. } = &mut self.node;
         if registry.batches.is_empty() {
             return;
+        }
+        if votes.must_sync() {
+            // This node counts like any other, once its disk has the batch.
+            let (own, number) =
+                (self.registrations.nodes.entry(*me).or_default(), registry.last_closed);
+            if own.registered < number && own.retry.is_due(now) {
+                own.retry = Backoff::start(now, REGISTER_RETRY_MS);
+                votes.send(*me, PeerFrame::Registered { number, rejected: Vec::new() }, out);
+            }
         }
         let mut behind: BTreeMap<u64, Vec<Incarnation>> = BTreeMap::new();
         for node in cluster.live.iter().filter(|node| *node != me) {
@@ -193,11 +203,13 @@ impl Ownership {
     /// Finds the last batch that a majority has registered, and schedules the reconciliation of the slots that waited
     /// for it.
     fn count_registrations(&mut self) {
-        let NodeState { me, cluster, registry, pending, .. } = &mut self.node;
+        let NodeState { me, cluster, registry, pending, votes, .. } = &mut self.node;
         let (before, registrations) = (registry.last_registered, &self.registrations);
         let acked = registrations.nodes.values().map(|progress| progress.registered);
         let has_majority = |batch: &u64| {
-            cluster.is_majority(|node| node == *me || registrations.has_registered(node, *batch))
+            cluster.is_majority(|node| {
+                node == *me && !votes.must_sync() || registrations.has_registered(node, *batch)
+            })
         };
         let batches = acked.chain([registry.last_closed]).filter(|batch| *batch > before);
         if let Some(registered) = batches.filter(has_majority).max() {
@@ -234,7 +246,7 @@ impl Ownership {
                 }
             }
         }
-        out.send(owner, Lane::Control, PeerFrame::Registered { number, rejected });
+        self.node.votes.send(owner, PeerFrame::Registered { number, rejected }, out);
     }
 
     /// The sets that this node knows for the slots of a claim.
@@ -249,7 +261,7 @@ impl Ownership {
         });
         let known = |(set, is_from_owner, mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
             slots.sort_unstable();
-            let leased_ms = self.leases.remaining_grant_ms(set.epoch.owner, now);
+            let leased_ms = self.remaining_grant_ms(set.epoch.owner, now);
             KnownReplicaSet {
                 set,
                 slots: ranges(slots),

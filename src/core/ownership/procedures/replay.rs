@@ -1,15 +1,18 @@
 //! Replays the records of a disk, to rebuild the data that its node had at the last sync. Ages are measured in cluster
 //! time (how long the cluster has run), not in wall-clock time.
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::data::slot_data::{SlotData, SnapshotAssembler};
 use crate::procedures::restore::StoredSlot;
 use crate::slot::follower::FollowerState;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::membership::{Membership, Votes};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 /// The time at which the cluster first started. It isn't 0, because data from another cluster may be older.
 const TIME_ORIGIN: Millis = Millis(1 << 48);
@@ -21,6 +24,14 @@ pub struct RecoveredState {
     pub cluster_time_ms: u64,
     /// The nodes of the cluster.
     pub members: Members,
+    /// The promises and replica sets. `None` if the disk may lack some.
+    pub votes: Option<Arc<Votes>>,
+    /// Whether the current file has yet to repeat the membership.
+    awaits_membership: bool,
+    /// The same for the votes.
+    awaits_votes: bool,
+    /// Whether records are missing that had been synced.
+    has_lost_records: bool,
     /// Whether the previous record also listed the members.
     previous_was_members: bool,
     /// Whether the node shut down cleanly, and so wrote everything.
@@ -142,12 +153,34 @@ impl RecoveredState {
         match record {
             Record::Header(head) => {
                 self.cluster_time_ms = self.cluster_time_ms.max(head.cluster_time_ms);
+                (self.awaits_membership, self.awaits_votes) = (true, true);
                 if head.first_file_of_run != self.first_file_of_run {
                     self.first_file_of_run = head.first_file_of_run;
                     self.mark_all_incomplete();
                 }
             }
-            Record::ClusterTime { ms } => self.cluster_time_ms = self.cluster_time_ms.max(ms),
+            Record::ClusterTime { ms } => {
+                self.cluster_time_ms = self.cluster_time_ms.max(ms);
+                if std::mem::take(&mut self.awaits_membership) {
+                    self.members.membership = Membership::default();
+                }
+                if std::mem::take(&mut self.awaits_votes) {
+                    self.votes = None;
+                }
+            }
+            Record::Membership { membership, addresses } => {
+                (self.members.membership, self.members.addresses) = (membership, addresses);
+                self.awaits_membership = false;
+            }
+            Record::Votes(mut votes) => {
+                if self.has_lost_records {
+                    Arc::make_mut(&mut votes)
+                        .runs
+                        .iter_mut()
+                        .for_each(|run| run.is_complete = false);
+                }
+                (self.votes, self.awaits_votes) = (Some(votes), false);
+            }
             Record::Members { names } => {
                 let before = std::mem::replace(&mut self.members.last_known, names);
                 self.members.stable = if previous_was_members { before } else { Vec::new() };
@@ -165,6 +198,11 @@ impl RecoveredState {
                 }
                 if slot.follower.0 != epoch {
                     slot.follower = (epoch, FollowerState::new(after));
+                }
+                // The last change of values may be in a snapshot that was written before it was committed.
+                let last = slot.data.values.last_index(epoch);
+                if (1..=committed).contains(&last) {
+                    slot.data.commit_values(Stamp { epoch, index: last });
                 }
                 slot.follower.1.replay(&mut slot.data, after, &changes, committed, now);
             }
@@ -189,6 +227,19 @@ impl RecoveredState {
     pub fn mark_corrupt(&mut self, file: u64) {
         self.last_corrupt_file = file;
         self.mark_all_incomplete();
+    }
+
+    /// Records that the unreadable records had been synced, unlike those that a power loss cuts off. The node may then
+    /// have acknowledged more than it remembers.
+    pub fn mark_records_lost(&mut self) {
+        (self.members.membership, self.votes) = (Membership::default(), None);
+        self.has_lost_records = true;
+    }
+
+    /// Drops the votes of a run that stored no membership: one beside release 0.4, or with another `partition`. They
+    /// aren't those of a majority.
+    pub fn require_membership_for_votes(&mut self) {
+        self.votes.take_if(|_| self.members.membership.sets.is_empty());
     }
 
     fn mark_all_incomplete(&mut self) {
@@ -219,6 +270,13 @@ impl RecoveredState {
     /// Whether there is no data.
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
+    }
+
+    /// Whether the node must restore anything before it joins a cluster.
+    pub fn has_state(&self) -> bool {
+        !self.is_empty()
+            || self.votes.as_ref().is_some_and(|votes| !votes.promises.is_empty())
+            || !self.members.membership.sets.is_empty()
     }
 
     /// The data of each slot.

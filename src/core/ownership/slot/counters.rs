@@ -38,6 +38,8 @@ pub struct SlotCounters {
     pub values_expired: u64,
     /// Values that this node has evicted from a cache.
     pub values_evicted: u64,
+    /// How often this node has merged the values of a slot key by key, because two replicas had diverged.
+    pub values_merged: u64,
     /// Requests refused because this node, or a node that would have stored a replica, was out of memory.
     pub refused_for_memory: u64,
 }

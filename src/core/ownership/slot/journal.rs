@@ -13,6 +13,7 @@ use crate::slot::state::SlotState;
 use crate::slot::unsynced::{AppliedRange, UnsyncedAcks};
 use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::membership::Votes;
 use orbweb_protocol::peer::{Change, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -125,7 +126,8 @@ impl Journal {
             batch_entries.extend(records.map(|record| (slot, Entry::Record(Box::new(record)))));
         }
         let (number, has_waiters) = self.unsynced.start_batch(&self.to_rewrite, applied_range);
-        Batch { entries: batch_entries, number, has_waiters, has_more: !self.to_rewrite.is_empty() }
+        let has_more = !self.to_rewrite.is_empty();
+        Batch { entries: batch_entries, votes: None, number, has_waiters, has_more }
     }
 
     fn add(&mut self, slot: Slot, entry: Entry, bytes: usize) {
@@ -146,6 +148,8 @@ impl Journal {
 #[derive(Debug, Default)]
 pub struct Batch {
     entries: Vec<(Slot, Entry)>,
+    /// All promises and replica sets, if they have changed.
+    pub(crate) votes: Option<Votes>,
     /// Later batches have higher numbers.
     pub number: u64,
     /// Whether something waits until this batch is synced. If so, the state machines must be notified: see
@@ -158,7 +162,7 @@ pub struct Batch {
 impl Batch {
     /// Whether there is nothing to write.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.votes.is_none()
     }
 
     /// The slots that the batch writes to.
@@ -202,6 +206,8 @@ impl Batch {
                 });
             }
         }
+        // They come last, because they may say that the disk has all data.
+        records.extend(self.votes.map(|votes| Record::Votes(Arc::new(votes))));
         records
     }
 }

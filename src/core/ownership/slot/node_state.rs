@@ -17,6 +17,7 @@ use crate::slot::presence::SessionSettings;
 use crate::slot::refusals::RefusedOperations;
 use crate::slot::registry::ReplicaSetRegistry;
 use crate::slot::transit::Transit;
+use crate::slot::votes::VoteJournal;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
@@ -47,6 +48,7 @@ pub(crate) struct NodeState {
     pub(crate) webhook_filter: EventFilter,
     pub(crate) memory: SlotMemory,
     pub(crate) journal: Journal,
+    pub(crate) votes: VoteJournal,
     pub(crate) slots_with_data: BTreeSet<Slot>,
     /// The requests that wait until this node can serve their slot.
     pub(crate) parked: Parked,
@@ -76,6 +78,7 @@ impl NodeState {
             webhook_filter: EventFilter::default(),
             memory: SlotMemory::default(),
             journal: Journal::default(),
+            votes: VoteJournal::default(),
             slots_with_data: BTreeSet::new(),
             parked: Parked::default(),
             counters: SlotCounters::default(),

@@ -7,6 +7,7 @@ use super::log::{UncommittedChange, Waiters};
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::requests::delivery_frame;
+use super::values::OwnedValues;
 use crate::data::slot_data::{Committed, CommittedPublication};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
@@ -61,7 +62,9 @@ impl OwnedSlot<'_> {
                 }
             }
             cx.node.uncommitted_queues.reclaim(&mut ready);
-            if inherited_committed {
+            if self.state.values.takeover_index > 0 && !self.state.values.is_confirmed(cx.node) {
+                OwnedValues(self).continue_confirmation(committable, cx);
+            } else if inherited_committed {
                 self.serve_parked(cx);
             }
         }
@@ -124,9 +127,14 @@ impl OwnedSlot<'_> {
             }
             _ => Outcome::Changed { replicas },
         };
+        let must_wait =
+            matches!(outcome, Outcome::Values(_)) && !self.state.values.is_confirmed(cx.node);
         for OperationId { requester, number } in operations {
             let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
-            cx.out.send(requester, Lane::Data, frame);
+            match must_wait {
+                true => self.state.values.held_results.push((requester, frame)),
+                false => cx.out.send(requester, Lane::Data, frame),
+            }
         }
     }
 }

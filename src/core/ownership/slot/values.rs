@@ -56,7 +56,11 @@ impl OwnedValues<'_, '_> {
         if !self.0.state.may_miss_values(cx.now) {
             self.take_over(cx);
         }
-        matches!(self.phase_for_request(cx), ValuePhase::Recovering | ValuePhase::Serving)
+        match self.phase_for_request(cx) {
+            ValuePhase::Recovering => true,
+            ValuePhase::Serving => self.is_set_confirmed(cx),
+            ValuePhase::Unused | ValuePhase::Registering => false,
+        }
     }
 
     /// Whether an operation may have been executed, and it is unknown whether it took effect.

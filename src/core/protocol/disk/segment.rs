@@ -8,6 +8,9 @@ const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
 /// How the encoding of a [`Record::Header`] starts, in all formats.
 const HEADER_START: &[u8] = b"\x81\xa4Head";
+/// The encoding of `ClusterTime { ms: 0 }`, a record without effect. It precedes a newer record in the same frame.
+/// Release 0.4 ignores the bytes after a record, so a node can be rolled back with its data.
+const SKIPPED_BY_OLD_RELEASES: &[u8] = b"\x81\xa5Lived\x91\x00";
 /// How many bytes of a file [`has_signature`] needs.
 pub const SIGNATURE_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES + HEADER_START.len();
 
@@ -20,6 +23,9 @@ pub fn has_signature(start: &[u8]) -> bool {
 pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
     let start = bytes.len();
     bytes.extend_from_slice(&[0; LENGTH_BYTES + CHECKSUM_BYTES]);
+    if let Record::Membership { .. } | Record::Votes(_) = record {
+        bytes.extend_from_slice(SKIPPED_BY_OLD_RELEASES);
+    }
     if let Err(error) = rmp_serde::encode::write(bytes, record) {
         bytes.truncate(start);
         return Err(error);
@@ -87,7 +93,24 @@ fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), Segment
     if checksum(body) != u64::from_le_bytes(*expected_checksum) {
         return Err(SegmentError::ChecksumMismatch(offset));
     }
-    let record = msgpack::decode(body)
+    let newer = body.strip_prefix(SKIPPED_BY_OLD_RELEASES).filter(|rest| !rest.is_empty());
+    let record = msgpack::decode(newer.unwrap_or(body))
         .map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
     Ok((record, position + LENGTH_BYTES + CHECKSUM_BYTES + length))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_reader_without_the_newer_records_finds_one_without_effect() {
+        let (record, mut bytes) = (Record::Votes(Arc::default()), Vec::new());
+        append(&mut bytes, &record).unwrap();
+        assert_eq!(read_record(&bytes, 0), Ok((record, bytes.len())));
+        let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES..];
+        assert_eq!(msgpack::decode::<Record>(body).unwrap(), Record::ClusterTime { ms: 0 });
+    }
 }

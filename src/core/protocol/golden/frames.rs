@@ -169,6 +169,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Owned { slots: vec![range], is_preferred_owner: true },
         PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: None },
         PeerFrame::Promise(ClaimResponse {
+            predecessors: vec![],
             claim: 4,
             attempt: 1,
             part: 0,
@@ -260,6 +261,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Bus { packet: Bytes::from_static(b"letter") },
         PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: Some(0xfeed) },
         PeerFrame::Promise(ClaimResponse {
+            predecessors: vec![],
             claim: 4,
             attempt: 1,
             part: 0,

@@ -130,6 +130,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         PeerFrame::Registered { number: 3, rejected: vec![SlotEpoch { slot, epoch: EPOCH }] },
         PeerFrame::Result { slot, number: 1, outcome: Outcome::Failed(ErrorCode::NoReplica) },
         PeerFrame::Promise(ClaimResponse {
+            predecessors: vec![],
             claim: 4,
             attempt: 1,
             part: 0,
@@ -144,4 +145,14 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         }),
     ];
     [frames, value_frames()].concat()
+}
+
+/// Version 6.
+pub(super) fn promise_with_predecessors() -> PeerFrame {
+    let promise = frames().into_iter().find_map(|frame| match frame {
+        PeerFrame::Promise(promise) => Some(promise),
+        _ => None,
+    });
+    let run = crate::membership::Predecessor { incarnation: Incarnation(4), is_complete: true };
+    PeerFrame::Promise(ClaimResponse { predecessors: vec![run], ..promise.expect("a promise") })
 }

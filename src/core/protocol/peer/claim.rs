@@ -3,6 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{KnownReplicaSet, SlotDigest, SlotEpoch, SlotInterest};
 use crate::ids::Incarnation;
+use crate::membership::Predecessor;
 
 /// One part of the response to a claim.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -31,6 +32,9 @@ pub struct ClaimResponse {
     /// The replica sets that the sender knows for the slots. Only sent together with `omissions` (version 5).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replica_sets: Vec<KnownReplicaSet>,
+    /// The earlier runs whose data the sender has from its disk. Only sent together with `replica_sets` (version 6).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<Predecessor>,
 }
 
 /// Flags for what a response omits, and for what the claimant may omit. In a large cluster, most responses set both.

@@ -82,6 +82,12 @@ impl VersionVector {
         })
     }
 
+    /// Whether this history has had an unclean failover that the other one doesn't know. Its later owners then have no
+    /// evidence that the changes which only the other table has were never acknowledged.
+    pub fn has_unclean_failover_since(&self, other: &Self) -> bool {
+        self.epochs.iter().any(|it| it.last == 0 && !other.epochs.contains(it))
+    }
+
     /// Whether adding another history would leave this one unchanged. Unlike [`Self::covers`], this also holds for
     /// origins beyond [`HISTORY_ORIGINS_MAX`].
     pub fn absorbs(&self, other: &Self) -> bool {
@@ -141,6 +147,13 @@ impl VersionVector {
                 it.horizon = it.horizon.max(horizon);
             }
         }
+    }
+
+    /// Records that the owner of `epoch` continues without having heard from a registered replica. The entry is that of
+    /// an epoch without changes, which no owner has. So release 0.4 stores and ignores it.
+    pub fn record_unclean_failover(&mut self, epoch: Epoch) {
+        let (term, owner) = epoch.compact();
+        self.add_changes(EpochChanges { term, owner: !owner, last: 0 });
     }
 
     /// Adds an origin, or raises its horizon.

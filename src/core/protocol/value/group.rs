@@ -39,6 +39,11 @@ impl KeyGroups {
         Self(all.map(|pattern| (pattern.to_owned(), id(pattern))).collect())
     }
 
+    /// The groups of the operator's patterns, in order.
+    pub fn configured(&self) -> impl DoubleEndedIterator<Item = GroupId> {
+        self.0[..self.0.len().saturating_sub(BUILT_IN_GROUPS.len())].iter().map(|(_, id)| *id)
+    }
+
     /// The key of a name in a database.
     pub fn key(&self, database: u8, name: &[u8]) -> Result<ValueKey, ValueLimitError> {
         ValueKey::new(KeySpace::Database(database), name).map(|key| self.place(key))

@@ -13,7 +13,7 @@ use orbweb_protocol::ids::NodeName;
 pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "forget_node",
     right: Manage,
-    summary: "Stops reporting and dialing a missing node that won't return.",
+    summary: "Removes a missing node that won't return.",
     params: &[&[required("node", Text, "The name of the missing node.")]],
     result: FORGET_RESULT,
     run: run!(context.forget_node),

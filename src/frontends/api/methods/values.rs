@@ -292,7 +292,7 @@ impl From<StoreError> for ApiError {
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),
             StoreError::NoReplica => Self::Refused(ErrorCode::NoReplica),
-            StoreError::NotServing | StoreError::ReadTimeout => {
+            StoreError::NotServing | StoreError::GroupsDiffer | StoreError::ReadTimeout => {
                 Self::Unreachable(error.to_string())
             }
             StoreError::NeedsUpgrade => Self::Refused(ErrorCode::NotAvailable),

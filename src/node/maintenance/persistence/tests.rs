@@ -108,7 +108,7 @@ async fn a_standalone_node_ignores_the_members_in_its_data_directory() {
     };
     let (persistence, loaded) = open();
     let present: Vec<NodeName> = ["a", "b", "c"].map(|name| name.parse().expect("a name")).into();
-    let members = Members { stable: present.clone(), last_known: present };
+    let members = Members { stable: present.clone(), last_known: present, ..Members::default() };
     assert!(
         persistence
             .write(loaded.log, || vec![Record::ClusterTime { ms: 1 }], 1, members)

@@ -11,11 +11,11 @@ use orbweb_protocol::peer::Change;
 use orbweb_protocol::user::{Stamp, StampedChange};
 
 /// The journal file of each node.
-struct Disks(BTreeMap<Incarnation, Vec<u8>>);
+pub(super) struct Disks(pub(super) BTreeMap<Incarnation, Vec<u8>>);
 
 impl Disks {
     /// Enables the journal on all nodes, and gives each an in-memory file.
-    fn attach(mesh: &mut Mesh) -> Self {
+    pub(super) fn attach(mesh: &mut Mesh) -> Self {
         let nodes = mesh.machines.iter_mut().map(|(node, machine)| {
             machine.disk().enable_journal([]);
             let (cluster, name) = ("shop".to_owned(), "n1".parse().expect("a valid name"));
@@ -35,24 +35,29 @@ impl Disks {
     }
 
     /// Writes all pending journal records. Returns the number of bytes written.
-    fn sync(&mut self, mesh: &mut Mesh) -> usize {
+    pub(super) fn sync(&mut self, mesh: &mut Mesh) -> usize {
         let before: usize = self.0.values().map(Vec::len).sum();
+        let mut awaited = Vec::new();
         for (node, machine) in &mut mesh.machines {
             let Some(bytes) = self.0.get_mut(node) else { continue };
             let mut more = true;
             while more {
                 let batch = machine.disk().take_batch(Millis(mesh.now), &[]);
                 more = batch.has_more;
+                awaited.extend(batch.has_waiters.then_some((*node, batch.number)));
                 let cluster_time = Record::ClusterTime { ms: mesh.now };
                 for record in [cluster_time].into_iter().chain(batch.into_records()) {
                     append(bytes, &record).expect("records are serializable");
                 }
             }
         }
+        for (node, batch) in awaited {
+            mesh.inject(node, Event::JournalSynced(batch));
+        }
         self.0.values().map(Vec::len).sum::<usize>() - before
     }
 
-    fn read(&self, node: Incarnation) -> RecoveredState {
+    pub(super) fn read(&self, node: Incarnation) -> RecoveredState {
         read(&self.0[&node])
     }
 

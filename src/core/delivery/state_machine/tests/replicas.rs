@@ -292,3 +292,14 @@ fn nodes_forget_the_operations_of_a_requester_that_is_gone() {
     mesh.run(10_000);
     assert_eq!(remembered(&mesh), [false; 2]);
 }
+
+#[test]
+fn a_known_replica_set_does_not_wait_for_a_seed_that_is_no_member() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
+    mesh.seeds = vec![Incarnation(6)];
+    for node in [owner, rest[0], rest[1]] {
+        restart(&mut mesh, node);
+    }
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(follower, read())), Some("a".into()));
+}

@@ -1,49 +1,86 @@
 //! Tests of which side of a network partition may serve.
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::cluster::view::Member;
-use orbweb_protocol::ids::NodeId;
 
 /// Nodes with single-letter names. Each receives the gossip of the others on its side.
 struct Nodes {
     quorums: BTreeMap<char, Quorum>,
+    /// The disks, if the nodes have some.
+    disks: BTreeMap<char, Membership>,
+    /// The nodes whose disks accept no writes.
+    stalled_disks: String,
     leaving: String,
     seeds: String,
+    expected: Option<usize>,
+    is_mixed: bool,
     now: Millis,
 }
 
+fn id(name: char) -> NodeId {
+    NodeId { name: name.to_string().parse().unwrap(), incarnation: Incarnation(name as u128) }
+}
+
 impl Nodes {
+    /// Nodes without disks that have each other as seeds.
     fn new(names: &str) -> Self {
-        let quorums = names.chars().map(|name| (name, Quorum::default())).collect();
-        Self { quorums, leaving: String::new(), seeds: names.to_owned(), now: Millis(0) }
+        Self {
+            quorums: names.chars().map(|name| (name, Quorum::default())).collect(),
+            disks: BTreeMap::new(),
+            stalled_disks: String::new(),
+            leaving: String::new(),
+            seeds: names.to_owned(),
+            expected: None,
+            is_mixed: false,
+            now: Millis(0),
+        }
     }
 
-    /// Each node observes its own side. Returns the names of the nodes that may serve.
+    /// A cluster that has formed, of nodes with `bootstrap_expect` and disks.
+    fn with_disks(names: &str) -> Self {
+        let disks = names.chars().map(|name| (name, Membership::default())).collect();
+        let mut nodes = Self { disks, expected: Some(names.len()), ..Self::new(names) };
+        nodes.restart(names);
+        assert_eq!(nodes.observe_for(500, &[names]), names);
+        nodes
+    }
+
+    /// Each node observes its own side, and writes its disk. Returns the names of the nodes that may serve.
     fn observe(&mut self, sides: &[&str]) -> String {
-        let gossip: BTreeMap<char, BTreeSet<Names>> =
-            self.quorums.iter().map(|(name, quorum)| (*name, quorum.stable.clone())).collect();
+        let gossip: BTreeMap<char, (NodeId, QuorumState)> = self
+            .quorums
+            .iter()
+            .map(|(name, quorum)| (*name, (id(*name), quorum.state.clone())))
+            .collect();
         let mut serving = String::new();
         for side in sides {
-            let id = |name: char| NodeId {
-                name: name.to_string().parse().unwrap(),
-                incarnation: Incarnation(name as u128),
+            let up = side.chars().filter(|name| !self.leaving.contains(*name));
+            let view = View::new(up.map(|name| Member { id: id(name), weight: 1 }));
+            let peer = |name| Peer {
+                id: &gossip[&name].0,
+                is_leaving: self.leaving.contains(name),
+                state: &gossip[&name].1,
             };
-            let (leaving, up): (Vec<char>, Vec<char>) =
-                side.chars().partition(|name| self.leaving.contains(*name));
-            let leaving: Vec<NodeName> = leaving.into_iter().map(|name| id(name).name).collect();
-            let view = View::new(up.into_iter().map(|name| Member { id: id(name), weight: 1 }));
-            let gossiped: Vec<_> =
-                side.chars().map(|name| (id(name).incarnation, &gossip[&name])).collect();
+            let live: Vec<_> = side.chars().map(peer).collect();
             for name in side.chars() {
                 let observation = QuorumObservation {
                     me: id(name).incarnation,
                     stalled: false,
                     view: &view,
-                    leaving: &leaving,
+                    live: &live,
                     missing_seeds: self.seeds.chars().filter(|seed| !side.contains(*seed)).count(),
-                    gossiped: &gossiped,
+                    is_mixed: self.is_mixed,
                 };
-                if self.quorums.get_mut(&name).unwrap().observe(self.now, observation) {
+                let quorum = self.quorums.get_mut(&name).unwrap();
+                if quorum.observe(self.now, observation).is_present {
                     serving.push(name);
+                }
+                if let Some(disk) =
+                    self.disks.get_mut(&name).filter(|_| !self.stalled_disks.contains(name))
+                {
+                    *disk = quorum.to_save();
+                    quorum.record_saved(disk.clone());
                 }
             }
         }
@@ -51,7 +88,13 @@ impl Nodes {
     }
 
     fn restart(&mut self, names: &str) {
-        self.quorums.extend(names.chars().map(|name| (name, Quorum::default())));
+        for name in names.chars() {
+            let quorum = match self.disks.get(&name) {
+                Some(disk) => Quorum::new(self.expected).with_disk(disk.clone(), None),
+                None => Quorum::new(self.expected),
+            };
+            self.quorums.insert(name, quorum);
+        }
     }
 
     /// Repeats the same observation for `ms`. Returns the nodes that may serve afterwards.
@@ -61,6 +104,24 @@ impl Nodes {
             self.now = self.now + 100;
         }
         self.observe(sides)
+    }
+
+    /// Lets a node announce its departure to these nodes, and exit.
+    fn drain(&mut self, name: char, live: &str) {
+        self.leaving = name.to_string();
+        assert_eq!(self.observe_for(500, &[live]), live);
+        self.leaving.clear();
+    }
+
+    /// The sets that a node remembers.
+    fn sets(&self, name: char) -> Vec<String> {
+        let names = |set: &MemberSet| {
+            self.quorums
+                .keys()
+                .filter(|it| contains(&set.names, &NameHash::of(&id(**it).name)))
+                .collect()
+        };
+        self.quorums[&name].state.membership.sets.iter().map(names).collect()
     }
 }
 
@@ -89,7 +150,7 @@ fn nodes_may_die_one_after_the_other_until_two_are_left() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe(&["abcde"]);
     for remaining in ["abcd", "abc", "ab"] {
-        assert_eq!(nodes.observe_for(STABLE_AFTER_MS + 200, &[remaining]), remaining);
+        assert_eq!(nodes.observe_for(STABLE_AFTER_MS + 500, &[remaining]), remaining);
     }
     assert_eq!(nodes.observe_for(60_000, &["a"]), "");
 }
@@ -99,11 +160,7 @@ fn graceful_leaves_never_cost_the_quorum() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe(&["abcde"]);
     for (leaver, remaining) in [('e', "abcd"), ('d', "abc"), ('c', "ab"), ('b', "a")] {
-        nodes.leaving = leaver.to_string();
-        assert_eq!(
-            nodes.observe(&[&format!("{remaining}{leaver}")]),
-            format!("{remaining}{leaver}")
-        );
+        nodes.drain(leaver, &format!("{remaining}{leaver}"));
         assert_eq!(nodes.observe(&[remaining]), remaining);
     }
 }
@@ -113,11 +170,9 @@ fn a_rolling_restart_changes_nothing() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe(&["abcde"]);
     for name in "abcde".chars() {
-        nodes.leaving = name.to_string();
-        nodes.observe(&["abcde"]);
-        nodes.leaving.clear();
-        nodes.quorums.insert(name, Quorum::default());
-        assert_eq!(nodes.observe_for(200, &["abcde"]), "abcde");
+        nodes.drain(name, "abcde");
+        nodes.restart(&name.to_string());
+        assert_eq!(nodes.observe_for(500, &["abcde"]), "abcde");
     }
     assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
 }
@@ -182,38 +237,156 @@ fn a_node_that_missed_the_newest_membership_forms_no_second_majority() {
     nodes.now = nodes.now + STABLE_AFTER_MS;
     nodes.quorums.get_mut(&'c').unwrap().unchanged = None;
     nodes.observe(&["abc", "de"]);
-    assert_eq!(nodes.quorums[&'a'].stable.len(), 2);
-    assert_eq!(nodes.quorums[&'c'].stable.len(), 1);
+    assert_eq!(nodes.sets('a'), ["abcde", "abc"]);
+    assert_eq!(nodes.sets('c'), ["abcde"]);
     assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
 
     let mut nodes = Nodes::new("abcde");
     nodes.observe_for(STABLE_AFTER_MS, &["abcde"]);
     nodes.observe_for(STABLE_AFTER_MS + 300, &["abc", "de"]);
-    assert_eq!(nodes.quorums[&'c'].stable.len(), 1, "they remember three nodes");
+    assert_eq!(nodes.sets('c'), ["abc"]);
     assert_eq!(nodes.observe(&["ab", "cde"]), "ab");
 }
 
-/// Random partitions of seven nodes, each for a random duration: at most one side serves.
+#[test]
+fn nodes_that_remember_nothing_wait_for_as_many_as_are_expected() {
+    let mut nodes = Nodes { seeds: String::new(), expected: Some(3), ..Nodes::new("abc") };
+    nodes.restart("abc");
+    assert_eq!(nodes.observe_for(60_000, &["ab", "c"]), "");
+    assert_eq!(nodes.observe_for(200, &["abc"]), "abc");
+    nodes.restart("c");
+    assert_eq!(nodes.observe_for(60_000, &["ab", "c"]), "ab");
+}
+
+#[test]
+fn a_node_with_a_disk_counts_at_once_after_a_restart() {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.restart("abc");
+    assert_eq!(nodes.observe(&["ab", "c"]), "ab");
+}
+
+#[test]
+fn a_drained_node_with_a_disk_counts_when_it_returns() {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.drain('a', "abc");
+    assert_eq!(nodes.observe_for(60_000, &["bc"]), "bc");
+    nodes.restart("a");
+    assert_eq!(nodes.observe(&["ac"]), "ac");
+
+    nodes.quorums.get_mut(&'a').unwrap().forget(NameHash::of(&id('b').name));
+    nodes.observe_for(500, &["ac"]);
+    assert_eq!(nodes.sets('c'), ["ac"], "an operator can remove such a member");
+}
+
+#[test]
+fn a_set_counts_alone_only_once_a_majority_has_stored_it() {
+    let mut nodes = Nodes::with_disks("abcde");
+    nodes.stalled_disks = "c".to_owned();
+    nodes.observe_for(2 * STABLE_AFTER_MS, &["abc", "de"]);
+    nodes.restart("c");
+    assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
+}
+
+#[test]
+fn a_set_counts_alone_only_once_all_present_nodes_know_it() {
+    let mut nodes = Nodes::new("abcde");
+    nodes.observe(&["abcde"]);
+    nodes.observe(&["abc", "de"]);
+    nodes.now = nodes.now + STABLE_AFTER_MS;
+    // The gossip of the smaller set never reaches `c`.
+    let outdated = nodes.quorums[&'c'].clone();
+    for _ in 0..5 {
+        nodes.observe(&["abc", "de"]);
+        nodes.quorums.insert('c', outdated.clone());
+    }
+    assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
+}
+
+/// Without versions, nodes that remember an earlier set of the same names would take it for the latest one.
+#[test]
+fn a_set_that_was_replaced_does_not_count_again() {
+    let mut nodes = Nodes::new("abcde");
+    nodes.observe(&["abcde"]);
+    nodes.observe_for(STABLE_AFTER_MS + 500, &["abc", "de"]);
+    assert_eq!(
+        nodes.observe_for(500, &["ab", "cde"]),
+        "ab",
+        "`c` knows that the set of `d` and `e` is outdated"
+    );
+    nodes.observe_for(500, &["abcde"]);
+    assert_eq!(nodes.observe(&["ab", "cde"]), "cde");
+}
+
+#[test]
+fn sets_do_not_pile_up_while_nodes_keep_joining() {
+    let all: String = ('a'..='z').chain('0'..='9').collect();
+    let mut nodes = Nodes { seeds: String::new(), ..Nodes::new(&all) };
+    for len in 3..=all.len() {
+        assert_eq!(nodes.observe(&[&all[..len]]), all[..len]);
+        let proposed = nodes.quorums.values().flat_map(|it| &it.state.membership.sets);
+        let versions: BTreeSet<_> = proposed.clone().map(|set| set.version).collect();
+        assert_eq!(proposed.collect::<BTreeSet<_>>().len(), versions.len(), "one node proposes");
+        assert!(nodes.sets('a').len() <= 4, "{:?}", nodes.sets('a'));
+    }
+    nodes.observe_for(1_000, &[&all]);
+    assert_eq!(nodes.sets('z').concat().len(), all.len());
+}
+
+#[test]
+fn an_operator_makes_the_live_nodes_the_cluster() {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.restart("de");
+    assert_eq!(nodes.observe_for(60_000, &["ade"]), "");
+    let (ids, state) = (['a', 'd', 'e'].map(id), QuorumState::default());
+    let live = ids.each_ref().map(|id| Peer { id, is_leaving: false, state: &state });
+    nodes.quorums.get_mut(&'a').unwrap().recover(&live);
+    assert_eq!(nodes.observe_for(500, &["ade"]), "ade");
+    assert_eq!(
+        nodes.observe_for(500, &["abde"]),
+        "abde",
+        "a lost node that returns is a new member"
+    );
+    assert_eq!(nodes.sets('b'), ["abde"]);
+}
+
+#[test]
+fn beside_release_0_4_a_leaving_node_is_removed_at_once_and_nothing_is_stored() {
+    let mut nodes = Nodes { is_mixed: true, ..Nodes::with_disks("abc") };
+    nodes.leaving = "c".to_owned();
+    nodes.observe(&["abc"]);
+    assert_eq!(nodes.sets('a'), ["ab"]);
+    assert_eq!(nodes.disks[&'a'], Membership::default());
+}
+
+/// Random partitions and restarts of seven nodes, each for a random duration: at most one side serves.
 #[test]
 fn two_sides_of_a_partition_never_both_serve() {
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
     let mut served = 0;
-    for seed in 0..40 {
+    for seed in 0..120 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut nodes = Nodes::new("abcdefg");
-        nodes.observe(&["abcdefg"]);
-        for _ in 0..8 {
+        let mut nodes = Nodes::with_disks("abcdefg");
+        if seed % 2 == 0 {
+            nodes.disks.clear();
+            nodes.restart("abcdefg");
+            nodes.observe(&["abcdefg"]);
+        }
+        for _ in 0..12 {
             let mut sides = [String::new(), String::new(), String::new()];
             let sides_max = rng.random_range(1..=3);
             "abcdefg".chars().for_each(|name| sides[rng.random_range(0..sides_max)].push(name));
             let sides: Vec<&str> = sides.iter().map(String::as_str).collect();
-            for _ in 0..rng.random_range(1..30) {
+            let steps_max = if rng.random() { 4 } else { 30 };
+            for _ in 0..rng.random_range(1..steps_max) {
                 nodes.now = nodes.now + 500;
-                if rng.random_bool(0.1) {
+                let name = char::from(b'a' + rng.random_range(0..7));
+                match rng.random_range(0..40) {
                     // A node that was stalled restarts its ten-second timer.
-                    let name = char::from(b'a' + rng.random_range(0..7));
-                    nodes.quorums.get_mut(&name).unwrap().unchanged = None;
+                    0..4 => nodes.quorums.get_mut(&name).unwrap().unchanged = None,
+                    4 => nodes.restart(&name.to_string()),
+                    5 => nodes.stalled_disks = name.to_string(),
+                    _ => {}
                 }
                 let serving = nodes.observe(&sides);
                 let serves = |side: &&&str| side.chars().any(|name| serving.contains(name));
@@ -223,5 +396,5 @@ fn two_sides_of_a_partition_never_both_serve() {
             }
         }
     }
-    assert!(served > 1_000, "too few sides served for the test to be meaningful");
+    assert!(served > 5_000, "too few sides served for the test to be meaningful");
 }

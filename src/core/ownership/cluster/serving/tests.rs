@@ -13,7 +13,7 @@ struct Harness {
     has_link: bool,
     stalled: bool,
     fully_replicated: bool,
-    has_majority: bool,
+    has_majority: Option<bool>,
     leaving: Vec<NodeName>,
 }
 
@@ -28,7 +28,7 @@ fn new_harness(copies: u8, degraded: DegradedPolicy) -> Harness {
         has_link: false,
         stalled: false,
         fully_replicated: true,
-        has_majority: true,
+        has_majority: None,
         leaving: Vec::new(),
     }
 }
@@ -131,18 +131,19 @@ fn a_node_without_seeds_continues_alone_even_if_a_peer_was_linked_from_the_start
 }
 
 #[test]
-fn a_node_with_seeds_and_no_stable_membership_does_not_continue_alone() {
+fn a_new_node_continues_alone_only_if_a_leaving_node_hands_over_to_it() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
     harness.has_link = true;
     harness.view = View::new(members("a"));
     harness.after(0);
-    harness.receives_leave_of("b");
     assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::No);
+    harness.receives_leave_of("b");
+    assert_eq!(harness.after(0), Serving::Degraded);
 }
 
 #[test]
-fn only_a_node_without_seeds_or_saved_state_takes_its_first_view_as_stable() {
-    for (has_seeds, saved, stable) in [(false, "", "ab"), (true, "", ""), (false, "acd", "acd")] {
+fn a_node_without_saved_state_takes_its_first_full_view_as_stable() {
+    for (has_seeds, saved, stable) in [(false, "", "ab"), (true, "", "ab"), (false, "acd", "acd")] {
         let mut harness = new_harness(2, DegradedPolicy::Half);
         harness.has_seeds = has_seeds;
         harness.gate.restore(members(saved).into_iter().map(|member| member.id.name).collect());
@@ -196,12 +197,13 @@ fn refuse_refuses_and_accept_accepts() {
 fn a_view_becomes_stable_after_ten_unchanged_seconds_if_fully_replicated() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
     harness.sees("ab");
+    harness.sees("abd");
     harness.after(STABLE_AFTER_MS - 1);
-    assert_eq!(harness.stable(), "");
+    assert_eq!(harness.stable(), "ab");
     harness.sees("abc");
     harness.fully_replicated = false;
     harness.after(STABLE_AFTER_MS);
-    assert_eq!(harness.stable(), "");
+    assert_eq!(harness.stable(), "ab");
     harness.fully_replicated = true;
     harness.after(0);
     assert_eq!(harness.stable(), "abc");
@@ -249,7 +251,7 @@ fn a_new_node_serves_immediately_when_its_only_peer_leaves() {
     let mut crashed = new_harness(2, DegradedPolicy::Half);
     crashed.sees("ab");
     assert_eq!(crashed.sees("a"), Serving::No, "b announced no leave");
-    assert_eq!(crashed.after(60_000), Serving::No, "and a knows of no stable membership");
+    assert_eq!(crashed.after(DEGRADED_AFTER_MS), Serving::Degraded, "however young the cluster is");
 }
 
 #[test]
@@ -285,11 +287,11 @@ fn a_node_with_a_restored_membership_decides_as_if_it_had_never_stopped() {
 fn a_minority_does_not_serve_however_many_nodes_it_has() {
     let mut harness = new_harness(2, DegradedPolicy::Accept);
     harness.stabilizes_with("abcdefg");
-    harness.has_majority = false;
+    harness.has_majority = Some(false);
     assert_eq!(harness.sees("abc"), Serving::No);
     assert_eq!(harness.after(600_000), Serving::No);
     assert_eq!(harness.stable(), "abcdefg");
-    harness.has_majority = true;
+    harness.has_majority = Some(true);
     assert_eq!(harness.after(1), Serving::Full);
 }
 

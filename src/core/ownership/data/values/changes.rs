@@ -114,6 +114,11 @@ impl ValueTable {
         self.epoch == epoch && self.history.as_ref().is_some_and(|it| it.last(epoch) >= index)
     }
 
+    /// The index of the table's last change in an epoch; 0 = none.
+    pub fn last_index(&self, epoch: Epoch) -> u64 {
+        self.history.as_ref().map_or(0, |history| history.last(epoch))
+    }
+
     /// Whether changes are buffered because they don't continue the table.
     pub fn has_buffered_changes(&self) -> bool {
         self.buffered.is_some()

@@ -1,13 +1,16 @@
 //! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
-//! owner never committed. Tables are merged key by key only if each has committed changes of its own: both sides of a
-//! partition have served, or the slot started empty while its replicas were unreachable. If both ran transactions on a
+//! owner never committed. That needs evidence: the winner's owner has heard from a registered replica, and the loser has no
+//! commit that the winner lacks. Otherwise tables are merged key by key: both sides of a partition have served, or the
+//! slot has resumed while its replicas were unreachable. If both ran transactions on a
 //! key, the transactions of one table are rolled back, so that none stays half applied.
 //!
 //! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
 //! couldn't reproduce it: it installs the owner's table instead.
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use super::{LastChange, ValueTable};
+use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValuesSnapshot, VersionVector};
 use orbweb_protocol::time::Millis;
@@ -57,6 +60,18 @@ impl ValueTable {
         true
     }
 
+    /// Records that the owner of `epoch` continues without having heard from a registered replica.
+    pub fn record_unclean_failover(&mut self, epoch: Epoch) {
+        if let Some(history) = &mut self.history {
+            history.record_unclean_failover(epoch);
+        }
+    }
+
+    /// Identifies the last merge by key, if there was one since the table was taken over.
+    pub fn merge_id(&self) -> Option<NonZeroU64> {
+        self.history.as_ref()?.merge_id
+    }
+
     fn decode(&self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) -> Self {
         let TableVersion { history, committed } = version;
         let mut table = Self { history: Some(history), ..Self::default() };
@@ -74,8 +89,11 @@ impl ValueTable {
     fn supersedes(&self, other: &Self) -> bool {
         let Some(history) = &self.history else { return false };
         let Some(theirs) = &other.history else { return other.is_empty() };
-        // The owner of a later epoch has continued without the changes that it didn't find.
-        let is_later = self.epoch > other.epoch && !is_disabled(Rule::LaterHistoryWins);
+        // The owner of a later epoch has heard from a registered replica, so the changes that it didn't find were never
+        // committed.
+        let is_later = self.epoch > other.epoch
+            && !history.has_unclean_failover_since(theirs)
+            && !is_disabled(Rule::LaterHistoryWins);
         self.epoch >= other.epoch && history.covers(theirs)
             || is_later && history.covers_committed(theirs, other.committed)
     }

@@ -6,6 +6,7 @@ use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::subscribers::{self, Subscribers, split_interest};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::link::PROTOCOL_OF_MEMBERSHIP;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     ChannelInterest, ClaimOmissions, ClaimResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
@@ -49,6 +50,10 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
+        if self.node.cluster.protocol_version == 0 && !self.node.votes.predecessors.is_empty() {
+            // The response must name them, and this node doesn't know yet whether it may. The claimant retries.
+            return;
+        }
         let same_live_nodes = live_hash.is_some_and(|hash| {
             hash == self.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes)
         });
@@ -103,15 +108,26 @@ impl Ownership {
             false => live.extend(&cluster.live),
         }
         let mut parts = split_response(claim, attempt, rejected, digests, interests);
+        if self.node.votes.must_sync() {
+            // The interest mustn't wait for the disk: later requests would overtake it.
+            parts.push(empty_part(claim, attempt, parts.len()));
+        }
         if let Some(last_part) = parts.last_mut() {
             (last_part.live, last_part.failed) =
                 (live.into_iter().collect(), self.node.departures.recent_failures(now));
             (last_part.last, last_part.omissions) = (true, omissions);
             last_part.replica_sets =
                 omissions.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
+            let is_supported = self.node.cluster.protocol_version >= PROTOCOL_OF_MEMBERSHIP;
+            if is_supported && !last_part.replica_sets.is_empty() {
+                last_part.predecessors.clone_from(&self.node.votes.predecessors);
+            }
         }
         for part in parts {
-            out.send(from, Lane::Data, PeerFrame::Promise(part));
+            match part.last {
+                true => self.node.votes.send(from, PeerFrame::Promise(part), out),
+                false => out.send(from, Lane::Data, PeerFrame::Promise(part)),
+            }
         }
     }
 }
@@ -127,17 +143,10 @@ fn split_response(
     let mut frames: Vec<ClaimResponse> = Vec::new();
     let mut push = |rejected: &[SlotEpoch], digests: &[SlotDigest], interest: &[SlotInterest]| {
         frames.push(ClaimResponse {
-            claim,
-            attempt,
-            part: frames.len() as u32,
             rejected: rejected.to_vec(),
             digests: digests.to_vec(),
             interest: interest.to_vec(),
-            live: vec![],
-            failed: vec![],
-            last: false,
-            omissions: None,
-            replica_sets: vec![],
+            ..empty_part(claim, attempt, frames.len())
         });
     };
     rejected.chunks(SLOTS_PER_PART).for_each(|chunk| push(chunk, &[], &[]));
@@ -154,4 +163,21 @@ fn split_response(
     }
     push(&[], &[], &interests[first..]);
     frames
+}
+
+fn empty_part(claim: u64, attempt: u32, part: usize) -> ClaimResponse {
+    ClaimResponse {
+        claim,
+        attempt,
+        part: part as u32,
+        rejected: vec![],
+        digests: vec![],
+        interest: vec![],
+        live: vec![],
+        failed: vec![],
+        last: false,
+        omissions: None,
+        replica_sets: vec![],
+        predecessors: vec![],
+    }
 }

@@ -1,6 +1,7 @@
 //! Decides for each slot of a claim whether the winner has its latest values. That is the case once a replica of the
 //! latest registered set has promised the slot, and the winner has pulled its data: that replica has every commit, and
-//! prevents further ones. Until then the owner refuses requests for the slot's values, and the claim stays open.
+//! prevents further ones. A restarted node counts as that replica if its disk is complete. Until then the
+//! owner refuses requests for the slot's values, and the claim stays open.
 //!
 //! With `partition = "majority"`, this lasts until a replica returns, all replicas have restarted, or an operator
 //! accepts the loss of the missing values. Otherwise the owner does an *unclean failover* after a few seconds: it
@@ -18,6 +19,7 @@ use crate::slot::registry::{ReplicaSetRegistry, are_still_missing};
 use crate::slot::state::SlotState;
 use crate::slot::values::{OwnedValues, ValueSource};
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
+use orbweb_protocol::membership::Predecessor;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{KnownReplicaSet, ReplicaSet};
 use orbweb_protocol::status::MissingValues;
@@ -37,6 +39,8 @@ pub(super) struct ValueRecovery {
     informed: BTreeMap<Slot, SmallVec<[Incarnation; 4]>>,
     /// Until when previous owners may have read leases.
     lease_deadlines: BTreeMap<Incarnation, Millis>,
+    /// For earlier runs of nodes: the node that has restored the disk, and whether that was complete.
+    successors: BTreeMap<Incarnation, (Incarnation, bool)>,
 }
 
 impl ValueRecovery {
@@ -61,10 +65,23 @@ impl ValueRecovery {
         }
     }
 
+    /// Records the earlier runs whose disk a node has restored.
+    pub(super) fn record_predecessors(&mut self, from: Incarnation, runs: &[Predecessor]) {
+        self.successors.extend(runs.iter().map(|run| (run.incarnation, (from, run.is_complete))));
+    }
+
+    /// Whether the node that has restored a replica's disk has responded, and if so, whether that disk was complete.
+    fn successor_is_complete(&self, replica: &NodeId) -> Option<bool> {
+        let (node, is_complete) = self.successors.get(&replica.incarnation)?;
+        self.responded.contains(node).then_some(*is_complete || is_disabled(Rule::CompleteDisk))
+    }
+
     /// Whether a replica has responded, or a later incarnation of its node.
     fn has_responded(&self, replica: &NodeId, cluster: &ClusterState) -> bool {
         let has_same_name = |node: &Incarnation| cluster.names.get(node) == Some(&replica.name);
-        self.responded.contains(&replica.incarnation) || self.responded.iter().any(has_same_name)
+        self.responded.contains(&replica.incarnation)
+            || self.successor_is_complete(replica).is_some()
+            || self.responded.iter().any(has_same_name)
     }
 
     /// Whether no node can have later values for a slot than the claimant.
@@ -73,14 +90,15 @@ impl ValueRecovery {
         let Some(set) = set else {
             // The slot is new, or all nodes that have responded have lost its set.
             return cluster.memberships.is_none()
-                || cluster.is_unanimous(is_responder)
+                || cluster.absent.is_empty() && cluster.is_unanimous(is_responder)
                 || is_disabled(Rule::UnknownSetWaits);
         };
         let all_responded =
             || set.replicas.iter().all(|replica| self.has_responded(replica, cluster));
-        // A node that has restarted may have lost its last changes, even with a disk.
-        let has_replica =
-            set.replicas.iter().any(|it| is_responder(it.incarnation)) || all_responded();
+        let has_all_commits = |it: &NodeId| {
+            is_responder(it.incarnation) || self.successor_is_complete(it) == Some(true)
+        };
+        let has_replica = set.replicas.iter().any(has_all_commits) || all_responded();
         let is_informed = |node: Incarnation| {
             self.informed.get(&slot).is_some_and(|informed| informed.contains(&node))
                 || is_disabled(Rule::MajorityKnowsSet)
@@ -163,6 +181,8 @@ impl Ownership {
                 continue;
             }
             abandoned.remove(&slot);
+            owned.state.values.is_unclean =
+                !is_complete || set.is_none() && !cluster.absent.is_empty();
             let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
             if !must_serve && are_still_missing(&mut missing, cluster) {
                 abandoned.insert(slot, missing);

@@ -106,7 +106,8 @@ fn changes_after_corruption_are_ignored_until_a_full_snapshot() {
 #[test]
 fn earlier_versions_and_this_one_read_the_same_recent_members() {
     let names = |names: &[&str]| names.iter().map(|name| name.parse().expect("a name")).collect();
-    let members = Members { last_known: names(&["n1"]), stable: names(&["n1", "n2"]) };
+    let members =
+        Members { last_known: names(&["n1"]), stable: names(&["n1", "n2"]), ..Members::default() };
     let read = |records: &[Record]| {
         let mut on_disk = RecoveredState::default();
         for record in records {
@@ -114,7 +115,7 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
         }
         on_disk.members
     };
-    let [_, last] = members.records();
+    let [_, last, _] = members.records();
     assert_eq!(
         last,
         Record::Members { names: names(&["n1"]) },
@@ -123,7 +124,7 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
     let both = [&[header()][..], &members.records()[..], &[Record::ClusterTime { ms: 1 }]].concat();
     assert_eq!(read(&both), members);
     let earlier = [both, vec![Record::Members { names: names(&["n3"]) }]].concat();
-    assert_eq!(read(&earlier), Members { last_known: names(&["n3"]), stable: vec![] });
+    assert_eq!(read(&earlier), Members { last_known: names(&["n3"]), ..Members::default() });
 }
 
 #[test]
@@ -161,8 +162,11 @@ proptest! {
 #[test]
 fn a_renamed_node_does_not_list_its_old_name() {
     let names = |list: &[&str]| list.iter().map(|name| name.parse().expect("a name")).collect();
-    let members =
-        |last_known: &[&str]| Members { last_known: names(last_known), stable: names(last_known) };
+    let members = |last_known: &[&str]| Members {
+        last_known: names(last_known),
+        stable: names(last_known),
+        ..Members::default()
+    };
     let renamed = |from: &str, to: &str| {
         let mut all = members(&["n1", "n2"]);
         all.rename(&from.parse().expect("a name"), &to.parse().expect("a name"));

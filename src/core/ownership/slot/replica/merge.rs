@@ -64,6 +64,7 @@ impl SlotState {
         }
         node.journal.append_snapshot(&snapshot, from_owner);
         let stored = self.replica.open(self.id, node);
+        let last_merge = stored.data.values.merge_id();
         let result = stored.update(&mut node.memory.usage, |data| {
             let before = data.digest();
             let is_refused =
@@ -81,6 +82,9 @@ impl SlotState {
                 epoch: data.max_epoch_of(&channels),
             }
         });
+        let merge = stored.data.values.merge_id();
+        node.counters.values_merged +=
+            u64::from(is_owner && merge.is_some() && merge != last_merge);
         if result.is_refused && from_owner {
             let data = &stored.data;
             // The owner may have pulled an equal table from a node that didn't know which changes are committed.
@@ -124,6 +128,15 @@ impl SlotState {
 }
 
 impl OwnedSlot<'_> {
+    /// Records in the values that this owner continues them without a registered replica. Like a merge, that isn't a
+    /// change of the log: followers get it with a snapshot.
+    pub(in crate::slot) fn record_unclean_failover(&mut self, cx: &mut SlotContext<'_>) {
+        let epoch = self.epoch;
+        self.replica.update(&mut cx.node.memory.usage, |data| data.record_unclean_failover(epoch));
+        cx.node.journal.mark_for_rewrite(self.id);
+        self.handle_merged_data(cx);
+    }
+
     /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
     pub(in crate::slot) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
         let mut detached = Vec::new();

@@ -4,6 +4,9 @@
 //! 2. The owner takes them over under its epoch.
 //! 3. It chooses a replica set among the followers that are full replicas, and registers it with a majority. The set
 //!    spans two zones, if the view has two.
+//! 4. Without `partition = "majority"`, the set commits an empty change before it acknowledges anything. The next owner
+//!    may never hear of this set, and continue from an earlier one. A table that has an acknowledged write of this set
+//!    then also knows of a commit that the next owner lacks, even after a restart, so the two are merged.
 //!
 //! From then on, a change of values is committed when all of these replicas store it. If one fails, requests wait until
 //! another follower has a snapshot and a new set is registered.
@@ -16,7 +19,7 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, ReplicaSet};
+use orbweb_protocol::peer::{Change, Lane, PeerFrame, ReplicaSet, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -45,6 +48,20 @@ pub(crate) enum ValueSource {
     Replica { leased_until: Millis },
 }
 
+/// The state of the empty change that a new replica set commits before its first write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Confirmation {
+    /// The next write must wait for one.
+    #[default]
+    Needed,
+    /// This owner has created the values, so they have had no earlier set. The next set needs none.
+    Exempt,
+    /// Writes wait until the change with this index is committed.
+    Proposed(u64),
+    /// Writes don't wait.
+    Done,
+}
+
 /// An owner's state for the values of a slot.
 #[derive(Debug, Default)]
 pub(crate) struct OwnerValueState {
@@ -55,6 +72,23 @@ pub(crate) struct OwnerValueState {
     pub(crate) set: Option<Arc<ReplicaSet>>,
     /// When the last confirmed read lease request that counts for this set was sent.
     pub(crate) lease_confirmed_at: Option<Millis>,
+    /// Whether the next takeover must record that no registered replica has responded.
+    pub(crate) is_unclean: bool,
+    /// Whether the set has committed its first, empty change.
+    pub(crate) confirmation: Confirmation,
+    /// The index of the first change after the set was chosen.
+    pub(crate) chosen_at_index: u64,
+    /// The results of the writes that were in flight when the set was chosen. They wait for that change.
+    pub(crate) held_results: Vec<(Incarnation, PeerFrame)>,
+}
+
+impl OwnerValueState {
+    /// Whether the set may acknowledge writes.
+    pub(crate) fn is_confirmed(&self, node: &NodeState) -> bool {
+        matches!(self.confirmation, Confirmation::Done | Confirmation::Exempt)
+            || node.cluster.memberships.is_some()
+            || is_disabled(Rule::ConfirmNewSet)
+    }
 }
 
 impl OwnerState {
@@ -160,11 +194,17 @@ impl OwnedValues<'_, '_> {
     /// Starts or continues the version vector of the values under this owner's epoch, unless that is
     /// already done.
     pub(super) fn take_over(&mut self, cx: &mut SlotContext<'_>) {
-        let Stamp { epoch, index } = self.0.next_stamp();
-        if self.table().is_taken_over_in(epoch) {
+        if self.table().is_taken_over_in(self.0.epoch) {
             return;
         }
-        let base = self.table().fingerprint();
+        if !self.table().has_history() {
+            let values = &mut self.0.state.values;
+            values.confirmation =
+                if values.set.is_some() { Confirmation::Done } else { Confirmation::Exempt };
+        } else if self.0.state.values.is_unclean && !is_disabled(Rule::MarkUncleanFailover) {
+            self.0.record_unclean_failover(cx);
+        }
+        let (Stamp { epoch, index }, base) = (self.0.next_stamp(), self.table().fingerprint());
         self.0.state.values.takeover_index = index;
         self.0.propose(Change::TakeOverValues { epoch, base }, cx);
         // A follower with different values can't continue them. It detects that when it is asked to pull a snapshot.
@@ -173,6 +213,38 @@ impl OwnedValues<'_, '_> {
             log.renew_snapshot_ids();
             cx.node.pending.needs_snapshot.insert(self.0.id);
         }
+    }
+
+    /// Whether the registered set may commit writes. If not, proposes the empty change that it must commit first. That
+    /// change tells followers and disks that the changes from before the set are committed, so it waits for them.
+    pub(super) fn is_set_confirmed(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        if self.0.state.values.is_confirmed(cx.node) {
+            return true;
+        }
+        let uncommitted = self.0.log_mut().and_then(|log| log.first_value_change(0));
+        let values = &self.0.state.values;
+        if uncommitted.is_none_or(|first| first >= values.chosen_at_index)
+            && values.confirmation == Confirmation::Needed
+        {
+            let Stamp { epoch, index } = self.0.next_stamp();
+            self.0.state.values.confirmation = Confirmation::Proposed(index);
+            self.propose(ValuesSnapshot::new(epoch), Vec::new(), 0, cx);
+        }
+        false
+    }
+
+    /// Continues the confirmation of a new set, after the log was committed up to an index.
+    pub(crate) fn continue_confirmation(&mut self, committed: u64, cx: &mut SlotContext<'_>) {
+        let values = &mut self.0.state.values;
+        if matches!(values.confirmation, Confirmation::Proposed(index) if index <= committed) {
+            values.confirmation = Confirmation::Done;
+        }
+        if !values.held_results.is_empty() && self.is_set_confirmed(cx) {
+            for (requester, result) in std::mem::take(&mut self.0.state.values.held_results) {
+                cx.out.send(requester, Lane::Data, result);
+            }
+        }
+        self.0.serve_parked(cx);
     }
 
     /// Keeps the replica set while all of its nodes are eligible, and otherwise chooses a new one. Returns false if
@@ -215,7 +287,10 @@ impl OwnedValues<'_, '_> {
         });
         let Some(replicas) = first_valid_set(ids, required, cluster) else { return false };
         self.0.state.lease.cancel_request();
+        self.0.state.values.chosen_at_index = self.0.next_stamp().index;
         let state = &mut self.0.state.values;
+        let is_exempt = state.confirmation == Confirmation::Exempt;
+        state.confirmation = if is_exempt { Confirmation::Done } else { Confirmation::Needed };
         (state.set, state.lease_confirmed_at) =
             (Some(registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec())), None);
         true

@@ -40,6 +40,7 @@ const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
  */
 const RULE_FORMATS = {
   unresponsive: (_, texts) => texts,
+  no_quorum: (_, texts) => texts.map(capitalize),
   missing_nodes: (_, texts) => texts,
   missing_values: (_, texts) => texts.map(capitalize),
   not_serving: (_, texts) => texts,
@@ -57,6 +58,7 @@ const RULE_FORMATS = {
     const slots = pluralize(nodes.reduce((sum, node) => sum + node.slots_under_replicated, 0), "slot");
     return [`There are too few replicas of ${slots}: ${nodes.some((node) => node.slots_unrepaired) ? "repair is in progress" : "add nodes"}`];
   },
+  settings_mismatch: (_, texts) => texts,
   view_mismatch: () => ["The nodes disagree on the cluster membership. If this persists, check the network between them"],
 };
 

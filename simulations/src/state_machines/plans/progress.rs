@@ -1,0 +1,64 @@
+//! I24: decides when a cluster must serve without an operator, and when a drain must end in time. It knows only what
+//! the plan has done to the nodes, and nothing of their membership.
+use std::collections::BTreeSet;
+
+/// The history of the nodes of a plan. Nodes are identified by their numbers.
+#[derive(Debug, Default)]
+pub(super) struct ProgressOracle {
+    /// The size of the cluster.
+    nodes: usize,
+    /// The nodes that have kept their memory or their disk since they last served.
+    intact: BTreeSet<usize>,
+    /// The nodes to which all others have handed over, so that only they may have the latest data.
+    successors: BTreeSet<usize>,
+    /// Whether a node was replaced since the cluster last served.
+    has_new_names: bool,
+}
+
+impl ProgressOracle {
+    pub(super) fn new(nodes: usize) -> Self {
+        Self { nodes, intact: (0..nodes).collect(), ..Self::default() }
+    }
+
+    /// Records that a node has lost its memory, and has no disk or has lost that, too.
+    pub(super) fn record_wipe(&mut self, number: usize) {
+        self.intact.remove(&number);
+    }
+
+    pub(super) fn record_replacement(&mut self, number: usize) {
+        self.record_wipe(number);
+        self.has_new_names = true;
+    }
+
+    /// Records which nodes stay while another one drains.
+    pub(super) fn record_drain(&mut self, staying: &BTreeSet<usize>) {
+        if staying.len() == 1 {
+            self.successors.extend(staying);
+        }
+    }
+
+    /// Records that these nodes have run together for longer than all timers, and serve.
+    pub(super) fn record_serving(&mut self, running: &BTreeSet<usize>) {
+        self.intact.extend(running);
+        self.has_new_names = false;
+        if running.len() > 1 {
+            self.successors.clear();
+        }
+    }
+
+    /// Whether these nodes are a majority, and hold the data.
+    pub(super) fn must_serve(&self, running: &BTreeSet<usize>) -> bool {
+        let intact = &self.intact & running;
+        2 * intact.len() > self.nodes && self.successors.is_subset(&intact)
+    }
+
+    /// Whether a drain must end. `running` includes the draining node.
+    pub(super) fn must_drain(&self, running: &BTreeSet<usize>) -> bool {
+        self.must_serve(running) || running.len() == self.nodes && !self.has_new_names
+    }
+
+    /// Whether the cluster may need an operator, even when a node runs in each role.
+    pub(super) fn may_need_operator(&self, running: &BTreeSet<usize>) -> bool {
+        self.has_new_names && !self.must_serve(running)
+    }
+}

@@ -1,0 +1,179 @@
+//! Values survive restarts of nodes with disks, in any order. Disks are written only when a test says so.
+use super::journal::Disks;
+use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
+use super::*;
+
+/// Three nodes with disks.
+struct Cluster {
+    mesh: Mesh,
+    disks: Disks,
+}
+
+impl Cluster {
+    /// Also returns the nodes, in the preference order of the lock's slot. "a" holds the lock.
+    fn with_lock(is_majority: bool) -> (Self, [Incarnation; 3]) {
+        let nodes = [1, 2, 3].map(Incarnation);
+        let mut mesh =
+            Mesh::start(&nodes, MeshConfig { settings: SETTINGS, options: OPTIONS, tick_ms: 20 });
+        if is_majority {
+            mesh.stable_membership = Some(nodes.into());
+            mesh.machines.values_mut().for_each(|machine| machine.disk().require_synced_votes());
+        }
+        let disks = Disks::attach(&mut mesh);
+        let mut cluster = Self { mesh, disks };
+        cluster.show_all();
+        assert_eq!(cluster.request(nodes[0], lock("a")).map(is_granted), Some(Ok(true)));
+        let preference: Vec<_> =
+            Placement::compute(&view(&nodes), SLOTS).preference_list(key().slot(SLOTS)).collect();
+        (cluster, preference.try_into().expect("three nodes"))
+    }
+
+    fn run(&mut self, ms: u64) {
+        for _ in 0..ms / 20 {
+            self.mesh.run(20);
+            self.disks.sync(&mut self.mesh);
+        }
+    }
+
+    /// Gives all running nodes the same view, and lets their timers expire.
+    fn show_all(&mut self) {
+        let nodes: Vec<_> = self.mesh.machines.keys().copied().collect();
+        let serving = if nodes.len() > 1 { Serving::Full } else { Serving::Degraded };
+        let state = ClusterState { serving, ..self.mesh.cluster_state(&nodes, &[]) };
+        self.mesh.set_cluster_state(&nodes, &state);
+        self.run(8_000);
+    }
+
+    fn request(&mut self, node: Incarnation, kind: RequestKind) -> Option<Reply> {
+        let number = self.mesh.start_request(node, alice(), kind);
+        self.run(500);
+        self.mesh.replies.remove(&number)
+    }
+
+    fn stop(&mut self, node: Incarnation) {
+        self.mesh.machines.get_mut(&node).expect("a node").disk().close();
+        self.disks.sync(&mut self.mesh);
+        self.mesh.machines.remove(&node);
+    }
+
+    /// Starts the next run of a node from its disk.
+    fn start(&mut self, node: Incarnation) -> Incarnation {
+        let (restarted, now) = (Incarnation(node.0 + RESTART_OFFSET), Millis(self.mesh.now));
+        let (mut machine, on_disk) =
+            (StateMachine::new(restarted, SETTINGS, 9), self.disks.read(node));
+        machine.disk().restore_votes(on_disk.votes.as_ref().expect("votes"), now);
+        on_disk.into_slots().for_each(|(slot, data)| machine.disk().restore(slot, data, now));
+        self.mesh.machines.insert(restarted, machine);
+        restarted
+    }
+}
+
+#[test]
+fn a_majority_that_was_stopped_serves_without_the_other_replica() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
+    [owner, follower, third].into_iter().for_each(|node| cluster.stop(node));
+    let (_, third) = (cluster.start(follower), cluster.start(third));
+    cluster.show_all();
+    assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
+}
+
+#[test]
+fn a_replica_that_crashed_before_its_sync_does_not_serve_alone() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
+    assert_eq!(is_granted(cluster.mesh.request(owner, unlock())), Ok(true));
+    cluster.mesh.machines.retain(|node, _| *node == third);
+    cluster.start(follower);
+    cluster.show_all();
+    assert_eq!(cluster.request(third, read()), Some(Reply::Failed(ErrorCode::NoReplica)));
+}
+
+#[test]
+fn a_replica_set_is_registered_only_on_disk() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
+    cluster.mesh.partitioned = vec![follower];
+    let number = cluster.mesh.start_request(owner, alice(), unlock());
+    cluster.mesh.run(1_000);
+    let is_unlocked = cluster.mesh.replies.contains_key(&number);
+
+    cluster.mesh.machines.retain(|node, _| *node == follower);
+    cluster.mesh.partitioned.clear();
+    cluster.start(third);
+    cluster.show_all();
+    let holder = cluster.request(follower, read()).map(lock_holder);
+    assert_eq!(holder, Some((!is_unlocked).then(|| "a".into())));
+}
+
+#[test]
+fn a_leaving_node_stays_until_the_others_have_a_majority_without_it() {
+    let (mut cluster, [leaving, staying, dead]) = Cluster::with_lock(true);
+    cluster.mesh.machines.remove(&dead);
+    cluster.show_all();
+    let mesh = &mut cluster.mesh;
+    let mut state =
+        ClusterState { serving: Serving::Degraded, ..mesh.cluster_state(&[staying], &[]) };
+    state.live.insert(leaving);
+    mesh.inject(leaving, Event::Leave);
+    // The others can take the slots already, but this node doesn't know yet that the new set is committed.
+    mesh.set_cluster_state(&[leaving], &state);
+    state.memberships = Some([vec![NameHash::of(&name(staying))]].into());
+    mesh.set_cluster_state(&[staying], &state);
+    cluster.run(8_000);
+    assert_eq!(cluster.mesh.drained, []);
+    cluster.mesh.set_cluster_state(&[leaving], &state);
+    cluster.run(500);
+    assert_eq!(cluster.mesh.drained, [leaving]);
+}
+
+/// The last node takes one write and crashes. The node that it had replicated to starts first.
+#[test]
+fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
+    [follower, third].into_iter().for_each(|node| cluster.stop(node));
+    cluster.show_all();
+    assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
+    cluster.mesh.machines.remove(&owner);
+
+    let follower = cluster.start(follower);
+    cluster.show_all();
+    assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(Some("a".into())));
+    cluster.start(owner);
+    cluster.show_all();
+    assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(None));
+}
+
+/// Both replicas crash before their disks learn that the last write is committed. The third node has an older copy.
+#[test]
+fn by_default_a_write_that_seems_uncommitted_survives_an_unclean_failover() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
+    let mut old_copy =
+        cluster.disks.read(follower).into_slots().filter(|(slot, _)| *slot == key().slot(SLOTS));
+    let (slot, data) = old_copy.next().expect("the lock");
+    assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
+    cluster.mesh.machines.retain(|node, _| *node == third);
+    cluster.stop(third);
+
+    let (third, now) = (cluster.start(third), Millis(cluster.mesh.now));
+    cluster.mesh.machines.get_mut(&third).expect("a node").disk().restore(slot, data, now);
+    cluster.show_all();
+    assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
+    cluster.start(owner);
+    cluster.show_all();
+    assert_eq!(cluster.request(third, read()).map(lock_holder), Some(None));
+}
+
+#[test]
+fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_earlier_start() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
+    [follower, third].into_iter().for_each(|node| cluster.stop(node));
+    let number = cluster.mesh.start_request(owner, alice(), unlock());
+    cluster.run(100);
+    cluster.show_all();
+    assert_eq!(cluster.mesh.replies.remove(&number).map(is_granted), Some(Ok(true)));
+    cluster.mesh.machines.remove(&owner);
+
+    let follower = cluster.start(follower);
+    cluster.show_all();
+    cluster.start(owner);
+    cluster.show_all();
+    assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(None));
+}

@@ -1,0 +1,81 @@
+//! The membership of a cluster with `partition = "majority"`, and a node's votes, as gossip and the disk carry them.
+//! `orbweb_ownership::quorum` has the rules.
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::ids::{Epoch, Incarnation, NodeName};
+use crate::peer::{KnownReplicaSet, SlotRange};
+
+/// A hash of a node's name, for the lists that members gossip. It is short because every node stores all lists.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct NameHash(pub u32);
+
+impl NameHash {
+    /// Hashes a name. All nodes of a cluster must use the same function.
+    pub fn of(name: &NodeName) -> Self {
+        Self(xxh3_64(name.as_str().as_bytes()) as u32)
+    }
+}
+
+/// Sorted node names. Names are used so that a restarted node counts as the same node.
+pub type Names = Vec<NameHash>;
+
+/// The nodes from which majorities are counted.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct MemberSet {
+    /// Higher than that of each set that its proposer knew.
+    pub version: u64,
+    /// Never empty.
+    pub names: Names,
+}
+
+/// The membership as one node remembers it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Membership {
+    /// The version of the last set that is known to be committed. Earlier sets no longer count.
+    pub committed: u64,
+    /// That set, and those that were proposed since. Empty if the node remembers nothing.
+    pub sets: BTreeSet<MemberSet>,
+}
+
+/// A member, and where a node last saw it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberAddress {
+    /// The member's `name` setting.
+    pub name: NodeName,
+    /// The address that it advertised to its peers.
+    pub address: SocketAddr,
+}
+
+/// An earlier run of a node, whose disk the node has restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// The id under which replica sets list that run.
+    pub incarnation: Incarnation,
+    /// Whether the disk has every change that the run has acknowledged: it synced before each acknowledgement, or shut
+    /// down cleanly.
+    pub is_complete: bool,
+}
+
+/// Slots that a node has promised to one epoch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PromisedSlots {
+    /// The node rejects all lower epochs for these slots.
+    pub epoch: Epoch,
+    /// In ascending order.
+    pub slots: Vec<SlotRange>,
+}
+
+/// Everything that a node has confirmed to claimants and owners, and must remember after a restart.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Votes {
+    /// The runs whose data is on the disk, the writing one last.
+    pub runs: Vec<Predecessor>,
+    /// The highest promise of each slot that has one.
+    pub promises: Vec<PromisedSlots>,
+    /// The latest replica set of each slot that has one.
+    pub replica_sets: Vec<KnownReplicaSet>,
+}

@@ -1,0 +1,58 @@
+//! The health rules about the membership: missing members, and quorums.
+use std::collections::BTreeSet;
+
+use super::{Problem, join};
+use crate::report::{MissingMember, NodeReport};
+
+pub(super) fn no_quorum(nodes: &[NodeReport]) -> Vec<Problem> {
+    let Some(quorum) =
+        nodes.iter().filter(|node| node.is_blocked()).find_map(|node| node.quorum.as_ref())
+    else {
+        return Vec::new();
+    };
+    let missing = MissingMember::all(nodes);
+    let (description, remedy) = match quorum.bootstrap_expect.filter(|_| missing.is_empty()) {
+        Some(expected) => (
+            format!("{} of the {expected} nodes of `bootstrap_expect` have started", nodes.len()),
+            "start the others; or to serve without them, run `orbweb recover`",
+        ),
+        None => (
+            format!("there is no quorum without {}", MissingMember::join(&missing)),
+            "start them under these names; or if they are gone for good, run `orbweb recover`",
+        ),
+    };
+    vec![Problem::diagnosis(&description, remedy).with_warning(format!("{description}: {remedy}"))]
+}
+
+/// Reports the nodes that others consider missing. Skips a node that is restarting, which is already listed. Without a
+/// quorum, no node can be removed.
+pub(super) fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
+    if nodes.iter().any(NodeReport::is_blocked) {
+        return Vec::new();
+    }
+    let mut missing: BTreeSet<_> = nodes.iter().flat_map(|node| &node.missing).collect();
+    missing.retain(|name| nodes.iter().all(|node| node.name != **name));
+    let warning = |name| {
+        format!(
+            "{name} disappeared without leaving the cluster: restart it, or run `orbweb forget {name}`"
+        )
+    };
+    missing.into_iter().map(warning).map(Problem::warning).collect()
+}
+
+/// Reports the nodes that may take a part of the cluster for all of it, after they restart empty.
+pub(super) fn bootstrap_expect(nodes: &[NodeReport]) -> Vec<Problem> {
+    let is_too_low = |node: &&NodeReport| {
+        let quorum = node.quorum.as_ref().filter(|quorum| quorum.majority);
+        quorum.is_some_and(|it| {
+            it.bootstrap_expect.is_none_or(|expected| (expected as usize) < nodes.len())
+        })
+    };
+    let names = join(nodes.iter().filter(is_too_low).map(|node| node.name.to_string()), ", ");
+    let description = format!(
+        "`bootstrap_expect` is missing or too low on {names}: nodes that restart empty may serve without the others, and grant locks that are held"
+    );
+    let remedy =
+        format!("set `bootstrap_expect = {}`, and restart one node at a time", nodes.len());
+    (!names.is_empty()).then(|| Problem::diagnosis(description, &remedy)).into_iter().collect()
+}
