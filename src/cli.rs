@@ -23,8 +23,10 @@ mod flags;
 mod forget;
 mod give_up_values;
 mod man_and_completions;
+mod members;
 mod owner;
 mod publish;
+mod recover;
 mod redis_check;
 mod redis_connection;
 mod redis_copy;
@@ -78,8 +80,12 @@ enum CliCommand {
     Top(top::TopFlags),
     /// Make a node leave its cluster, and wait until it has left; exit code 0 = other nodes took over all its slots
     Drain(drain::DrainFlags),
-    /// Stop reporting a missing node that is gone for good
+    /// List the members that quorums count, and what waits for whom; exit code 0 = the cluster has a quorum
+    Members(members::MembersFlags),
+    /// Remove a missing node that is gone for good
     Forget(forget::ForgetFlags),
+    /// Resume with the live nodes, after too many others are gone for good; says what may be lost, and asks
+    Recover(recover::RecoverFlags),
     /// Let slots that wait for missing replicas resume without their latest values
     GiveUpValues(give_up_values::GiveUpFlags),
     /// Write the streams, users, values and jobs of a running cluster into a file or a pipe
@@ -152,6 +158,8 @@ fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
         Some(CliCommand::Top(flags)) => top::top(&flags, env, out),
         Some(CliCommand::Drain(flags)) => drain::drain(&flags, env, out),
         Some(CliCommand::Forget(flags)) => forget::forget(&flags, env, out),
+        Some(CliCommand::Members(flags)) => members::members(&flags, env, out),
+        Some(CliCommand::Recover(flags)) => recover::recover(&flags, env, out),
         Some(CliCommand::GiveUpValues(flags)) => give_up_values::give_up_values(&flags, env, out),
         Some(CliCommand::Backup(flags)) => backup::backup(&flags, env, out),
         Some(CliCommand::Restore(flags)) => restore::restore(&flags, env, out),
