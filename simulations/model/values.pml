@@ -1,8 +1,9 @@
 /* A Promela model of the replication of one slot's values, with partition = "majority", five nodes and a replication
    factor of 2. Any node may claim at any time, and any message may be lost, so this covers partitions and pauses.
    Invariant: each acknowledged history extends the previously acknowledged one.
-   One node without a replica may restart, and forget its promise and the replica set.
-   Not modelled: restarts of replicas, membership changes, leases, the reply cache.
+   One node without a replica may restart, and forget its promise and the replica set. With -DDISKS, any one node may
+   instead restart with its votes, and with all of its table or without the last write.
+   Not modelled: membership changes (see membership.pml), leases, the reply cache.
 
    -DWITHOUT_x disables one rule; the check must then fail. */
 #define NODES 5
@@ -31,6 +32,9 @@ byte epochs, sets, writes, acknowledged, acknowledged_length;
 /* The state of node 4: it has never restarted, has restarted and is joining, or has rejoined. */
 mtype = { RUNNING, JOINING, JOINED };
 mtype voter = RUNNING;
+/* With disks: whether a node has restarted, and the sets whose last write it may have lost, as a bit for each. */
+bit has_restarted;
+byte incomplete_sets, incomplete_node;
 hidden byte i, best, latest, informed;
 
 #define IS_LATER_SET(one, other) (set_epoch[one] * 8 + one > set_epoch[other] * 8 + other)
@@ -68,7 +72,7 @@ inline claim() {
   }
   if
 #ifndef WITHOUT_WAITING
-  :: !(set_nodes[latest] & reached)
+  :: !(set_nodes[latest] & reached & (incomplete_sets & BIT(latest) -> ~incomplete_node : 31)) && set_nodes[latest] & ~reached
 #endif
   :: !IS_MAJORITY(informed)
   :: else -> copy(node, best); taken_over[node] = epochs; owns[node] = 1
@@ -115,6 +119,25 @@ end:
        epochs < EPOCHS -> ANY(node); THREE_WITH_NODE;
        d_step { claim(); DONE }
      }
+#ifdef DISKS
+  :: atomic { /* A restarted node is no replica of a registered set until that is replaced. */
+       !has_restarted -> has_restarted = 1; ANY(node);
+       if
+       :: skip
+       :: length[node] > 0 -> length[node]--; table[node] = table[node] % (1 << 2 * length[node]);
+#ifndef WITHOUT_COMPLETE_DISK
+          incomplete_node = BIT(node); incomplete_sets = BIT(sets + 1) - 1
+#endif
+#ifdef WITHOUT_STORED_VOTES
+       :: promised[node] = 1; known[node] = 1
+#endif
+       fi;
+       d_step {
+         for (i : 0 .. 3) { if :: follower[i] == node || i == node -> is_registered[i] = 0 :: else fi }
+         owns[node] = 0; DONE
+       }
+     }
+#else
   :: d_step { voter == RUNNING -> voter = JOINING; promised[4] = 0; known[4] = 0 }
   :: atomic { /* A node joins by catching up with a majority of the others: all but one. */
        voter == JOINING -> ANY(other);
@@ -123,6 +146,7 @@ end:
          voter = JOINED; DONE
        }
      }
+#endif
   :: atomic { /* A node replicates the owner's table, from a snapshot or from the log. */
        AN_OWNER; ANY(other);
        d_step {
