@@ -26,6 +26,8 @@ x-node: &node
     ORBWEB_TOKEN_HMAC_SECRET: ${ORBWEB_TOKEN_HMAC_SECRET:?see the top of this file}
     ORBWEB_API_KEYS: ${ORBWEB_API_KEYS:?see the top of this file}
     ORBWEB_JOIN: n1:7400,n2:7400,n3:7400
+    # With ORBWEB_PARTITION: majority, a new cluster waits for this many nodes.
+    ORBWEB_BOOTSTRAP_EXPECT: "3"
     # Clients need a subscription token for channels such as $orders. A compose file writes "$" as "$$".
     ORBWEB_TOKEN_PRIVATE_PREFIX: $$
     ORBWEB_CHANNELS_ALLOW_SUBSCRIBE: "true"

@@ -142,16 +142,16 @@ def test_port_numbers_are_unique() -> None:
 
 
 @needs_helm
-def test_a_majority_is_counted_among_named_pods() -> None:
-    def join(**values: object) -> str:
+def test_a_new_cluster_with_a_majority_quorum_expects_its_pods() -> None:
+    def expected(**values: object) -> str:
         made = helm("template", "shop", str(CHART), values={"config": 'partition = "majority"', **values})
         (pod,) = only(list(yaml.safe_load_all(made)), "StatefulSet")["spec"]["template"]["spec"]["containers"]
-        return next(it["value"] for it in pod["env"] if it["name"] == "ORBWEB_JOIN")
+        return next(it["value"] for it in pod["env"] if it["name"] == "ORBWEB_BOOTSTRAP_EXPECT")
 
-    assert join() == join(replicas=5) == "shop-0.shop-peers,shop-1.shop-peers,shop-2.shop-peers"
-    assert join(config='# partition = "majority"') == "shop-peers"
-    with pytest.raises(AssertionError, match=r"seeds \(3\) must not exceed replicas \(2\)"):
-        join(replicas=2)
+    assert expected() == expected(replicas=5) == expected(config="", replicas=2) == "3"
+    assert expected(replicas=5, bootstrapExpect=5) == "5"
+    with pytest.raises(AssertionError, match=r"bootstrapExpect \(3\) must not exceed replicas \(2\)"):
+        expected(replicas=2)
 
 
 def test_the_manual_names_each_public_path() -> None:

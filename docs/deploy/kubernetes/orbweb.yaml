@@ -141,9 +141,11 @@ spec:
             - name: ORBWEB_MESH_LISTEN
               value: "0.0.0.0:7400"
             # The service's name stands for all pods that there are. The first one finds only itself, and begins
-            # the cluster. With `partition = "majority"`, pods are named one by one.
+            # the cluster. With `partition = "majority"`, it waits for ORBWEB_BOOTSTRAP_EXPECT pods.
             - name: ORBWEB_JOIN
               value: orbweb-peers
+            - name: ORBWEB_BOOTSTRAP_EXPECT
+              value: "3"
             - name: ORBWEB_CONFIG
               value: /etc/orbweb/orbweb.toml
           envFrom:

@@ -51,8 +51,8 @@ ports:
 # Further ports that the Service offers, such as those of `gatewayworker.listeners`: [{ name: devices, port: 7273 }]
 extraPorts: []
 
-# With `partition = "majority"` in `config`: the number of pods that `join` names. A new cluster needs all of them.
-seeds: 3
+# With `partition = "majority"` in `config`: how many pods must run before a new cluster serves. Keep it equal to `replicas`.
+bootstrapExpect: 3
 
 # Keeps what the nodes hold while all of them are down. Without it, everything is in their memory alone.
 storage:

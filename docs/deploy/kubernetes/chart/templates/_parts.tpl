@@ -41,15 +41,13 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
-{{- /* A node that remembers no cluster counts the names in `join` for its majority. The name of the Service would count
-as the pods that it happens to list. */}}
-{{- define "orbweb.join" -}}
-{{- if regexMatch "(?m)^\\s*partition\\s*=\\s*[\"']majority" .Values.config }}
-{{- if and (gt (int .Values.replicas) 0) (lt (int .Values.replicas) (int .Values.seeds)) }}
-{{- fail (printf "with partition = \"majority\", seeds (%d) must not exceed replicas (%d)" (int .Values.seeds) (int .Values.replicas)) }}
+{{- /* It doesn't follow `replicas`, because scaling would then restart all pods. */}}
+{{- define "orbweb.bootstrapExpect" -}}
+{{- $isMajority := regexMatch "(?m)^\\s*partition\\s*=\\s*[\"']majority" .Values.config }}
+{{- if and $isMajority (gt (int .Values.replicas) 0) (lt (int .Values.replicas) (int .Values.bootstrapExpect)) }}
+{{- fail (printf "with partition = \"majority\", bootstrapExpect (%d) must not exceed replicas (%d)" (int .Values.bootstrapExpect) (int .Values.replicas)) }}
 {{- end }}
-{{- range until (int .Values.seeds) }}{{ if . }},{{ end }}{{ $.Release.Name }}-{{ . }}.{{ $.Release.Name }}-peers{{ end }}
-{{- else }}{{ .Release.Name }}-peers{{ end }}
+{{- int .Values.bootstrapExpect }}
 {{- end }}
 
 {{- define "orbweb.serviceAccount" -}}
