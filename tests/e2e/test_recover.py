@@ -1,0 +1,208 @@
+"""Restarts and losses of most nodes, and the commands of `docs/recover.md`."""
+
+import asyncio
+import contextlib
+import pathlib
+import re
+import shutil
+from collections.abc import AsyncIterator
+
+import pytest
+from harness import Cluster, Node, cluster, eventually
+from harness.node import BINARY
+from harness.operator import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
+
+PAGE = (pathlib.Path(__file__).parents[2] / "docs/recover.md").read_text()
+KEYS = [f"key:{number}" for number in range(60)]
+MAJORITY = ("partition=majority", "bootstrap_expect=3")
+
+
+@contextlib.asynccontextmanager
+async def with_values(size: int, *settings: str, disks: bool = False, **options: object) -> AsyncIterator[Cluster]:
+    """A cluster whose first node is the only seed. Each key has its name as its value."""
+    args = setting(FEW_CLIENTS, "slots=256", "drain_notice=0s", *settings)
+    async with cluster(size, start=False, args=args, **options) as c:
+        for node in c if disks else ():
+            node.args += setting(f"data_dir={c.directory}/{node.name}", "data_wait=1s")
+        await start(*c)
+        for key in KEYS:
+            await eventually(lambda key=key: c[0].call("value_set", key=key, value=key))
+        yield c
+
+
+async def start(*nodes: Node) -> None:
+    await asyncio.gather(*(node.start() for node in nodes))
+
+
+async def stop(*nodes: Node) -> None:
+    for node in nodes:
+        node.terminate()
+    assert [await node.exit_code() for node in nodes] == [0] * len(nodes)
+    assert not any("drain.timed_out" in node.log for node in nodes)
+
+
+async def kept(node: Node) -> int:
+    """Waits until all keys can be read, and counts those that have their value."""
+
+    async def read() -> list[object]:
+        return [(await node.call("value_get", key=key)).get("value") for key in KEYS]
+
+    return sum(key == value for key, value in zip(KEYS, await eventually(read), strict=True))
+
+
+async def follow(node: Node, symptom: str) -> str:
+    """Waits for a symptom, and runs the commands of the section to which the page's table leads from it."""
+    await advises(node, symptom)
+    [title] = re.findall(rf"^\|.*{re.escape(symptom)}.*\| \[(.*)\]\(#", PAGE, re.MULTILINE)
+    [section] = [it for it in PAGE.split("\n## ") if it.lower().startswith(title)]
+    [command] = re.findall(r"^orbweb (.*)$", section, re.MULTILINE)
+    code, said = await run(node, *command.split(), typed="yes\n")
+    assert code == 0, said
+    return said
+
+
+async def test_a_node_is_gone_for_good() -> None:
+    async with with_values(3, *MAJORITY, disks=True) as c:
+        await ends_healthy(c[0])
+        code, said = await run(c[0], "recover", "--yes")
+        assert code == 0 and "nothing was changed" in said, said
+        c[2].kill()
+        await advises(c[0], "orbweb forget n3")
+        code, said = await run(c[0], "members")
+        assert code == 0 and re.search(r"n3 +missing +yes +not seen for \ds\nquorum: 2 of 3", said), said
+
+        await follow(c[0], "disappeared without leaving the cluster")
+        await ends_healthy(c[0])
+        assert "n3" not in (await run(c[1], "members"))[1]
+        assert await kept(c[1]) == len(KEYS)
+
+
+@pytest.mark.parametrize("disks", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("settings", [MAJORITY, ()], ids=["majority", "serve"])
+async def test_the_quorum_is_lost(settings: tuple[str, ...], disks: bool) -> None:
+    async with with_values(3, *settings, disks=disks) as c:
+        await ends_healthy(c[0])
+        await eventually(lambda: all_count(c, "3 members"))
+        for node in c.nodes[1:]:
+            node.kill()
+        if disks:
+            c[0].kill()
+            c[0].launch()
+        await advises(c[0], "there is no quorum without n2, n3")
+        if settings:
+            for node in [c.node(), c.node()]:
+                node.launch()
+            await advises(c[0], "n4 ", "n5 ", "there is no quorum without n2, n3")
+        code, said = await run(c[0], "members")
+        assert code == 1 and "waits for a quorum: it is missing n2, n3" in said, said
+        code, said = await run(c[0], "recover", typed="no\n")
+        assert code == 1 and "What may be lost" in said and "nothing was changed" in said, said
+
+        await follow(c[0], "there is no quorum without")
+        assert 0 < await kept(c[0]) < len(KEYS)
+        if not settings:
+            await c.add()
+        await ends_healthy(c[0])
+        assert "n2" not in (await run(c[0], "members"))[1]
+
+
+async def all_count(c: Cluster, members: str) -> bool:
+    return all([members in (await run(node, "members"))[1] for node in c.running])
+
+
+@pytest.mark.parametrize("remedy", ["start", "recover"])
+async def test_a_new_cluster_has_too_few_nodes(remedy: str) -> None:
+    async with cluster(2, start=False, args=setting(FEW_CLIENTS, *MAJORITY)) as c:
+        for node in c:
+            node.launch()
+        await advises(c[0], "2 of the 3 nodes of `bootstrap_expect` have started: start the others")
+        assert await c[0].get_status_code("/readyz") == 503
+        if remedy == "start":
+            await c.add()
+        else:
+            await follow(c[0], "nodes of `bootstrap_expect` have started")
+        await ends_healthy(c[0])
+
+
+@pytest.mark.parametrize(
+    ("settings", "symptom"),
+    [
+        (("partition=majority", "bootstrap_expect=5"), "are unavailable and waiting for"),
+        ((), "resumed without the latest values"),
+    ],
+    ids=["majority", "serve"],
+)
+async def test_all_replicas_of_some_slots_are_lost(settings: tuple[str, ...], symptom: str) -> None:
+    async with with_values(5, *settings) as c:
+        await ends_healthy(c[0])
+        for node in c.nodes[3:]:
+            node.pause()
+        for node in c.nodes[3:]:
+            node.kill()
+        await advises(c[0], "orbweb forget n4", "orbweb forget n5")
+
+        async def has_resumed() -> bool:
+            await follow(c[0], symptom)
+            return "give-up-values" not in (await run(c[0], "status"))[1]
+
+        await eventually(has_resumed)
+        for name in ("n4", "n5"):
+            assert (await run(c[0], "forget", name))[0] == 0
+        await ends_healthy(c[0])
+        assert await kept(c[0]) > len(KEYS) / 2
+
+
+@pytest.mark.parametrize("fault", ["kill", "stop"])
+async def test_nodes_with_disks_start_again_in_any_order(fault: str) -> None:
+    async with with_values(3, *MAJORITY, "data_sync=0s" if fault == "kill" else "data_sync=100ms", disks=True) as c:
+        await ends_healthy(c[0])
+        for node in c:
+            node.kill() if fault == "kill" else await stop(node)
+        c[0].launch()
+        await advises(c[0], "there is no quorum without", "start them under these names")
+        await start(c[2])
+        assert await kept(c[0]) == len(KEYS)
+        await start(c[1])
+        await ends_healthy(c[0])
+
+
+async def test_a_forgotten_seed_delays_no_restart() -> None:
+    async with with_values(3, "partition=majority", disks=True, peers=True) as c:
+        c[2].kill()
+        await advises(c[0], "orbweb forget n3")
+        assert (await run(c[0], "forget", "n3"))[0] == 0
+        new = await c.add(join=c.nodes[:3], args=[*c[2].args, *setting(f"data_dir={c.directory}/n4")])
+        nodes = [c[0], c[1], new]
+        await eventually(lambda: all_count(c, "2 of 3 members"))
+        await stop(*nodes)
+        await start(*nodes)
+        assert await kept(new) == len(KEYS)
+        assert "give-up-values" not in (await run(new, "status"))[1]
+
+
+async def test_a_node_that_lost_its_disk_and_reaches_no_other_does_not_serve() -> None:
+    async with with_values(3, *MAJORITY, disks=True) as c:
+        c[0].kill()
+        shutil.rmtree(c.directory / "n1")
+        c[0].move()
+        c[0].launch()
+        await advises(c[0], "1 of the 3 nodes of `bootstrap_expect`")
+        assert "error" in await c[0].post("value_set", key=KEYS[0], value="again", if_absent=True)
+
+
+@pytest.mark.upgrade
+async def test_a_majority_survives_an_upgrade_and_a_rollback(released: str) -> None:
+    async with with_values(3, "partition=majority", disks=True, peers=True, binary=released) as c:
+        for binary in (BINARY, pathlib.Path(released)):
+            for node in c:
+                node.binary = binary
+                await restart(node)
+                assert await kept(node) == len(KEYS)
+                other = c[c.nodes.index(node) - 1]
+                other.kill()
+                assert await kept(node) == len(KEYS)
+                await other.start()
+            await stop(*c)
+            await start(*c)
+            assert await kept(c[0]) == len(KEYS)
+            assert not any("data.damaged" in node.log for node in c)
