@@ -30,6 +30,7 @@ use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::serving::Serving;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
+use orbweb_protocol::message::OperationId;
 use orbweb_protocol::value::{ScriptJob, ScriptResult};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -201,6 +202,8 @@ pub(crate) struct World {
     promises: PromiseChecker,
     positions: PositionChecker,
     write_stamps: WriteStamps,
+    /// The element that each pop has removed when it was first executed.
+    logged_pops: BTreeMap<OperationId, u64>,
     retention: RetentionChecker,
     /// The node whose response is being handled; `None` if a node responds to its own client.
     responder: Option<Incarnation>,
@@ -252,6 +255,7 @@ impl World {
             promises: PromiseChecker::default(),
             positions: PositionChecker::default(),
             write_stamps: WriteStamps::default(),
+            logged_pops: BTreeMap::new(),
             retention: RetentionChecker::default(),
             responder: None,
             dead: Vec::new(),

@@ -15,7 +15,7 @@ use orbweb_protocol::collection::{
     SortedSetOp,
 };
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::Query;
+use orbweb_protocol::peer::{Change, Query, SlotTail};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     KeySpace, StepOutcome, ValueKey, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
@@ -71,6 +71,30 @@ fn returned_numbers(outcome: &StepOutcome, parts: Parts) -> anyhow::Result<BTree
 }
 
 impl World {
+    /// Finds the pops that two owners have executed. In a split brain, both executions take effect, and only one
+    /// element reaches the client.
+    pub(super) fn record_logged_pops(&mut self, tails: &[SlotTail]) {
+        for tail in tails {
+            let changes = tail.changes.iter().filter_map(|change| match &**change {
+                Change::Values { change, .. } => change.replies.first(),
+                _ => None,
+            });
+            for logged in changes {
+                let Some(ValueReply::Executed(outcomes)) = &logged.reply else { continue };
+                let popped =
+                    outcomes.first().and_then(|it| returned_numbers(it, Parts::Values).ok());
+                let Some(element) = popped.and_then(|all| all.first().copied()) else { continue };
+                let first = *self.logged_pops.entry(logged.operation).or_insert(element);
+                if first != element && !self.has_stayed_strict(tail.slot) {
+                    for checks in self.clients.collections.values_mut() {
+                        checks.jobs.begin_removal(first);
+                        checks.jobs.begin_removal(element);
+                    }
+                }
+            }
+        }
+    }
+
     /// Runs the next random operation.
     pub(super) fn step_collections(&mut self) -> anyhow::Result<()> {
         self.schedule(SimEvent::CollectionStep, self.client_interval(INTERVAL_MS));

@@ -299,6 +299,7 @@ impl World {
             Action::Send(OutgoingFrame { to, lane, frame }) => {
                 if let PeerFrame::Replicate { tails } = &frame {
                     self.write_stamps.record(tails);
+                    self.record_logged_pops(tails);
                 }
                 self.check_peer_ack(node, &frame)?;
                 for to in to {

@@ -49,7 +49,10 @@ impl ProgressOracle {
     /// Whether these nodes are a majority, and hold the data.
     pub(super) fn must_serve(&self, running: &BTreeSet<usize>) -> bool {
         let intact = &self.intact & running;
-        2 * intact.len() > self.nodes && self.successors.is_subset(&intact)
+        // Two nodes may be both replicas.
+        2 * intact.len() > self.nodes
+            && intact.len() + 1 >= self.nodes
+            && self.successors.is_subset(&intact)
     }
 
     /// Whether a drain must end. `running` includes the draining node.

@@ -165,7 +165,7 @@ impl ScriptedWorld {
         let (now, running) = (self.world.now, self.running());
         running.iter().try_for_each(|node| self.invoke(*node, workload::probe()))?;
         self.run_for(REQUEST_MS)?;
-        if self.was_disrupted {
+        if self.was_disrupted || running.is_empty() {
             return Ok(());
         }
         if self.has_succeeded_since(now) && self.world.nodes.len() == running.len() {
