@@ -234,6 +234,10 @@ impl RecoveredState {
     pub fn mark_records_lost(&mut self) {
         (self.members.membership, self.votes) = (Membership::default(), None);
         self.has_lost_records = true;
+        if self.members.all().len() == 1 {
+            // Other nodes may have joined since.
+            self.members = Members::default();
+        }
     }
 
     /// Drops the votes of a run that stored no membership: one beside release 0.4, or with another `partition`. They
