@@ -152,7 +152,6 @@ impl Ownership {
         self.check_leases(now, out);
         self.schedule_reconciles(now);
         self.send_batches(now, out);
-        self.node.votes.release_if_failing(out);
         self.learner.check_bootstrap(&self.node, now, out);
         self.announce_non_preferred(now, out);
         self.report_orphans(now, out);

@@ -365,6 +365,9 @@ impl Ownership {
         acceptor.record_part(response.attempt, response.part, response.last);
         acceptor.pulls.extend(pulls);
         acceptor.skips_announcement = omissions.is_unaffected;
+        if !response.replica_sets.is_empty() && self.node.votes.must_sync() {
+            acceptor.lacks_vote = response.replica_sets.iter().all(|known| !known.is_from_owner);
+        }
         let (won, promised) = (claim.won_at.is_some(), acceptor.promised);
         for SlotInterest { slot, channels } in response.interest {
             let Some(state) = self.slots.get_mut(slot) else { continue };

@@ -69,7 +69,6 @@ impl DiskState<'_> {
     /// Records that a write takes too long. It may still succeed.
     pub fn record_stall(&mut self) {
         self.node.journal.unsynced.record_stall();
-        self.node.votes.record_failure();
     }
 
     /// Records that a batch couldn't be written. These slots must be rewritten in full.

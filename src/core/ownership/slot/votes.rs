@@ -29,7 +29,6 @@ pub(crate) struct VoteJournal {
     held: Vec<HeldVote>,
     /// Whether a write was requested since the last batch was taken.
     flush_requested: bool,
-    is_disk_failing: bool,
     /// The earlier runs whose data this node has restored.
     pub(crate) predecessors: Vec<Predecessor>,
     /// When it did so. Those runs may have granted read leases until then.
@@ -65,7 +64,6 @@ impl VoteJournal {
             self.held.remove(0);
         }
         self.held.push(vote);
-        self.release_if_failing(out);
     }
 
     /// Whether the disk must be written at once. Returns true once per batch.
@@ -86,42 +84,27 @@ impl VoteJournal {
 
     /// Whether this node must learn when a batch is synced.
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.held.is_empty() || self.is_disk_failing
+        !self.held.is_empty()
     }
 
     /// Sends the votes of the batches up to this one.
     pub(crate) fn record_synced(&mut self, number: u64, out: &mut Output) {
-        self.is_disk_failing = false;
         let synced = self.held.extract_if(.., |vote| vote.batch.is_some_and(|it| it <= number));
         synced.for_each(|vote| vote.send(out));
     }
 
-    /// Records that a write has failed, or hangs.
+    /// Records that a write has failed.
     pub(crate) fn record_failure(&mut self) {
-        (self.has_changed, self.is_disk_failing) = (true, self.must_sync);
+        self.has_changed = true;
         for vote in &mut self.held {
             vote.batch = None;
-        }
-    }
-
-    /// While the disk fails, this node counts towards no majority for values. It registers no set, and its promises say
-    /// that it may lack one. Claims need the rest of these responses.
-    pub(crate) fn release_if_failing(&mut self, out: &mut Output) {
-        if !self.is_disk_failing {
-            return;
-        }
-        for mut vote in self.held.drain(..) {
-            if let PeerFrame::Promise(response) = &mut vote.frame {
-                response.replica_sets.iter_mut().for_each(|set| set.is_from_owner = false);
-                vote.send(out);
-            }
         }
     }
 }
 
 impl HeldVote {
-    /// The last part of a promise must not overtake the others.
     fn send(self, out: &mut Output) {
+        // The extra part of a promise must not overtake the others.
         let lane = if let PeerFrame::Promise(_) = self.frame { Lane::Data } else { Lane::Control };
         out.send(self.to, lane, self.frame);
     }

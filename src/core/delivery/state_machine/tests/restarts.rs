@@ -177,3 +177,18 @@ fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_e
     cluster.show_all();
     assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(None));
 }
+
+#[test]
+fn a_slow_disk_delays_only_values_and_a_lost_vote_is_requested_again() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
+    cluster.mesh.kill(owner);
+    cluster.mesh.publish(third, "needs no disk");
+    assert!(cluster.mesh.machines[&follower].status().missing_values.waiting > 0);
+
+    cluster.mesh.drop_if = |frame| matches!(frame, PeerFrame::Promise(_));
+    cluster.run(100);
+    assert!(!cluster.mesh.dropped.is_empty());
+    cluster.mesh.drop_if = |_| false;
+    cluster.run(3_000);
+    assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
+}

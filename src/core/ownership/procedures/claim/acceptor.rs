@@ -108,10 +108,6 @@ impl Ownership {
             false => live.extend(&cluster.live),
         }
         let mut parts = split_response(claim, attempt, rejected, digests, interests);
-        if self.node.votes.must_sync() {
-            // The interest mustn't wait for the disk: later requests would overtake it.
-            parts.push(empty_part(claim, attempt, parts.len()));
-        }
         if let Some(last_part) = parts.last_mut() {
             (last_part.live, last_part.failed) =
                 (live.into_iter().collect(), self.node.departures.recent_failures(now));
@@ -123,13 +119,29 @@ impl Ownership {
                 last_part.predecessors.clone_from(&self.node.votes.predecessors);
             }
         }
+        let stored =
+            parts.last_mut().filter(|_| self.node.votes.must_sync()).and_then(split_off_vote);
         for part in parts {
-            match part.last {
-                true => self.node.votes.send(from, PeerFrame::Promise(part), out),
-                false => out.send(from, Lane::Data, PeerFrame::Promise(part)),
-            }
+            out.send(from, Lane::Data, PeerFrame::Promise(part));
+        }
+        match stored {
+            Some(vote) => self.node.votes.send(from, PeerFrame::Promise(vote), out),
+            None => self.node.votes.record_change(),
         }
     }
+}
+
+/// Takes from the last part of a response what counts towards a majority for values, and returns it as an extra part.
+/// Only that waits for the disk, so a slow disk delays no claim.
+fn split_off_vote(last: &mut ClaimResponse) -> Option<ClaimResponse> {
+    let sets = last.replica_sets.iter().filter(|known| known.is_from_owner);
+    let vote = ClaimResponse {
+        omissions: last.omissions,
+        replica_sets: sets.cloned().collect(),
+        ..empty_part(last.claim, last.attempt, last.part as usize + 1)
+    };
+    last.replica_sets.iter_mut().for_each(|known| known.is_from_owner = false);
+    Some(vote).filter(|vote| !vote.replica_sets.is_empty())
 }
 
 /// Splits the lists of a response into one or more parts.

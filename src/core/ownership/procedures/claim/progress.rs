@@ -37,6 +37,8 @@ pub(super) struct AcceptorProgress {
     pub(super) missing: bool,
     /// Whether its last response says that it needs no announcement when the slots are won.
     pub(super) skips_announcement: bool,
+    /// Whether its vote for the values may still wait for its disk, or be lost.
+    pub(super) lacks_vote: bool,
 }
 
 impl AcceptorProgress {
@@ -52,6 +54,7 @@ impl AcceptorProgress {
             pulls: BTreeSet::new(),
             missing: false,
             skips_announcement: false,
+            lacks_vote: false,
         }
     }
 

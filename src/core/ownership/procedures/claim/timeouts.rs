@@ -85,6 +85,15 @@ impl Ownership {
             for (node, acceptor) in &mut claim.acceptors {
                 let attempt =
                     acceptor.check_timeouts(*node, &self.pulls, &mut self.node.transit, now);
+                let awaits_vote =
+                    acceptor.lacks_vote && acceptor.is_done() && !claim.values.undecided.is_empty();
+                let attempt = attempt.or_else(|| {
+                    (awaits_vote && now.since(acceptor.timer.started_at()) >= RETRY_MISSING_MS)
+                        .then(|| {
+                            acceptor.reset_timers(now);
+                            acceptor.next_attempt()
+                        })
+                });
                 retries.extend(attempt.map(|attempt| (*node, attempt)));
             }
             for (node, attempt) in retries {
