@@ -275,7 +275,9 @@ impl Quorum {
         }
         // While many nodes join, each member sees them in another order. If all proposed each of their views, the sets
         // wouldn't fit. So one member does, and waits for each commit.
-        let voters = present.iter().filter(|it| !it.is_leaving && it.state.remembers());
+        let voters = present
+            .iter()
+            .filter(|it| !it.is_leaving && it.state.remembers() && !it.state.is_unversioned);
         let is_first = voters.map(|it| it.id).min().is_some_and(|first| first.incarnation == me);
         let is_due = is_first
             && !is_pending

@@ -358,6 +358,15 @@ fn beside_release_0_4_a_leaving_node_is_removed_at_once_and_nothing_is_stored() 
     assert_eq!(nodes.disks[&'a'], Membership::default());
 }
 
+#[test]
+fn a_join_is_proposed_at_once_even_if_the_first_member_runs_release_0_4() {
+    let mut nodes = Nodes { is_mixed: true, ..Nodes::new("abc") };
+    nodes.observe_for(500, &["ab"]);
+    nodes.quorums.get_mut(&'a').unwrap().state.is_unversioned = true;
+    nodes.observe(&["abc"]);
+    assert!(nodes.sets('b').contains(&"abc".to_owned()));
+}
+
 /// Random partitions and restarts of seven nodes, each for a random duration: at most one side serves.
 #[test]
 fn two_sides_of_a_partition_never_both_serve() {
