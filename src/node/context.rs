@@ -318,6 +318,9 @@ impl NodeContext for LocalNodeContext {
         if !self.was_ready.load(Ordering::Relaxed) {
             reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.blocking_error()));
             reasons.extend(readiness::startup_reasons(&status, &cluster_state));
+            if self.snapshot().is_some_and(|snapshot| snapshot.is_membership_changing()) {
+                reasons.push("waits for a change of the membership".to_owned());
+            }
             reasons.extend(
                 self.query_handler
                     .get()

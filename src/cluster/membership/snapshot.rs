@@ -123,6 +123,18 @@ impl Snapshot {
         self.majority.as_ref().is_none_or(|majority| majority.is_present)
     }
 
+    /// Whether all members are live, and a change of the membership is about to be committed. Until then, the cluster may
+    /// not survive a failure.
+    pub fn is_membership_changing(&self) -> bool {
+        let Some(majority) = self.majority.as_ref().filter(|majority| majority.is_present) else {
+            return false;
+        };
+        let live: BTreeSet<_> =
+            self.members.iter().map(|member| NameHash::of(&member.id.name)).collect();
+        (majority.sets.len() > 1 || !majority.counts(&self.me.name))
+            && majority.sets.iter().flatten().all(|name| live.contains(name))
+    }
+
     /// The nodes that this node should dial after a restart: the live and the lost members, and those that quorums count.
     pub fn addresses_to_save(&self) -> Vec<MemberAddress> {
         let live =
