@@ -11,10 +11,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 from harness import Cluster, cluster, eventually
+from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.hosts import Host, hosts
 from harness.hosts import run as run_as_root
 from harness.node import BINARY
-from harness.operator import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.redis import RedisClient, open_redis
 
 HERE = pathlib.Path(__file__).parent

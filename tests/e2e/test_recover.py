@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 from harness import Cluster, Node, cluster, eventually
+from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.node import BINARY
-from harness.operator import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 
 PAGE = (pathlib.Path(__file__).parents[2] / "docs/recover.md").read_text()
 KEYS = [f"key:{number}" for number in range(60)]
@@ -141,11 +141,11 @@ async def test_all_replicas_of_some_slots_are_lost(settings: tuple[str, ...], sy
             node.kill()
         await advises(c[0], "orbweb forget n4", "orbweb forget n5")
 
-        async def has_resumed() -> bool:
-            await follow(c[0], symptom)
-            return "give-up-values" not in (await run(c[0], "status"))[1]
+        async def has_claimed() -> bool:
+            return sum((await c.slots()).values()) == 256
 
-        await eventually(has_resumed)
+        await eventually(has_claimed)
+        await follow(c[0], symptom)
         for name in ("n4", "n5"):
             assert (await run(c[0], "forget", name))[0] == 0
         await ends_healthy(c[0])

@@ -98,7 +98,7 @@ spec:
         app.kubernetes.io/instance: orbweb
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: e2657acbbe4ac754a413ced0ed376f35fd1ceb4c3a1f1a8173bc29b960fddbd0
+        checksum/values: cb863ab5232b06bacb686bdb76704d187fee3a7daae40edafeff717b6423e361
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
