@@ -203,7 +203,7 @@ pub(crate) struct World {
     positions: PositionChecker,
     write_stamps: WriteStamps,
     /// The element that each pop has removed when it was first executed.
-    logged_pops: BTreeMap<OperationId, u64>,
+    logged_pops: BTreeMap<(Slot, OperationId), u64>,
     retention: RetentionChecker,
     /// The node whose response is being handled; `None` if a node responds to its own client.
     responder: Option<Incarnation>,

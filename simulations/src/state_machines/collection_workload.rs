@@ -84,7 +84,8 @@ impl World {
                 let popped =
                     outcomes.first().and_then(|it| returned_numbers(it, Parts::Values).ok());
                 let Some(element) = popped.and_then(|all| all.first().copied()) else { continue };
-                let first = *self.logged_pops.entry(logged.operation).or_insert(element);
+                let first =
+                    *self.logged_pops.entry((tail.slot, logged.operation)).or_insert(element);
                 if first != element && !self.has_stayed_strict(tail.slot) {
                     for checks in self.clients.collections.values_mut() {
                         checks.jobs.begin_removal(first);
