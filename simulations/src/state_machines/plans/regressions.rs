@@ -36,6 +36,10 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "node_that_finds_only_itself_ignores_majority",
         "3 majority one-seed: cut c 1s nobody; +crash c 15s both",
     ),
+    (
+        "node_drains_while_a_replacement_joins",
+        "3 majority disks one-seed: replace c 1s outside; +stop a 15s late; +replace b 1s outside",
+    ),
 ];
 
 /// The number of seeds per plan. The seed decides when nodes detect a fault.

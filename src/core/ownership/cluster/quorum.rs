@@ -292,19 +292,20 @@ impl Quorum {
         }
     }
 
-    /// The set that should follow `latest`. An even number of nodes needs the same majority as one node more. So if the
-    /// cluster shrinks to an even size, one more member stays: it counts at once if it returns with its disk.
+    /// The set that should follow `latest`. An even number of nodes needs the same majority as one node more. So a set of
+    /// an even size also gets a node that is leaving or has gone: it counts at once if it returns with its disk.
     fn next_names(&self, latest: &Names, mut staying: Names, present: &[Peer<'_>]) -> Names {
         let have_disks = present.iter().all(|it| it.state.durability != Durability::Memory);
-        let shrinks_to_even = staying.len() < latest.len() && staying.len().is_multiple_of(2);
-        if !have_disks || !shrinks_to_even || is_disabled(Rule::RetainMembers) {
+        if !have_disks || !staying.len().is_multiple_of(2) || is_disabled(Rule::RetainMembers) {
             return staying;
         }
         // A leaving node is the most likely to return.
-        let leaving = sorted(present.iter().filter(|it| it.is_leaving).map(name));
-        let seen = all_names(present.iter().filter(|it| !it.is_leaving));
-        let gone = latest.iter().filter(|it| !contains(&seen, it) && !self.forgotten.contains(it));
-        staying.extend(gone.min_by_key(|it| !contains(&leaving, it)));
+        let leaving = present.iter().filter(|it| it.is_leaving).map(name).min();
+        let seen = all_names(present.iter());
+        let mut gone =
+            latest.iter().filter(|it| !contains(&seen, it) && !self.forgotten.contains(it));
+        let shrinks = staying.len() < latest.len();
+        staying.extend(leaving.or_else(|| gone.next().copied().filter(|_| shrinks)));
         sorted(staying.into_iter())
     }
 }
