@@ -35,8 +35,9 @@ impl KeyGroupState {
         let mut counts: BTreeMap<&[u16], usize> = BTreeMap::new();
         if others.clone().any(|other| other.configured != self.configured) {
             let theirs = others.filter_map(|other| other.active.as_deref());
-            theirs.for_each(|active| *counts.entry(active).or_default() += 1);
-            self.active.iter().for_each(|active| *counts.entry(active).or_default() += 1);
+            for active in theirs.chain(self.active.as_deref()) {
+                *counts.entry(active).or_default() += 1;
+            }
         }
         let most_used = counts.into_iter().max_by_key(|(active, count)| (*count, active.len()));
         self.active =

@@ -71,7 +71,9 @@ impl Cluster {
 #[test]
 fn a_majority_that_was_stopped_serves_without_the_other_replica() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
-    [owner, follower, third].into_iter().for_each(|node| cluster.stop(node));
+    for node in [owner, follower, third] {
+        cluster.stop(node);
+    }
     let (_, third) = (cluster.start(follower), cluster.start(third));
     cluster.show_all();
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
@@ -128,7 +130,8 @@ fn a_leaving_node_stays_until_the_others_have_a_majority_without_it() {
 #[test]
 fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
-    [follower, third].into_iter().for_each(|node| cluster.stop(node));
+    cluster.stop(follower);
+    cluster.stop(third);
     cluster.show_all();
     assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
     cluster.mesh.machines.remove(&owner);
@@ -164,7 +167,8 @@ fn by_default_a_write_that_seems_uncommitted_survives_an_unclean_failover() {
 #[test]
 fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_earlier_start() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
-    [follower, third].into_iter().for_each(|node| cluster.stop(node));
+    cluster.stop(follower);
+    cluster.stop(third);
     let number = cluster.mesh.start_request(owner, alice(), unlock());
     cluster.run(100);
     cluster.show_all();

@@ -140,7 +140,9 @@ fn split_off_vote(last: &mut ClaimResponse) -> Option<ClaimResponse> {
         replica_sets: sets.cloned().collect(),
         ..empty_part(last.claim, last.attempt, last.part as usize + 1)
     };
-    last.replica_sets.iter_mut().for_each(|known| known.is_from_owner = false);
+    for known in &mut last.replica_sets {
+        known.is_from_owner = false;
+    }
     Some(vote).filter(|vote| !vote.replica_sets.is_empty())
 }
 
