@@ -68,6 +68,8 @@ class Deployment:
 
     def add_nodes(self, base: str, name: Callable[[int], str], **names: list[str]) -> list[Machine]:
         names |= {name(number): [host.address] for number, host in enumerate(self.hosts)}
+        # The headless service of the chart.
+        names["orbweb-peers"] = [host.address for host in self.hosts]
         self.machines = [self.add_machine(host, base, names) for host in self.hosts]
         return self.machines
 
