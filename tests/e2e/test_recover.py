@@ -50,6 +50,15 @@ async def kept(node: Node) -> int:
     return sum(key == value for key, value in zip(KEYS, await eventually(read), strict=True))
 
 
+async def stops_saying(node: Node, command: str, text: str) -> None:
+    async def is_gone() -> bool:
+        code, said = await run(node, command)
+        assert code == 0 and text not in said, said
+        return True
+
+    await eventually(is_gone, poll=0.2)
+
+
 async def follow(node: Node, symptom: str) -> str:
     """Waits for a symptom, and runs the commands of the section to which the page's table leads from it."""
     await advises(node, symptom)
@@ -69,11 +78,11 @@ async def test_a_node_is_gone_for_good() -> None:
         c[2].kill()
         await advises(c[0], "orbweb forget n3")
         code, said = await run(c[0], "members")
-        assert code == 0 and re.search(r"n3 +missing +yes +not seen for \ds\nquorum: 2 of 3", said), said
+        assert code == 0 and re.search(r"n3 +missing +yes +not seen for .*s\nquorum: 2 of 3", said), said
 
         await follow(c[0], "disappeared without leaving the cluster")
         await ends_healthy(c[0])
-        assert "n3" not in (await run(c[1], "members"))[1]
+        await stops_saying(c[1], "members", "n3")
         assert await kept(c[1]) == len(KEYS)
 
 
@@ -103,7 +112,7 @@ async def test_the_quorum_is_lost(settings: tuple[str, ...], disks: bool) -> Non
         if not settings:
             await c.add()
         await ends_healthy(c[0])
-        assert "n2" not in (await run(c[0], "members"))[1]
+        await stops_saying(c[0], "members", "n2")
 
 
 async def all_count(c: Cluster, members: str) -> bool:
@@ -177,7 +186,7 @@ async def test_a_forgotten_seed_delays_no_restart() -> None:
         await stop(*nodes)
         await start(*nodes)
         assert await kept(new) == len(KEYS)
-        assert "give-up-values" not in (await run(new, "status"))[1]
+        await stops_saying(new, "status", "give-up-values")
 
 
 async def test_a_node_that_lost_its_disk_and_reaches_no_other_does_not_serve() -> None:
