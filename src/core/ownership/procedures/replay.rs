@@ -174,10 +174,9 @@ impl RecoveredState {
             }
             Record::Votes(mut votes) => {
                 if self.has_lost_records {
-                    Arc::make_mut(&mut votes)
-                        .runs
-                        .iter_mut()
-                        .for_each(|run| run.is_complete = false);
+                    for run in &mut Arc::make_mut(&mut votes).runs {
+                        run.is_complete = false;
+                    }
                 }
                 (self.votes, self.awaits_votes) = (Some(votes), false);
             }
