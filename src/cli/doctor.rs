@@ -139,7 +139,7 @@ fn check_cluster(
             )?);
         }
     };
-    let hint = "docs/faults.md explains each reason under Readiness; most resolve on their own";
+    let hint = "docs/recipes/troubleshooting.md explains each reason under Readiness; most resolve on their own";
     let reasons = readiness
         .reasons
         .iter()

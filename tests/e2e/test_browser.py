@@ -136,7 +136,7 @@ async def test_a_page_receives_publications_without_an_sdk() -> None:
 
 
 async def test_the_documented_page_gets_a_new_token_when_the_old_one_expires() -> None:
-    page_of_docs = pathlib.Path("docs/transports.md").read_text()
+    page_of_docs = pathlib.Path("docs/reference/transports.md").read_text()
     (script,) = (part.split("```")[0] for part in page_of_docs.split("```js\n") if "uni_sse?" in part.split("```")[0])
     requests = 0
 

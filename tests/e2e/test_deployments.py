@@ -204,7 +204,7 @@ FEATURES: dict[str, Callable[[Application], Awaitable[None]]] = {
 
 
 def test_the_table_has_each_setting_with_an_address() -> None:
-    rows = re.findall(r"(?m)^\| `([\w.]+)` \| ([^|]*)\|", pathlib.Path("docs/configuration.md").read_text())
+    rows = re.findall(r"(?m)^\| `([\w.]+)` \| ([^|]*)\|", pathlib.Path("docs/reference/configuration.md").read_text())
     has_address = r"IP address(es)? with|HOST:PORT|a URL|`url`|`listen`"
     found = {name for name, allowed in rows if re.search(has_address, allowed) or name.endswith(".database")}
     # These only announce an address.

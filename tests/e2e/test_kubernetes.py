@@ -56,7 +56,7 @@ VALUES = {
     "serviceMonitor": {"enabled": True, "labels": {"release": "its-prometheus"}},
 }
 HEAD = """\
-# Three nodes on Kubernetes, made from the chart beside this file; ../../kubernetes.md says how to use it.
+# Three nodes on Kubernetes, made from the chart beside this file; ../../recipes/kubernetes.md says how to use it.
 # Written by: ORBWEB_WRITE_MANUAL=1 .ci/test sdk tests/e2e/test_kubernetes.py
 """
 # Names from other charts, a typo, a name in the wrong case, and a string instead of a number.
@@ -156,7 +156,7 @@ def test_a_new_cluster_with_a_majority_quorum_expects_its_pods() -> None:
 
 def test_the_manual_names_each_public_path() -> None:
     paths = yaml.safe_load((CHART / "values.yaml").read_text())["ingress"]["paths"]
-    page = (CHART.parents[2] / "kubernetes.md").read_text()
+    page = (CHART.parents[2] / "recipes" / "kubernetes.md").read_text()
     assert [path for path in paths if f"`{path}`" not in page] == []
 
 

@@ -160,7 +160,7 @@ async def test_each_metric_is_documented():
     heads = [line.split(" ", 3)[2:] for line in lines if line.startswith("# HELP ")]
     assert len(heads) > 50, heads
     assert [head for head in heads if len(head) < 2 or " " not in head[1]] == []
-    manual = (README.parent / "docs" / "metrics.md").read_text()
+    manual = (README.parent / "docs" / "reference" / "metrics.md").read_text()
     documented = set(re.findall(r"`(orbweb_\w+)`", manual))
     counted = {name.removesuffix("_total") for name in documented} | {"orbweb_build"}
     undocumented = {name for name, _ in heads if not name.startswith("orbweb_gateway_refused_")} - counted

@@ -11,7 +11,7 @@ from harness.node import Node
 from harness.pooler import pooled
 from harness.postgres import Postgres, postgres
 
-MANUAL = pathlib.Path(__file__).parents[2].joinpath("docs/outbox.md").read_text()
+MANUAL = pathlib.Path(__file__).parents[2].joinpath("docs/recipes/outbox.md").read_text()
 CHANNELS = [f"long:{name}" for name in "abc"]
 
 

@@ -1,4 +1,4 @@
-"""Restarts and losses of most nodes, and the commands of `docs/recover.md`."""
+"""Restarts and losses of most nodes, and the commands of `docs/recipes/recover.md`."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,7 @@ from harness import Cluster, Node, cluster, eventually
 from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.node import BINARY
 
-PAGE = (pathlib.Path(__file__).parents[2] / "docs/recover.md").read_text()
+PAGE = (pathlib.Path(__file__).parents[2] / "docs/recipes/recover.md").read_text()
 KEYS = [f"key:{number}" for number in range(60)]
 MAJORITY = ("partition=majority", "bootstrap_expect=3")
 

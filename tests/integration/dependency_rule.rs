@@ -1,4 +1,5 @@
-//! Checks the dependency rule of `docs/architecture.md` against the Cargo manifests. Dev-dependencies count, too.
+//! Checks the dependency rule of `docs/contributing/architecture.md` against the Cargo manifests. Dev-dependencies
+//! count, too.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{read_dir, read_to_string};
 use std::path::Path;
@@ -103,12 +104,17 @@ fn the_manifests_obey_the_dependency_rule() {
     }
     // One wrong dependency can put many others on a circle, so those come last.
     violations.sort_by_key(|violation| violation.contains("circle"));
-    assert!(violations.is_empty(), "see docs/architecture.md:\n{}", violations.join("\n"));
+    assert!(
+        violations.is_empty(),
+        "see docs/contributing/architecture.md:\n{}",
+        violations.join("\n")
+    );
 }
 
 #[test]
 fn the_layers_and_dependencies_that_the_manual_names_exist() {
-    let page = read_to_string(Path::new(ROOT).join("docs/architecture.md")).expect("a page");
+    let page =
+        read_to_string(Path::new(ROOT).join("docs/contributing/architecture.md")).expect("a page");
     assert!(page.contains(&format!("\n{}\n", LAYERS.join(" → "))));
     let crates = read_crates();
     for (from, to) in [

@@ -75,22 +75,22 @@ fn every_warning_and_error_event_is_documented() {
     let events: BTreeSet<String> = events.collect();
     assert!(events.len() > 20, "{events:?}");
     assert_eq!(
-        documented_names(&page("docs/log.md"), "## Warnings and errors"),
+        documented_names(&page("docs/reference/log.md"), "## Warnings and errors"),
         events,
-        "docs/log.md"
+        "docs/reference/log.md"
     );
 }
 
 #[test]
 fn every_info_event_is_documented() {
-    let log = page("docs/log.md");
+    let log = page("docs/reference/log.md");
     let sources = sources();
     let calls = sources.iter().flat_map(|source| source.split("tracing::info!(").skip(1));
     let events = calls.filter_map(|call| arguments(call).rsplit('"').nth(1));
     let events: BTreeSet<&str> = events.collect();
     assert!(events.len() > 20, "{events:?}");
     let undocumented = events.iter().filter(|event| !log.contains(&format!("`{event}`")));
-    assert_eq!(undocumented.collect::<Vec<_>>(), [&""; 0], "docs/log.md");
+    assert_eq!(undocumented.collect::<Vec<_>>(), [&""; 0], "docs/reference/log.md");
 }
 
 #[test]
@@ -99,8 +99,8 @@ fn every_refusal_cause_is_documented() {
     let (_, causes) = code.split_once("\ncauses! {\n").expect("the causes");
     let (causes, _) = causes.split_once("\n}").expect("their end");
     let causes = causes.lines().filter_map(|line| Some(line.split('"').nth(1)?.to_owned()));
-    let manual = documented_names(&page("docs/faults.md"), "## Refused clients");
-    assert_eq!(manual, causes.collect(), "docs/faults.md, refused clients");
+    let manual = documented_names(&page("docs/recipes/troubleshooting.md"), "## Refused clients");
+    assert_eq!(manual, causes.collect(), "docs/recipes/troubleshooting.md, refused clients");
 }
 
 /// The variants of an enum of codes, with their numbers.
@@ -115,14 +115,14 @@ fn codes(enum_name: &str) -> Vec<(String, String)> {
 
 #[test]
 fn every_client_visible_code_is_documented() {
-    let (sources, manual) = (sources(), page("docs/clients.md"));
+    let (sources, manual) = (sources(), page("docs/reference/clients.md"));
     let mut seen = 0;
     for (name, number) in
         ["ErrorCode", "UnsubscribeCode", "DisconnectCode"].into_iter().flat_map(codes)
     {
         let used = sources.iter().any(|source| source.contains(&name));
         let documented = manual.contains(&format!("\n| {number} |"));
-        assert_eq!(documented, used, "docs/clients.md: {name}, {number}");
+        assert_eq!(documented, used, "docs/reference/clients.md: {name}, {number}");
         seen += usize::from(used);
     }
     assert!(seen > 20, "only {seen} codes are used");
@@ -318,7 +318,7 @@ fn the_chart_the_manifests_and_the_changelog_have_the_version_of_the_program() {
     for name in [
         "docs/deploy/kubernetes/chart/values.yaml",
         "docs/deploy/kubernetes/orbweb.yaml",
-        "docs/kubernetes.md",
+        "docs/recipes/kubernetes.md",
     ] {
         let text = page(name);
         let tokens = text.split_whitespace().filter(|token| !token.contains("://"));

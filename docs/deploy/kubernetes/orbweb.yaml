@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes, made from the chart beside this file; ../../kubernetes.md says how to use it.
+# Three nodes on Kubernetes, made from the chart beside this file; ../../recipes/kubernetes.md says how to use it.
 # Written by: ORBWEB_WRITE_MANUAL=1 .ci/test sdk tests/e2e/test_kubernetes.py
 ---
 # When machines are emptied, one node after the other moves. By default a publication has two copies, so no

@@ -1,4 +1,4 @@
-//! Checks that the generated tables in docs/configuration.md and docs/run.md match the code.
+//! Checks that the generated tables in docs/reference/configuration.md and docs/recipes/nodes.md match the code.
 //! `ORBWEB_WRITE_MANUAL=1 cargo test manual` regenerates them.
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -40,10 +40,10 @@ fn escape_cell(text: &str) -> String {
 
 #[test]
 fn the_tables_in_the_manual_match_the_code() {
-    check_table("docs/configuration.md", "configuration", &settings_table());
-    check_table("docs/configuration.md", "channel options", &channel_options_table());
-    check_table("docs/configuration.md", "limits", &limits_table());
-    check_table("docs/run.md", "reloadable settings", &reloadable_table());
+    check_table("docs/reference/configuration.md", "configuration", &settings_table());
+    check_table("docs/reference/configuration.md", "channel options", &channel_options_table());
+    check_table("docs/reference/configuration.md", "limits", &limits_table());
+    check_table("docs/recipes/nodes.md", "reloadable settings", &reloadable_table());
 }
 
 #[test]
@@ -64,10 +64,11 @@ fn every_configuration_that_the_manual_shows_is_accepted() {
     assert!(checked > 0, "the manual shows configurations");
 }
 
-/// Returns README.md and the pages in docs/.
+/// Returns README.md and the users' pages in docs/.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let docs = std::fs::read_dir(root.join("docs")).expect("docs/");
+    let folders = ["tutorials", "recipes", "reference", "explanations"];
+    let docs = folders.into_iter().flat_map(|it| root.join("docs").join(it).read_dir().expect(it));
     let files = docs.map(|entry| entry.expect("an entry of docs/").path());
     let pages = files.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.chain([root.join("README.md")]).collect()

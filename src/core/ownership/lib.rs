@@ -125,7 +125,7 @@
 //! **Why no acknowledged publication is lost.** Several nodes store it before it is acknowledged. Each new owner pulls
 //! what it is missing from all live nodes. A node that has promised a higher epoch doesn't help an old owner to commit
 //! anything. And a node keeps its replica until the publications in it expire, and reports it until the owner has all
-//! of its data (`procedures/orphans.rs`). `docs/guarantees.md` describes the limits of this guarantee.
+//! of its data (`procedures/orphans.rs`). `docs/explanations/guarantees.md` describes the limits of this guarantee.
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods)]
 

@@ -1,4 +1,4 @@
-//! Backups: what they contain, and how they travel. `docs/backup.md` describes the behaviour.
+//! Backups: what they contain, and how they travel. `docs/recipes/backup.md` describes the behaviour.
 //!
 //! A backup is logical. It is a list of [`Entry`]s that mention no slot, node or epoch, so any cluster can load it.
 //!

@@ -1,6 +1,6 @@
 //! The method table of the server API. To add a method, put an [`ApiMethod`] into `METHODS` of the file that has its
 //! handler. Dispatch, authorization, metrics and the OpenAPI document are derived from it, and tests compare it with
-//! what the server reads and returns. Also add a row to the first table of `docs/server-api.md`.
+//! what the server reads and returns. Also add a row to the first table of `docs/reference/server-api.md`.
 pub(super) mod channels;
 pub(super) mod closed_ports;
 pub(super) mod cluster;

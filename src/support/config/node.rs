@@ -99,7 +99,7 @@ declare_settings! {
             allowed("a whole number from 1 to 5"),
             check(|copies| (1..=COPIES_MAX).contains(copies));
         /// What a node does while it sees fewer nodes than `copies`. half: after 3 s it serves with fewer replicas, if
-        /// it sees at least half of the [stable membership](concepts.md#nodes). refuse: it doesn't serve. accept: after
+        /// it sees at least half of the [stable membership](../explanations/concepts.md#nodes). refuse: it doesn't serve. accept: after
         /// 3 s it always serves with fewer replicas, so both sides of a network partition accept publications
         /// independently.
         pub degraded: DegradedMode => cluster_wide;
@@ -158,12 +158,12 @@ declare_settings! {
         /// service manager's stop timeout higher than this.
         pub drain_timeout: Duration = Duration::from_secs(30) =>
             allowed("a duration from 0s to 1h"), check(|limit| *limit <= DRAIN_TIMEOUT_MAX);
-        /// A data directory used only by this node. If [all nodes go down](data.md) at once, they restore their data
+        /// A data directory used only by this node. If [all nodes go down](../explanations/persistence.md) at once, they restore their data
         /// from it when they restart. Payloads are stored unencrypted. Default: none.
         pub data_dir: Option<PathBuf>;
         /// Interval at which a node writes new data to `data_dir`. If all nodes lose power at once, what was
         /// acknowledged within this interval may be lost. A longer interval reduces disk I/O. 0s: [nothing is
-        /// acknowledged before it is on disk](data.md#fsync-before-every-acknowledgement).
+        /// acknowledged before it is on disk](../explanations/persistence.md#fsync-before-every-acknowledgement).
         pub data_sync: Duration = Duration::from_millis(100) =>
             allowed("0s, or a duration from 10ms to 1m"),
             check(|t| {

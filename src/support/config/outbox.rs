@@ -8,7 +8,7 @@ declare_settings! {
     /// The `[outbox]` settings.
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct OutboxConfig in "outbox." {
-        /// URL of a PostgreSQL database with [an outbox table](outbox.md), such as
+        /// URL of a PostgreSQL database with [an outbox table](../recipes/outbox.md), such as
         /// `postgres://orbweb:password@db.example/shop`. The cluster publishes the rows that your application inserts
         /// there. Default: none.
         pub database: Option<SecretString> => secret;

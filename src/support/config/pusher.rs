@@ -95,9 +95,9 @@ declare_settings! {
     /// The `[pusher]` settings.
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct PusherConfig in "pusher." {
-        /// Apps whose clients and backends [use the Pusher protocol](from-pusher.md), such as Laravel Echo. Each is a
+        /// Apps whose clients and backends [use the Pusher protocol](../recipes/from-pusher.md), such as Laravel Echo. Each is a
         /// `[[pusher.apps]]` table with `id`, `key`, `secret` and the `namespace` of its channels. Optional fields
-        /// are listed in [the guide](from-pusher.md#fields-of-an-app). Must be
+        /// are listed in [the guide](../recipes/from-pusher.md#fields-of-an-app). Must be
         /// the same on all nodes. Default: none.
         pub apps: PusherApps => contains_secrets, reloadable, cluster_wide;
         /// A prefix for the paths of the Pusher protocol and its health checks, such as /live: Reverb's

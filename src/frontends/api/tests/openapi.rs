@@ -150,19 +150,23 @@ async fn the_document_needs_no_key_and_has_every_method() {
 
 #[tokio::test(start_paused = true)]
 async fn the_manual_names_each_method_with_its_right_and_those_that_refuse_unknown_fields() {
-    const PAGE: &str = include_str!("../../../../docs/server-api.md");
+    const PAGE: &str = include_str!("../../../../docs/reference/server-api.md");
     let strict_methods =
         PAGE.lines().find(|line| line.contains("of Orbweb's own")).expect("their list");
     let node = node();
     node.drain_state.advance_to(DrainStage::Left(DrainOutcome::default()));
     for method in methods::all() {
         let row = format!("\n| `{}` | `{}` | ", method.name, method.right.name());
-        assert!(PAGE.contains(&row), "docs/server-api.md lacks {row}");
+        assert!(PAGE.contains(&row), "docs/reference/server-api.md lacks {row}");
         let mut call = object(parameters(method).filter(|field| field.required));
         call["unheard-of"] = json!(1);
         let reply = node.call(method.name, call).await;
         let refused = reply["error"]["message"].as_str().is_some_and(|it| it.contains("unheard"));
         let listed = strict_methods.contains(&format!("`{}`", method.name));
-        assert_eq!(refused, listed, "docs/server-api.md, unsupported fields: {}", method.name);
+        assert_eq!(
+            refused, listed,
+            "docs/reference/server-api.md, unsupported fields: {}",
+            method.name
+        );
     }
 }

@@ -312,8 +312,8 @@ fn the_merged_offsets_of_a_losing_branch_do_not_apply_to_the_winner() {
 }
 
 proptest! {
-    /// Invariant I11 of `docs/guarantees.md`: merging snapshots of branches gives the same branch and the same forks in
-    /// any order.
+    /// Invariant I11 of `docs/explanations/guarantees.md`: merging snapshots of branches gives the same branch and the
+    /// same forks in any order.
     #[test]
     fn branches_converge_in_any_merge_order(
         steps in proptest::collection::vec((0..4_usize, 1..4_u64, 0..4_usize), 4..12),
