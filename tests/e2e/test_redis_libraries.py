@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import pathlib
 import random
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import flask
@@ -19,6 +19,7 @@ from harness import DEADLINE_S, Cluster, eventually
 from harness.js_client import MODULES
 from harness.node import free_port
 from harness.redis import redis_cluster
+from harness.subprocesses import run, run_through_fault
 
 # One process runs them all, in this order.
 pytestmark = pytest.mark.xdist_group("redis_libraries")
@@ -26,7 +27,6 @@ pytestmark = pytest.mark.xdist_group("redis_libraries")
 HOST = "127.0.0.1"
 NODE = ["node", str(MODULES / "redis_libraries.js")]
 PHP = ["php", str(pathlib.Path(__file__).parent / "php" / "redis_libraries.php")]
-PIPE = asyncio.subprocess.PIPE
 
 
 @pytest.fixture(scope="module")
@@ -49,28 +49,6 @@ def url(port: int, database: int = 0) -> str:
 
 def clients(ports: list[int], **options: object) -> list[redis.Redis]:
     return [redis.Redis(HOST, port, socket_timeout=DEADLINE_S, **options) for port in ports]
-
-
-@contextlib.asynccontextmanager
-async def started(*command: object) -> AsyncIterator[asyncio.subprocess.Process]:
-    process = await asyncio.create_subprocess_exec(*map(str, command), stdin=PIPE, stdout=PIPE)
-    try:
-        yield process
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.wait()
-
-
-async def output(process: asyncio.subprocess.Process, line: bytes = b"") -> str:
-    output, _ = await process.communicate(line)
-    assert process.returncode == 0, output
-    return output.decode()
-
-
-async def run(*command: object) -> str:
-    async with started(*command) as process:
-        return await output(process)
 
 
 async def subscribed(port: int, channel: str, count: int) -> None:
@@ -246,10 +224,7 @@ async def test_libraries_fail_over_to_another_node_and_lose_no_value_after_a_kil
     with ThreadPoolExecutor(8) as pool:
         workers = [pool.submit(count, worker) for worker in range(8)]
         try:
-            async with started(*NODE, "ioredis by sentinel", *ports) as ioredis:
-                assert await ioredis.stdout.readline() == b"ready\n"
-                nodes[0].kill()
-                await output(ioredis, b"\n")
+            await run_through_fault(nodes[0].kill, [*NODE, "ioredis by sentinel", *ports])
         finally:
             stop = True
     got = [pair for worker in workers for pair in worker.result()]

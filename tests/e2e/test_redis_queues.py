@@ -3,43 +3,17 @@ lost."""
 
 import asyncio
 import contextlib
-import os
 import pathlib
-import signal
 import sys
-from collections.abc import AsyncIterator
 
 import pytest
 from channels_redis.core import RedisChannelLayer
-from harness import DEADLINE_S, Cluster, Node, eventually
-from harness.redis import RedisClient, redis_cluster
+from harness import DEADLINE_S, Node, eventually
+from harness.redis import owner_first, redis_cluster
+from harness.subprocesses import started
 
 HERE = pathlib.Path(__file__).parent
 JOBS = 200
-PIPE = asyncio.subprocess.PIPE
-
-
-@contextlib.asynccontextmanager
-async def started(*command: object) -> AsyncIterator[asyncio.subprocess.Process]:
-    process = await asyncio.create_subprocess_exec(*map(str, command), stdin=PIPE, stdout=PIPE, start_new_session=True)
-    try:
-        yield process
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        await process.wait()
-
-
-async def owner_first(c: Cluster, key: str) -> list[Node]:
-    """The nodes, starting with the one that owns a key's slot: it logs the key's expiry."""
-    client = await RedisClient.connect(c[0].redis_port)
-    await client("SET", key, 1, "PX", 1)
-
-    async def ordered() -> list[Node] | None:
-        counts = {node: await node.counter("orbweb_values_expired_total") for node in c}
-        return sorted(c, key=counts.get, reverse=True) if any(counts.values()) else None
-
-    return await eventually(ordered)
 
 
 async def next_number(process: asyncio.subprocess.Process) -> int | None:

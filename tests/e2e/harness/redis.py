@@ -143,6 +143,19 @@ async def redis_cluster(size: int, on_disk: bool = False, **options: object) -> 
         yield nodes
 
 
+async def owner_first(nodes: Cluster, key: str = "probe") -> list[Node]:
+    """The nodes, starting with the one that owns a key's slot: it counts the key's expiry. No other key may have
+    expired."""
+    with contextlib.closing(await RedisClient.connect(nodes[0].redis_port)) as client:
+        assert await client("SET", key, 1, "PX", 1) == "OK"
+
+    async def ordered() -> list[Node] | None:
+        counts = {node: await node.counter("orbweb_values_expired_total") for node in nodes}
+        return sorted(nodes, key=counts.__getitem__, reverse=True) if any(counts.values()) else None
+
+    return await eventually(ordered)
+
+
 @dataclass
 class RedisServer:
     port: int
