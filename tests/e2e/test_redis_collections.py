@@ -2,11 +2,14 @@
 
 import asyncio
 import pathlib
+import random
 
 import pytest
 from harness import Cluster, backup, eventually
-from harness.redis import RedisClient, RedisError, redis_cluster, redis_server, start_all
+from harness.programs import program
+from harness.redis import NEW_REDIS, RedisClient, RedisError, redis_cluster, redis_server, start_all
 from harness.redis_differential import CollectionCommands, ConnectionPair
+from harness.skips import NO_CONDA
 
 FEW_SLOTS = "slots = 256\n"
 FILL = [["HSET", "h", "b", 1, "a", 2], ["SADD", "s", 1], ["RPUSH", "rq:l", "x", "y"], ["ZADD", "z", 1.5, "m"]]
@@ -32,6 +35,21 @@ async def test_commands_get_the_same_replies_as_from_redis(version: int) -> None
         commands = CollectionCommands(seed=version)
         for _ in range(1200):
             await commands.random.choice(pair).assert_same_replies(commands.batch())
+
+
+@pytest.mark.skipif(program(NEW_REDIS) is None, reason=NO_CONDA)
+async def test_scores_are_printed_as_by_redis_since_7_2() -> None:
+    rng = random.Random(1)
+    scores = ["4.3", "19.99", "-0.1", "1700000000.123456", 2**53 + 2, 2**62, 2**63, "5e-324", "inf", "-inf"]
+    scores += [f"{digits}e{exponent}" for digits in (1, -25, 1234567) for exponent in range(-15, 15)]
+    scores += [round(rng.uniform(-1000, 1000), rng.randint(0, 6)) for _ in range(200)]
+    async with redis_cluster(1) as c, redis_server(name=NEW_REDIS) as reference:
+        for version in (2, 3):
+            pair = await ConnectionPair.connect(reference.port, c[0].redis_port, version)
+            await pair.assert_same_replies([["ZINCRBY", version, score, n] for n, score in enumerate(scores)])
+            in_script = ["EVAL", "return redis.call('zscore', KEYS[1], 0)", 1, version]
+            reads = [["ZRANGE", version, 0, -1, "WITHSCORES"], ["ZMSCORE", version, 0, 1], in_script]
+            await pair.assert_same_replies([*reads, ["ZINCRBY", version, 0.3, 2], ["ZPOPMIN", version, 3]])
 
 
 async def test_a_change_of_a_member_aborts_a_transaction_that_watches_its_key() -> None:

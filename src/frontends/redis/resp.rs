@@ -1,4 +1,5 @@
 //! RESP2 and RESP3, the wire format of Redis. [`RequestReader`] parses client requests, and [`Resp`] encodes replies.
+mod double;
 mod inline;
 mod reader;
 #[cfg(test)]
@@ -10,6 +11,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub(crate) use double::format_double;
 pub use reader::{Args, RequestReader, RespLimits, RespRequest};
 
 /// Approximate encoding overhead of a value: its type byte, length and CRLFs.

@@ -212,7 +212,8 @@ class CollectionCommands(ValueCommands):
 
     def sorted_sets(self) -> list[Command]:
         pick, key, names = self.pick, self.key("z"), ["a", "b", "c", "", 1]
-        scores, indexes = [1, 2, -3, 0.1, 2.5, 1e20, "inf", "-inf", "x"], [0, 1, -1, -2, 40]
+        # Debian's Redis prints other digits than 7.2 for a fraction such as 0.1.
+        scores, indexes = [1, 2, -3, 0.125, 2.5, 1e20, "inf", "-inf", "x"], [0, 1, -1, -2, 40]
         bounds = pick([*scores, "(1", "-inf", "-inf"]), pick([*scores, "(2", "+inf", "+inf"])
         flags = self.random.sample(["NX", "xx", "GT", "LT", "CH", "INCR"], pick([0, 0, 0, 1, 2]))
         options = pick([[], ["WITHSCORES"], ["LIMIT", pick(indexes), pick(indexes)]])

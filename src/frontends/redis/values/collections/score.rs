@@ -1,11 +1,8 @@
 //! Scores as text.
 use std::ops::Bound;
 
-use crate::resp::Resp;
+use crate::resp::{Resp, format_double};
 use orbweb_protocol::collection::Score;
-
-/// Redis 7.0 prints this many significant digits.
-const DIGITS: i32 = 17;
 
 /// Parses a number. One that is too large or too small for a float is invalid.
 pub(super) fn parse(arg: &[u8]) -> Option<Score> {
@@ -39,22 +36,9 @@ pub(super) fn reply(value: &[u8]) -> Resp {
     Resp::Double(format(value))
 }
 
-/// Formats the value of a member like `%.17g` in C.
+/// The text for the value of a member.
 pub(super) fn format(value: &[u8]) -> String {
-    let number = Score::from_bytes(value).get();
-    if number.is_infinite() || (number.fract() == 0.0 && number.abs() < 1e15) {
-        return number.to_string();
-    }
-    let trim = |digits: &str| match digits.contains('.') {
-        true => digits.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => digits.to_owned(),
-    };
-    let scientific = format!("{number:.*e}", DIGITS as usize - 1);
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
-    match exponent.parse().unwrap_or(0) {
-        exponent @ -4..DIGITS => trim(&format!("{number:.*}", (DIGITS - 1 - exponent) as usize)),
-        exponent => format!("{}e{exponent:+03}", trim(mantissa)),
-    }
+    format_double(Score::from_bytes(value).get())
 }
 
 #[cfg(test)]
@@ -67,10 +51,11 @@ mod tests {
             ("-0", "0"),
             ("1700000000123", "1700000000123"),
             ("1.5", "1.5"),
-            ("0.1", "0.10000000000000001"),
-            ("1e16", "10000000000000000"),
-            ("1e17", "1e+17"),
-            ("-2.5e-7", "-2.4999999999999999e-07"),
+            ("0.1", "0.1"),
+            ("1e18", "1000000000000000000"),
+            ("1e20", "1e+20"),
+            ("0.000001", "0.000001"),
+            ("-2.5e-7", "-2.5e-7"),
             ("+Inf", "inf"),
         ] {
             assert_eq!(format(&parse(text.as_bytes()).expect(text).to_bytes()), expected);
