@@ -133,6 +133,7 @@ fn redis_service(deps: &PortDependencies<'_>, registry: &mut Registry) -> Arc<Re
         addresses: deps.redis.clone(),
         sentinel_name: deps.config.ports.redis.sentinel_name.clone(),
         replication_factor: deps.config.copies.into(),
+        caches: deps.config.values.to_settings().caches,
         notifies_expired: deps.config.values.notify_expired,
     };
     Arc::new(RedisService::new(context, registry))

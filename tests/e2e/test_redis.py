@@ -79,7 +79,7 @@ async def test_the_handshake_and_bad_input_get_the_same_replies_as_from_redis():
         pair = await ConnectionPair.connect(reference.port, c[0].redis_port)
         lines = """HELLO 4; HELLO x; HELLO 3 what; AUTH x; AUTH default x; AUTH alice x; AUTH a b c; CLIENT GETNAME
             CLIENT SETNAME web-1; client getname; CLIENT SETNAME é; CLIENT; CLIENT what; CLIENT ID 1; CLIENT NO-EVICT on
-            CLIENT MAINT_NOTIFICATIONS on; CLUSTER NODES; CONFIG GET databases; CONFIG GET what; CONFIG GET; PING a b
+            CLIENT MAINT_NOTIFICATIONS on; CLUSTER; CONFIG GET databases; CONFIG GET what; CONFIG GET; PING a b
             ROLE; WAIT 0 0; WAIT x 0; WAIT 0 -1; SCAN x; SCAN 0; SCAN 0 COUNT 0; SCAN 0 MATCH; FLUSHDB x; MULTI; EXEC x
             EXEC; SET k 1 EXAT 1; GET k; SET k 0.1; INCRBYFLOAT k 0.2; DECRBY k -9223372036854775808; SCAN 0 TYPE list
             SCAN 0 MATCH k* TYPE string; SELECT 3; SET k 3; FLUSHDB ASYNC; RESET; GET k; FLUSHALL; DBSIZE; PUBSUB"""

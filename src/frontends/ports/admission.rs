@@ -17,7 +17,7 @@ use super::time_slice::with_time_slices;
 use super::tls::SESSION_BYTES;
 use super::{
     BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortListener, PortProtocol,
-    PortService, PortTls, Ports, RejectReason,
+    PortService, PortTls, Ports, RejectReason, SocketInfo,
 };
 use orbweb_runtime::tasks::{Spawner, lock};
 
@@ -167,6 +167,9 @@ impl<S: PortService> Acceptor<S> {
             // Before its handshake, a TLS client can't read a reply.
             let reply = if tls.is_some() { &[] } else { service.rejection_reply(reason) };
             return reject(socket, &entry, reason, reply);
+        }
+        if let Some(plain) = socket.plain() {
+            entry.state.socket.get_or_init(|| SocketInfo::new(&plain));
         }
         let (ports, tls, service) = (ports.clone(), tls.clone(), service.clone());
         let task = async move {

@@ -1,10 +1,12 @@
 //! The state of a connection that other tasks can see: its identity, credentials, statistics and close request.
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::task::Context;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use socket2::Socket;
 use tokio::time::Instant;
 
 use super::{ConnectionError, PortProtocol, PortRights, PortSettings};
@@ -20,6 +22,8 @@ pub struct ConnectionInfo {
     pub protocol: PortProtocol,
     /// The client's address, or `unix`.
     pub address: String,
+    /// The node's end of the connection.
+    pub socket: SocketInfo,
     /// The name that the client has set.
     pub name: String,
     /// The client library, as reported by the client.
@@ -34,12 +38,31 @@ pub struct ConnectionInfo {
     pub unread_bytes: u64,
 }
 
+/// The node's end of a connection.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SocketInfo {
+    /// The address that the client has connected to, or `unix`.
+    pub local_address: String,
+    /// The file descriptor in the node's process.
+    pub descriptor: RawFd,
+}
+
+impl SocketInfo {
+    pub(super) fn new(socket: &Socket) -> Self {
+        let address = socket.local_addr().ok().and_then(|address| address.as_socket());
+        let local_address = address.map_or_else(|| "unix".to_owned(), |it| it.to_string());
+        Self { local_address, descriptor: socket.as_raw_fd() }
+    }
+}
+
 /// The state of a connection that is shared with other tasks.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
     pub(super) id: u64,
     pub(super) protocol: PortProtocol,
     pub(super) address: String,
+    /// Set when the connection is admitted.
+    pub(super) socket: OnceLock<SocketInfo>,
     pub(super) connected_at: Instant,
     pub(super) identity: Mutex<ClientIdentity>,
     pub(super) commands: AtomicU64,
@@ -64,6 +87,7 @@ impl ConnectionState {
             id,
             protocol,
             address,
+            socket: OnceLock::new(),
             connected_at: Instant::now(),
             identity: Mutex::default(),
             commands: AtomicU64::new(0),
@@ -80,6 +104,7 @@ impl ConnectionState {
             id: self.id,
             protocol: self.protocol,
             address: self.address.clone(),
+            socket: self.socket.get().cloned().unwrap_or_default(),
             name: name.clone(),
             library: library.clone(),
             key_name: key.as_ref().map(|key| key.name.clone()).unwrap_or_default(),

@@ -31,7 +31,7 @@ mod tests;
 mod time_slice;
 mod tls;
 
-pub use connection_state::ConnectionInfo;
+pub use connection_state::{ConnectionInfo, SocketInfo};
 pub use entry::ConnectionEntry;
 pub use error::ConnectionError;
 pub use handover::{Handover, SavedSession};

@@ -1,4 +1,5 @@
-//! The addresses at which nodes serve Redis. A node returns them to clients that query it as a Sentinel.
+//! The addresses at which nodes serve Redis. A node returns them to clients that query it as a Sentinel, or as a
+//! node of a Redis Cluster.
 use std::fmt;
 use std::sync::Arc;
 

@@ -121,7 +121,6 @@ pub fn all() -> &'static [RedisCommand] {
 /// container of a subcommand.
 pub fn is_supported(name: &str) -> bool {
     find_by_full_name(name.as_bytes()).is_some()
-        || name.get(..8).is_some_and(|container| container.eq_ignore_ascii_case("cluster|"))
 }
 
 fn find_by_full_name(name: &[u8]) -> Option<&'static RedisCommand> {
@@ -255,8 +254,8 @@ mod tests {
                 matches!(lookup(&[name.as_bytes()]), Err(LookupError::Unknown(it)) if it == name)
             );
         }
-        let found = lookup(&[b"CONFIG", b"Set"]);
-        assert!(matches!(found, Err(LookupError::Unknown(name)) if name == "config|set"));
-        assert!(!is_supported("config|set") && is_supported("cluster|info"));
+        let found = lookup(&[b"CONFIG", b"Rewrite"]);
+        assert!(matches!(found, Err(LookupError::Unknown(name)) if name == "config|rewrite"));
+        assert!(!is_supported("config|rewrite") && is_supported("cluster|info"));
     }
 }

@@ -201,6 +201,7 @@ impl RedisConnection {
     /// Replies to a blocked pop once it has members, or else at its timeout or when the connection ends.
     async fn serve_blocked(&mut self, mut pop: BlockedPop) -> Result<(), ConnectionError> {
         self.session.report_commands();
+        self.session.report_activity(true);
         let (mut reply, mut has_memory) = (None, true);
         while reply.is_none() && !self.is_eof {
             let may_read = has_memory && self.socket.input.len() <= BUFFERED_INPUT_BYTES_MAX;
@@ -218,6 +219,7 @@ impl RedisConnection {
                 },
             }
         }
+        self.session.report_activity(false);
         write_reply(&reply.unwrap_or(Resp::NilArray), self.session.version, &mut self.socket);
         Ok(())
     }

@@ -3,6 +3,7 @@ use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_ports::{Ports, RedisAddresses};
 use orbweb_protocol::time::WallClock;
+use orbweb_protocol::value::CacheRule;
 use orbweb_runtime::memory::MemoryBudget;
 
 /// The node components and settings that the Redis frontend uses.
@@ -24,6 +25,8 @@ pub struct RedisContext {
     pub sentinel_name: String,
     /// The number of nodes that store a value.
     pub replication_factor: usize,
+    /// The keys that may be evicted.
+    pub caches: Vec<CacheRule>,
     /// Whether the names of expired keys are published.
     pub notifies_expired: bool,
 }

@@ -146,7 +146,7 @@ impl RedisSubscriptions {
         Resp::Push(vec![action, name, Resp::count(count)])
     }
 
-    fn count(&self, pubsub_type: PubSubType) -> usize {
+    pub(super) fn count(&self, pubsub_type: PubSubType) -> usize {
         let BusTopic { space, kind, .. } = pubsub_type.topic(b"");
         self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(space, kind))
     }

@@ -8,6 +8,7 @@ use super::context::RedisContext;
 use super::glob;
 use super::refusals::UnknownCommands;
 use super::script::Scripts;
+use super::session::activity::Activities;
 use super::session::info::InfoState;
 use orbweb_client::bus::BusSpace;
 
@@ -20,6 +21,7 @@ pub struct RedisService {
     pub(super) unknown_commands: UnknownCommands,
     pub(super) scripts: Scripts,
     pub(super) info: InfoState,
+    pub(super) activities: Activities,
     pub(super) wait_queues: WaitQueues,
 }
 
@@ -41,6 +43,7 @@ impl RedisService {
             unknown_commands: unknown,
             scripts,
             info: InfoState::default(),
+            activities: Activities::default(),
             wait_queues: WaitQueues::default(),
         }
     }

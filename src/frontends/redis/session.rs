@@ -1,6 +1,9 @@
 //! The per-connection state of a Redis client, and command dispatch. The submodules have the commands that operate on
 //! this state.
+pub(super) mod activity;
 pub(super) mod client;
+pub(super) mod cluster;
+pub(super) mod config;
 pub(super) mod connection_commands;
 pub(super) mod info;
 pub(super) mod sentinel;
@@ -23,6 +26,7 @@ use super::service::RedisService;
 use super::values::{
     ValueCall, ValuePlan, WatchedKeys, plan_in_steps, reserve_for_keys, run_alone, take_members,
 };
+use activity::ActivityEntry;
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
@@ -45,6 +49,10 @@ pub struct RedisSession {
     /// `None` until the client has authenticated.
     rights: Option<PortRights>,
     names: ClientNames,
+    /// Whether the client has sent `READONLY`, as cluster clients do to a replica.
+    is_read_only: bool,
+    last_command: Option<&'static str>,
+    activity: ActivityEntry,
     pub(super) pipeline: RedisPipeline,
     transaction: RedisTransaction,
     pub(super) subscriptions: RedisSubscriptions,
@@ -83,6 +91,9 @@ impl RedisSession {
             database: 0,
             rights: (!entry.needs_password()).then_some(PortRights::ALL),
             names: ClientNames::default(),
+            is_read_only: false,
+            last_command: None,
+            activity: service.activities.register(entry.id()),
             pipeline: RedisPipeline::default(),
             transaction: RedisTransaction::default(),
             subscriptions: RedisSubscriptions::default(),
@@ -101,6 +112,7 @@ impl RedisSession {
     pub(super) fn report_commands(&mut self) {
         if self.unreported_commands > 0 {
             self.entry.count_commands(std::mem::take(&mut self.unreported_commands));
+            self.report_activity(false);
         }
     }
 
@@ -123,6 +135,7 @@ impl RedisSession {
                 return Ok((RequestOutcome::Accepted, Some(self.reject(rejection, args)?)));
             }
         };
+        self.last_command = Some(command.name);
         let mut reply = None;
         let outcome = self.dispatch(command, args, out, &mut reply).await;
         if matches!(outcome, RequestOutcome::Accepted | RequestOutcome::Blocked(_)) {
@@ -236,6 +249,9 @@ impl RedisSession {
             }
             CommandKind::LocalAsync(reply) => reply(self, args).await,
             CommandKind::ClusterWide(cluster_command) => {
+                if let Some(reply) = cluster::replica_reply(self, cluster_command, args) {
+                    return reply;
+                }
                 let context = &self.service.context;
                 cluster_command.execute(&context.store, &context.bus, self.database, args).await
             }

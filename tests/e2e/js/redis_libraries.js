@@ -41,6 +41,12 @@ async function listening(server) {
   return `http://${host}:${/** @type {any} */ (server.address()).port}`;
 }
 
+/** Asks the test to kill a node, and waits until it has. */
+async function nodeIsKilled() {
+  console.log('ready');
+  await once(process.stdin, 'data');
+}
+
 /** Three servers of Socket.IO with a client each, all in one room. @param {string} adapter */
 async function socketIo(adapter) {
   const [{ Server }, { io }, adapters] = await Promise.all(['socket.io', 'socket.io-client', '@socket.io/redis-adapter'].map(load));
@@ -199,7 +205,7 @@ const uses = {
     assert.equal(tries.filter(({ status }) => status === 'fulfilled').length, 40);
   },
 
-  // Prints `ready`, then waits for a line on stdin, which signals that the node of the first port is dead.
+  // The test kills the node of the first port.
   async 'ioredis by sentinel'() {
     const options = { name: 'mymaster', sentinels: ports.map((port) => ({ host, port })) };
     const [client, listener] = [await ioRedis(options), await ioRedis(options)];
@@ -208,8 +214,7 @@ const uses = {
     await listener.subscribe('sentinel:news');
     await Promise.all(upTo(50).map((n) => client.set(`sentinel:${n}`, n)));
     const back = new Promise((done) => listener.once('ready', done));
-    console.log('ready');
-    await once(process.stdin, 'data');
+    await nodeIsKilled();
     assert.deepEqual((await client.mget(upTo(50).map((n) => `sentinel:${n}`))).map(Number), upTo(50));
     assert.notEqual(client.stream.remotePort, ports[0]);
     await back;
@@ -218,6 +223,22 @@ const uses = {
     const message = once(listener, 'message');
     await client.publish('sentinel:news', 'still here');
     assert.deepEqual(await message, ['sentinel:news', 'still here']);
+  },
+
+  // The test kills the master.
+  async 'ioredis by cluster'() {
+    const { Cluster } = await load('ioredis');
+    const [client, listener] = upTo(2).map(() => new Cluster(ports.map((port) => ({ host, port }))).on('error', () => {}));
+    const key = (/** @type {number} */ n) => `cluster:${ports}:${n}`;
+    await Promise.all(upTo(50).map((n) => client.set(key(n), n)));
+    await listener.subscribe(key(0));
+    await nodeIsKilled();
+    assert.deepEqual((await Promise.all(upTo(50).map((n) => client.get(key(n))))).map(Number), upTo(50));
+    assert.equal(await client.eval("return redis.call('incr', KEYS[1])", 1, key(7)), 8);
+    // The listener may have lost its node, and has no event for its new subscription.
+    const message = once(listener, 'message');
+    setInterval(() => client.publish(key(0), 'still here'), 50);
+    assert.deepEqual(await message, [key(0), 'still here']);
   },
 };
 

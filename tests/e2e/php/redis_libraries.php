@@ -21,6 +21,28 @@ function same(mixed $got, mixed $wanted): void
     }
 }
 
+/** Asks the test to kill a node, and waits until it has. */
+function wait_for_kill(): void
+{
+    echo "ready\n";
+    fgets(STDIN);
+}
+
+/** The calls of webman's session store `redis_cluster`, in a long-lived process. The test kills the master. */
+function cluster_sessions(int ...$ports): void
+{
+    $redis = new RedisCluster(null, array_map(fn (int $port) => "127.0.0.1:$port", $ports), 10, 20);
+    $redis->setOption(Redis::OPT_PREFIX, 'redis_session_' . implode('_', $ports));
+    foreach (range(1, 50) as $id) {
+        same($redis->setex("s$id", 600, "cart $id"), true);
+    }
+    wait_for_kill();
+    foreach (range(1, 50) as $id) {
+        same($redis->get("s$id"), "cart $id");
+        same([$redis->setex("s$id", 600, 'paid'), $redis->expire("s$id", 900), $redis->del("s$id")], [true, true, 1]);
+    }
+}
+
 /** Counts visits in one session, under the lock of the extension, and prints the last count. */
 function sessions(int $port): void
 {

@@ -8,8 +8,9 @@ use super::CommandKind::{
 use super::{KeyPositions, RedisCommand, unknown_subcommand};
 use crate::cluster_wide::ClusterWideCommand;
 use crate::pubsub::PubSubType;
+use crate::resp::Resp;
 use crate::session::transaction::{self, TransactionCommand};
-use crate::session::{client, connection_commands, info, sentinel};
+use crate::session::{client, cluster, config, connection_commands, info, sentinel};
 use crate::values::collections::algebra::Operator::{Difference, Intersection, Union};
 use crate::values::collections::algebra::Output::{Count, Members, Store};
 use crate::values::collections::algebra::{self, of_sets, of_sorted_sets};
@@ -231,7 +232,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("client|setname", 3, Local(client::setname)),
     keyless("client|setinfo", 4, Local(client::setinfo)),
     keyless("client|info", 2, Local(client::info)),
-    keyless("client|list", -2, Local(client::list)),
+    keyless("client|list", -2, LocalAsync(|session, args| Box::pin(client::list(session, args)))),
     keyless("client|no-evict", 3, Local(client::ignore_flag)),
     keyless("client|no-touch", 3, Local(client::ignore_flag)),
     // Client libraries try this on each connection and expect the error, so it isn't reported as an unknown command.
@@ -241,18 +242,27 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("time", 1, Local(info::time)),
     keyless("role", 1, Local(info::role)),
     keyless("wait", 3, Local(info::wait)),
-    keyless("cluster", -2, Local(info::cluster)),
     keyless("config", -2, Container),
-    keyless(
-        "config|get",
-        -3,
-        LocalAsync(|session, args| Box::pin(info::config_get(session, args))),
-    ),
+    keyless("config|get", -3, LocalAsync(|session, args| Box::pin(config::get(session, args)))),
+    keyless("config|set", -4, Local(config::set)),
     keyless("command", -1, Local(describe::info)),
     keyless("command|info", -2, Local(describe::info)),
     keyless("command|count", 2, Local(describe::count)),
     keyless("command|list", 2, Local(describe::list)),
     keyless("command|docs", -2, Local(describe::docs)),
+    keyless("command|getkeys", -3, Local(describe::getkeys)),
+    keyless("cluster", -2, Container),
+    keyless("cluster|slots", 2, Local(cluster::slots)),
+    keyless("cluster|shards", 2, Local(cluster::shards)),
+    keyless("cluster|nodes", 2, Local(cluster::nodes)),
+    keyless("cluster|replicas", 3, Local(cluster::replicas)),
+    keyless("cluster|slaves", 3, Local(cluster::replicas)),
+    keyless("cluster|info", 2, Local(cluster::info)),
+    keyless("cluster|myid", 2, Local(cluster::myid)),
+    keyless("cluster|keyslot", 3, Local(cluster::keyslot)),
+    keyless("readonly", 1, Local(|session, _| cluster::set_read_only(session, true))),
+    keyless("readwrite", 1, Local(|session, _| cluster::set_read_only(session, false))),
+    keyless("asking", 1, Local(|_, _| Ok(Resp::OK))),
     keyless("sentinel", -2, Container),
     keyless("sentinel|get-master-addr-by-name", 3, Local(sentinel::get_master_addr_by_name)),
     keyless("sentinel|master", 3, Local(sentinel::master)),

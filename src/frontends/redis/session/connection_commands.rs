@@ -123,6 +123,7 @@ pub(crate) fn quit(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp
 pub(crate) fn reset(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
     client::set_client_name(session, b"")?;
     (session.version, session.database, session.transaction) = Default::default();
+    session.is_read_only = false;
     session.pipeline.try_start_subscription_change();
     session.rights = (!session.entry.needs_password()).then_some(PortRights::ALL);
     Ok(Resp::status("RESET"))

@@ -1,17 +1,12 @@
-//! Server commands: `INFO`, `CONFIG GET`, `TIME`, `ROLE`, `WAIT` and `CLUSTER`. A node presents itself as a master
-//! without replicas, because clients may write to any node.
+//! Server commands: `INFO`, `TIME`, `ROLE` and `WAIT`. A node presents itself as a master without replicas, because
+//! clients may write to any node.
 mod sections;
-
-use std::collections::BTreeMap;
 
 use super::RedisSession;
 use crate::errors::integer_arg;
-use crate::glob;
 use crate::resp::Resp;
-use crate::values::DATABASES;
-use orbweb_ports::yield_if_due;
 pub(crate) use sections::InfoState;
-use sections::{SECTIONS, eviction_policy, keyspace};
+use sections::{SECTIONS, keyspace};
 
 /// The Redis version that the node reports. Client libraries infer from it which commands they may send.
 pub(super) const REPORTED_VERSION: &str = "7.2.0";
@@ -27,40 +22,11 @@ pub(crate) async fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
         .iter()
         .filter(|(name, _)| all || is_requested(name) || (default && *name != "Commandstats"));
     let mut sections: Vec<_> =
-        requested.map(|(name, lines)| format!("# {name}\r\n{}", lines(&session.service))).collect();
+        requested.map(|(name, lines)| format!("# {name}\r\n{}", lines(session))).collect();
     if all || default || is_requested("keyspace") {
         sections.push(format!("# Keyspace\r\n{}", keyspace(&session.service).await));
     }
     Ok(Resp::Verbatim(sections.join("\r\n")))
-}
-
-/// Returns the Redis settings that client libraries query, with values that describe this node.
-pub(crate) async fn config_get(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp> {
-    let (databases, memory) =
-        (DATABASES.to_string(), session.service.context.memory.max().to_string());
-    let settings = [
-        ("appendonly", "no"),
-        ("databases", &databases),
-        ("maxmemory", &memory),
-        ("maxmemory-policy", eviction_policy(&session.service)),
-        (
-            "notify-keyspace-events",
-            if session.service.context.notifies_expired { "xKE" } else { "" },
-        ),
-        ("save", ""),
-        ("timeout", "0"),
-    ];
-    let mut matching = BTreeMap::new();
-    for pattern in &args[2..] {
-        let pattern = glob::check_length(pattern)?.to_ascii_lowercase();
-        matching.extend(
-            settings.into_iter().filter(|(name, _)| glob::matches(&pattern, name.as_bytes())),
-        );
-        yield_if_due().await;
-    }
-    Ok(Resp::Map(
-        matching.into_iter().flat_map(|(name, value)| [name, value].map(Resp::bulk)).collect(),
-    ))
 }
 
 pub(crate) fn time(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
@@ -87,9 +53,4 @@ pub(crate) fn wait(session: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, R
             ))
         }
     }
-}
-
-/// Clients needn't know which node owns a key, so the nodes don't present themselves as a Redis Cluster.
-pub(crate) fn cluster(_: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, Resp> {
-    Err(Resp::static_error("ERR This instance has cluster support disabled"))
 }

@@ -14,6 +14,8 @@ pub struct SavedRedisSession {
     database: u8,
     rights: Option<PortRights>,
     names: ClientNames,
+    #[serde(default)]
+    is_read_only: bool,
     transaction: SavedTransaction,
 }
 
@@ -33,6 +35,7 @@ impl RedisSession {
             database: self.database,
             rights: self.rights,
             names: self.names.clone(),
+            is_read_only: self.is_read_only,
             transaction: self.transaction.save(),
         })
     }
@@ -40,7 +43,9 @@ impl RedisSession {
     pub(crate) fn restore(&mut self, saved: SavedRedisSession) {
         self.version = if saved.is_resp3 { RespVersion::Three } else { RespVersion::Two };
         (self.database, self.rights, self.names) = (saved.database, saved.rights, saved.names);
+        self.is_read_only = saved.is_read_only;
         self.transaction =
             RedisTransaction::restore(saved.transaction, &self.service.context.memory);
+        self.report_activity(false);
     }
 }

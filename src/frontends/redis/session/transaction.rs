@@ -54,6 +54,13 @@ pub(super) struct SavedTransaction {
     watched: Vec<(ValueKey, ValueVersion)>,
 }
 
+/// The size of an open transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct QueuedSize {
+    pub(super) commands: usize,
+    pub(super) bytes: u64,
+}
+
 #[derive(Debug)]
 struct QueuedCommand {
     command: &'static RedisCommand,
@@ -90,6 +97,12 @@ impl RedisTransaction {
         self.queued.is_some()
             && !matches!(command.kind, CommandKind::Transaction(_))
             && !matches!(command.name, "quit" | "reset")
+    }
+
+    /// `None` outside `MULTI`.
+    pub(super) fn queued_size(&self) -> Option<QueuedSize> {
+        let bytes = self.memory_tracker.as_ref().map_or(0, MemoryTracker::bytes);
+        Some(QueuedSize { commands: self.queued.as_ref()?.len(), bytes })
     }
 
     pub(super) fn queue(

@@ -8,6 +8,8 @@ use rustix::param::clock_ticks_per_second;
 use super::REPORTED_VERSION;
 use crate::commands;
 use crate::service::RedisService;
+use crate::session::RedisSession;
+use crate::session::config::eviction_policy;
 use crate::values::DATABASES;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::PortProtocol;
@@ -16,7 +18,7 @@ use orbweb_runtime::memory::MemoryCategory;
 use orbweb_runtime::tasks::lock;
 
 /// Returns the lines of a section.
-type Section = fn(&RedisService) -> String;
+type Section = fn(&RedisSession) -> String;
 
 /// The sections that need only this node, in Redis' order.
 pub(super) const SECTIONS: [(&str, Section); 9] = [
@@ -28,6 +30,7 @@ pub(super) const SECTIONS: [(&str, Section); 9] = [
     ("Replication", |_| "role:master\r\nconnected_slaves:0\r\n".into()),
     ("CPU", cpu),
     ("Commandstats", command_stats),
+    // Tools that read this must treat a node as a single Redis. Cluster clients send `CLUSTER` without asking.
     ("Cluster", |_| "cluster_enabled:0\r\n".into()),
 ];
 /// The rate of commands is an average over at least this time.
@@ -75,7 +78,7 @@ impl InfoState {
     }
 }
 
-fn server(service: &RedisService) -> String {
+fn server(RedisSession { service, .. }: &RedisSession) -> String {
     let uptime = service.started_at.elapsed().as_secs();
     fields! {
         redis_version: REPORTED_VERSION,
@@ -92,7 +95,7 @@ fn server(service: &RedisService) -> String {
     }
 }
 
-fn clients(service: &RedisService) -> String {
+fn clients(RedisSession { service, .. }: &RedisSession) -> String {
     fields! {
         connected_clients: service.context.ports.connection_count(PortProtocol::Redis),
         blocked_clients: service.wait_queues.client_count(),
@@ -100,7 +103,8 @@ fn clients(service: &RedisService) -> String {
     }
 }
 
-fn memory(service: &RedisService) -> String {
+fn memory(session: &RedisSession) -> String {
+    let service = &session.service;
     let memory = &service.context.memory;
     let used = MemoryCategory::ALL.iter().map(|it| memory.used_by(*it)).sum::<u64>();
     let (scripts, script_bytes) = service.scripts.cache_usage();
@@ -112,12 +116,12 @@ fn memory(service: &RedisService) -> String {
         number_of_cached_scripts: scripts,
         maxmemory: memory.max(),
         maxmemory_human: human_size(memory.max()),
-        maxmemory_policy: eviction_policy(service),
+        maxmemory_policy: eviction_policy(session),
     }
 }
 
 /// The port opens only after the node has loaded its data. A node has no RDB or AOF files.
-fn persistence(_: &RedisService) -> String {
+fn persistence(_: &RedisSession) -> String {
     fields! {
         loading: 0,
         async_loading: 0,
@@ -127,7 +131,7 @@ fn persistence(_: &RedisService) -> String {
     }
 }
 
-fn stats(service: &RedisService) -> String {
+fn stats(RedisSession { service, .. }: &RedisSession) -> String {
     let (ports, uptime) = (&service.context.ports, service.started_at.elapsed());
     let commands = ports.command_count(PortProtocol::Redis);
     let values = service.context.store.local_usage().unwrap_or_default();
@@ -142,7 +146,7 @@ fn stats(service: &RedisService) -> String {
 }
 
 /// Empty on a system without `/proc`.
-fn cpu(_: &RedisService) -> String {
+fn cpu(_: &RedisSession) -> String {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The program's name may contain spaces. The user and system time are the 12th and 13th field after it.
     let mut ticks = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
@@ -152,7 +156,7 @@ fn cpu(_: &RedisService) -> String {
 }
 
 /// The node doesn't time commands, but exporters skip a line without these fields.
-fn command_stats(service: &RedisService) -> String {
+fn command_stats(RedisSession { service, .. }: &RedisSession) -> String {
     let counts = commands::all().iter().zip(service.command_counts.calls());
     (counts.filter(|(_, calls)| *calls > 0))
         .map(|(it, calls)| {
@@ -169,12 +173,6 @@ pub(super) async fn keyspace(service: &RedisService) -> String {
         Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.with_ttl))
     };
     (0..DATABASES).filter_map(line).collect()
-}
-
-/// The name of the nearest policy of Redis.
-pub(super) fn eviction_policy(service: &RedisService) -> &'static str {
-    let has_caches = service.context.store.local_usage().is_some_and(|usage| usage.has_caches);
-    if has_caches { "allkeys-lru" } else { "noeviction" }
 }
 
 /// Formats a size as Redis does: `512B`, `1.50K`, `2.00M`.
