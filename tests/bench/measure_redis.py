@@ -1,17 +1,21 @@
-"""Measures GET, SET and PUBLISH with `redis-benchmark`, with and without pipelining, on four systems in interleaved
-runs; run by `tests/bench/measure redis`.
+"""Measures commands of the Redis port beside Redis, in interleaved runs; run by `tests/bench/measure redis`.
+
+GET, SET, PUBLISH and SCRIPT run on many connections, with and without pipelining. SCRIPT is a rate limiter that
+increments a key and sets its TTL. INCR runs on one connection. JOB pushes one job at a time, and ends when
+one of the blocked workers has it.
 
 One node has replication factor 1, like a single Redis. Two nodes have replication factor 2, like a Redis primary
-with a replica and `WAIT 1` after each SET or pipeline of SETs. `redis-benchmark` can't alternate two commands, so a
-client in this file sends those. Clients connect to the first server; the one subscriber connects to the last. CPU
-is the total of all servers, including their idle usage. The clients share this machine's cores.
-The p99 is that of a request or of a whole pipeline.
+with a replica and `WAIT 1` after each write or pipeline of writes. `redis-benchmark` can't alternate two commands, so
+a client in this file sends those. Clients connect to the primary or the database's owner, and in another run to the
+other node. The one subscriber connects to the server that they don't use. CPU is the total of all servers, including
+their idle usage. The clients share this machine's cores. The p99 is that of a request or of a whole pipeline.
 """
 
 import argparse
 import asyncio
 import contextlib
 import csv
+import hashlib
 import pathlib
 import random
 import select
@@ -27,11 +31,15 @@ from harness import eventually
 from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.node import BINARY
 from harness.programs import program
-from harness.redis import RedisClient, redis_cluster, redis_server, request
+from harness.redis import RedisClient, owner_first, redis_cluster, redis_server, request
 
 # Rounds per client in a calibration run, which shows how many requests fit into the time.
 TRIAL_TURNS = 20
-COMMANDS = ("GET", "SET", "PUBLISH")
+COMMANDS = ("GET", "SET", "PUBLISH", "INCR", "SCRIPT", "JOB")
+WRITES = ("SET", "INCR", "SCRIPT")
+SCRIPT = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 3600) return n"
+# With several workers, one is always blocked when a job is pushed.
+WORKERS = 4
 # The key format of `redis-benchmark`.
 KEY = "key:{:012}"
 
@@ -55,12 +63,33 @@ class RedisSystem:
         return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
 
 
+def arguments_of(command: str, key: str, options: argparse.Namespace) -> list[str]:
+    value = "v" * options.size
+    return {
+        "GET": ["GET", key],
+        "SET": ["SET", key, value],
+        "PUBLISH": ["PUBLISH", "news", value],
+        "INCR": ["INCR", f"count:{key}"],
+        "SCRIPT": ["EVALSHA", hashlib.sha1(SCRIPT.encode()).hexdigest(), "1", f"rate:{key}"],
+    }[command]
+
+
+def connections_of(command: str, options: argparse.Namespace) -> int:
+    return 1 if command in ("INCR", "JOB") else options.clients
+
+
+def pipelines_of(command: str, options: argparse.Namespace) -> list[int]:
+    return {"INCR": [1, options.incr_pipeline], "JOB": [1]}.get(command, [1, options.pipeline])
+
+
+def p99_ms(latencies: list[float]) -> float:
+    return statistics.quantiles(latencies, n=100, method="inclusive")[-1] * 1000
+
+
 def benchmark(port: int, command: str, requests: int, pipeline: int, options: argparse.Namespace) -> Timing:
     """The benchmark stops at the first error."""
-    value = "v" * options.size
-    arguments = {"GET": ["key:__rand_int__"], "SET": ["key:__rand_int__", value], "PUBLISH": ["news", value]}
-    args = [program("redis-benchmark"), "-p", port, "-c", options.clients, "-P", pipeline, "-n", requests]
-    args += ["-r", options.keys, "--csv", command, *arguments[command]]
+    args = [program("redis-benchmark"), "-p", port, "-c", connections_of(command, options), "-P", pipeline]
+    args += ["-n", requests, "-r", options.keys, "--csv", *arguments_of(command, "key:__rand_int__", options)]
     done = subprocess.run([str(arg) for arg in args], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0 and "rror" not in done.stderr, done.stderr
     row = next(csv.DictReader(done.stdout.splitlines()[-2:]))
@@ -68,16 +97,21 @@ def benchmark(port: int, command: str, requests: int, pipeline: int, options: ar
     return Timing(max(requests / float(row["rps"]), 0.001), float(row["p99_latency_ms"]))
 
 
-def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Namespace) -> Timing:
-    """Like `benchmark`, for SETs with a WAIT after each pipeline. The requests are encoded in advance."""
-    keys = [KEY.format(random.randrange(options.keys)) for _ in range(options.keys)]
-    sets = [request("SET", key, "v" * options.size) for key in keys]
-    batches = [b"".join(random.choices(sets, k=pipeline)) + request("WAIT", 1, 0) for _ in range(options.keys)]
-    response, unsent, open_batches = b"+OK\r\n" * pipeline + b":1\r\n", requests // pipeline, 0
+def connect(port: int) -> socket.socket:
+    client = socket.create_connection(("127.0.0.1", port))
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return client
+
+
+def write_and_wait(port: int, command: str, requests: int, pipeline: int, options: argparse.Namespace) -> Timing:
+    """Like `benchmark`, for writes with a WAIT after each pipeline. The requests are encoded in advance."""
+    writes = [request(*arguments_of(command, KEY.format(n), options)) for n in range(options.keys)]
+    batches = [b"".join(random.choices(writes, k=pipeline)) + request("WAIT", 1, 0) for _ in range(options.keys)]
+    unsent, open_batches = requests // pipeline, 0
     with contextlib.ExitStack() as stack:
         poll, clients, received = stack.enter_context(select.epoll()), {}, {}
-        for _ in range(options.clients):
-            client = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+        for _ in range(connections_of(command, options)):
+            client = stack.enter_context(connect(port))
             clients[client.fileno()] = client
             poll.register(client, select.EPOLLIN)
         started, free, sent_at, latencies = time.monotonic(), list(clients), {}, []
@@ -89,13 +123,41 @@ def set_and_wait(port: int, requests: int, pipeline: int, options: argparse.Name
             free, events = [], poll.poll(30)
             assert events, "no answer"
             for file, _ in events:
-                received[file] += clients[file].recv(65536) or b"closed"
-                assert response.startswith(received[file]), received[file]
-                if received[file] == response:
+                received[file] += clients[file].recv(65536) or b"-closed"
+                assert b"-" not in received[file], received[file]
+                # Each reply is one line.
+                if received[file].count(b"\n") > pipeline:
                     free.append(file)
                     latencies.append(time.monotonic() - sent_at[file])
                     open_batches -= 1
-        return Timing(time.monotonic() - started, statistics.quantiles(latencies, n=100)[-1] * 1000)
+        return Timing(time.monotonic() - started, p99_ms(latencies))
+
+
+def receive(client: socket.socket, expected: bytes) -> None:
+    received = client.recv(len(expected), socket.MSG_WAITALL)
+    assert received == expected, received
+
+
+def pass_jobs(system: RedisSystem, jobs: int, options: argparse.Namespace) -> Timing:
+    """A job is done when its push and its pop are both acknowledged."""
+    wait, replicated = (request("WAIT", 1, 0), b":1\r\n") if system.needs_wait else (b"", b"")
+    name, job = f"jobs:{random.random()}", "v" * options.size
+    push, pop, popped = request("LPUSH", name, job) + wait, request("BRPOP", name, 0) + wait, request(name, job)
+    with contextlib.ExitStack() as stack:
+        producer, *workers = (stack.enter_context(connect(system.ports[0])) for _ in range(1 + WORKERS))
+        for worker in workers:
+            worker.sendall(pop)
+        started, latencies = time.monotonic(), []
+        for _ in range(jobs):
+            sent_at = time.monotonic()
+            producer.sendall(push)
+            served = select.select(workers, [], [], 30)[0]
+            assert served, "no worker got the job"
+            receive(served[0], popped + replicated)
+            receive(producer, b":1\r\n" + replicated)
+            latencies.append(time.monotonic() - sent_at)
+            served[0].sendall(pop)
+        return Timing(time.monotonic() - started, p99_ms(latencies))
 
 
 @contextlib.contextmanager
@@ -114,8 +176,10 @@ def subscribed(system: RedisSystem) -> Iterator[None]:
 
 def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Namespace) -> dict[str, float]:
     def send(requests: int) -> Timing:
-        if system.needs_wait and command == "SET":
-            return set_and_wait(system.ports[0], requests, pipeline, options)
+        if command == "JOB":
+            return pass_jobs(system, requests, options)
+        if system.needs_wait and command in WRITES:
+            return write_and_wait(system.ports[0], command, requests, pipeline, options)
         return benchmark(system.ports[0], command, requests, pipeline, options)
 
     with subscribed(system) if command == "PUBLISH" else contextlib.nullcontext():
@@ -127,7 +191,10 @@ def run(system: RedisSystem, command: str, pipeline: int, options: argparse.Name
     return {"per_second": requests / timing.seconds, "cpu_us": cpu * 1e6 / requests, "p99_ms": timing.p99_ms}
 
 
-async def start_systems(stack: contextlib.AsyncExitStack, baselines: Sequence[pathlib.Path] = ()) -> list[RedisSystem]:
+async def start_systems(
+    stack: contextlib.AsyncExitStack, baselines: Sequence[pathlib.Path] = (), both_nodes: bool = False
+) -> list[RedisSystem]:
+    """With `both_nodes`, a cluster of two is listed again for clients of the node that isn't the owner."""
     # With large messages, Redis accepts data faster than it writes to the subscriber, and would disconnect it at 32 MB.
     unlimited_buffer = ("--client-output-buffer-limit", "pubsub 0 0 0")
     one = await stack.enter_async_context(redis_server(*unlimited_buffer))
@@ -144,20 +211,24 @@ async def start_systems(stack: contextlib.AsyncExitStack, baselines: Sequence[pa
     others = [(2, f"two nodes of {binary}", binary.resolve()) for binary in baselines]
     for size, name, binary in [(1, "one node", BINARY), (2, "two nodes", BINARY), *others]:
         nodes = await stack.enter_async_context(redis_cluster(size, one_thread=False, binary=binary))
-        systems.append(RedisSystem(name, [node.redis_port for node in nodes], [node.pid for node in nodes]))
+        ports, pids = [vars(node)["redis_port"] for node in await owner_first(nodes)], [node.pid for node in nodes]
+        systems.append(RedisSystem(name, ports, pids))
+        if size > 1 and both_nodes:
+            systems.append(RedisSystem(f"{name}, not at the owner", ports[::-1], pids))
     return systems
 
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
     found: dict[str, Any] = {"machine": machine(), "clients": options.clients, "bytes": options.size, "cases": {}}
     async with contextlib.AsyncExitStack() as stack:
-        systems = await start_systems(stack, options.baseline)
+        systems = await start_systems(stack, options.baseline, both_nodes=True)
         for system in systems:
             with contextlib.closing(await RedisClient.connect(system.ports[0])) as client:
                 sets = [["SET", KEY.format(n), "v" * options.size] for n in range(options.keys)]
                 assert set(await client.pipeline(sets)) == {"OK"}
+                assert isinstance(await client("SCRIPT", "LOAD", SCRIPT), bytes)
         for command in options.commands:
-            for pipeline in (1, options.pipeline):
+            for pipeline in pipelines_of(command, options):
                 rounds = [[run(it, command, pipeline, options) for it in systems] for _ in range(options.rounds)]
                 for system, runs in zip(systems, zip(*rounds, strict=True), strict=True):
                     medians = {figure: statistics.median(each[figure] for each in runs) for figure in runs[0]}
@@ -171,7 +242,8 @@ def main() -> None:
         "rounds": (3, "runs of each case at each system; the median counts"),
         "clients": (50, "connections"),
         "pipeline": (16, "requests that a connection sends at once, in the cases with pipelining"),
-        "size": (100, "bytes of a value and of a message"),
+        "incr_pipeline": (100, "the same for INCR"),
+        "size": (100, "bytes of a value, a message and a job"),
         "keys": (10_000, "different keys"),
     }
     arguments = add_int_options(parser(__doc__, "redis"), numbers)

@@ -74,11 +74,11 @@ RUNS = {
             for mode in ("stopped", "killed")
         ),
     ],
-    "redis --seconds 0 --rounds 1 --clients 4 --keys 50": [
+    "redis --seconds 0 --rounds 1 --clients 4 --keys 50 --incr-pipeline 16": [
         (f"{command}, {pipeline} at once, {system}", r"[\d,]+ a second, +[\d.]+ µs")
-        for command in ("GET", "SET", "PUBLISH")
-        for pipeline in (1, 16)
-        for system in ("one Redis", "Redis and replica", "one node", "two nodes")
+        for command in ("GET", "SET", "PUBLISH", "INCR", "SCRIPT", "JOB")
+        for pipeline in ((1,) if command == "JOB" else (1, 16))
+        for system in ("one Redis", "Redis and replica", "one node", "two nodes", "two nodes, not at the owner")
     ],
     "redis_copy --keys 50": [(f"50 {kind}", r"[\d.]+ s") for kind in ("strings", "hashes of three fields")],
     "restart --restarts 1 --nodes 2": [("longest wait, with data_dir", r"p50 \d+ ms, max \d+ ms")],
