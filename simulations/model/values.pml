@@ -3,7 +3,7 @@
    Invariant: each acknowledged history extends the previously acknowledged one.
    One node without a replica may restart, and forget its promise and the replica set. With -DDISKS, any one node may
    instead restart with its votes, and with all of its table or without the last write.
-   Not modelled: membership changes (see membership.pml), leases, the reply cache.
+   Not modelled: membership changes (see membership.pml), leases (see lease.pml), the reply cache.
 
    -DWITHOUT_x disables one rule; the check must then fail. */
 #define NODES 5
