@@ -14,6 +14,7 @@ pub(crate) mod full_replicas;
 pub(crate) mod history_removal;
 pub(crate) mod in_order;
 pub(crate) mod jobs;
+pub(crate) mod leases;
 pub(crate) mod linearizable;
 pub(crate) mod lost_positions;
 pub(crate) mod members;

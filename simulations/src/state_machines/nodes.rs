@@ -25,8 +25,8 @@ use super::membership::{MemberInfo, NodeFacts, State, cluster_state, node_id, se
 use super::network::is_large;
 use super::partitions::DETECTION_MS;
 use super::{SimEvent, World};
-use crate::checkers::full_replicas;
 use crate::checkers::replication::{self, AckedWrite};
+use crate::checkers::{full_replicas, leases};
 
 /// All nodes learn of a death within this time, even briefly paused ones. So no node relies on a dead one for longer.
 const DEATH_DETECTION_MS_MAX: u64 = 3_500;
@@ -258,6 +258,7 @@ impl World {
         let mut actions = Vec::new();
         let fast_reply = fast_path_reply(&target.machine, &event, Millis(self.now));
         let acknowledged = full_replicas::acknowledged_slots(&event);
+        let has_grant = leases::has_grant(&event);
         target.machine.handle(event, Millis(self.now), &mut actions);
         if let Some((id, expected)) = fast_reply {
             let is_expected_reply = |it: &Action| matches!(it, Action::Reply { to, reply } if (*to, reply) == (id, &expected));
@@ -272,6 +273,9 @@ impl World {
         if self.checks_enabled {
             let ownership = target.machine.ownership();
             self.promises.check(node, ownership, self.config.slots, claimed, self.now)?;
+            if has_grant || after.slots_won > before.slots_won {
+                leases::check(node, ownership, &self.promises, self.config.slots)?;
+            }
             let machine = |node| self.nodes.get(&node).map(|it| &it.machine);
             for slot in acknowledged {
                 full_replicas::check(&self.nodes[&node].machine, slot, machine)?;

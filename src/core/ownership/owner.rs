@@ -237,6 +237,12 @@ impl Ownership {
             PeerFrame::LeaseGrant { number, slots } => {
                 self.handle_lease_grant(from, number, slots, now, out);
             }
+            PeerFrame::NodeLeaseRequest { number, slots } => {
+                self.handle_node_lease_request(from, number, &slots, now, out);
+            }
+            PeerFrame::NodeLeaseGrant { number, generation, rejected } => {
+                self.handle_node_lease_grant(from, number, generation, &rejected, now, out);
+            }
             PeerFrame::OrphanAck { slots } => {
                 for AckedOrphan { slot, digest, is_full_replica } in slots {
                     if let Some(state) =

@@ -11,6 +11,7 @@ mod inquiries;
 mod key_summary;
 pub(crate) mod learner;
 pub(crate) mod leases;
+mod node_leases;
 pub(crate) mod orphans;
 mod presence;
 mod promise;

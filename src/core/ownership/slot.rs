@@ -18,6 +18,7 @@ pub mod journal;
 pub(crate) mod lease;
 pub(crate) mod log;
 
+pub(crate) mod node_lease;
 pub(crate) mod node_state;
 pub mod output;
 pub(crate) mod owned;

@@ -107,9 +107,9 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
         PeerFrame::Interest { interest, .. } => {
             interest.channels.iter().try_for_each(|c| check_slot(interest.slot, &c.channel))
         }
-        PeerFrame::Prepare { slots: ranges, .. } | PeerFrame::Owned { slots: ranges, .. } => {
-            check_slot_ranges(ranges, slots)
-        }
+        PeerFrame::Prepare { slots: ranges, .. }
+        | PeerFrame::Owned { slots: ranges, .. }
+        | PeerFrame::NodeLeaseRequest { slots: ranges, .. } => check_slot_ranges(ranges, slots),
         PeerFrame::Promise(ClaimResponse {
             rejected: promised,
             live,
@@ -125,6 +125,7 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             check_slot_epochs(promised, slots)
         }
         PeerFrame::Fenced { slots: promised }
+        | PeerFrame::NodeLeaseGrant { rejected: promised, .. }
         | PeerFrame::Registered { rejected: promised, .. } => check_slot_epochs(promised, slots),
         PeerFrame::Handover { held, .. } => {
             let ends = held.iter().flat_map(|range| [range.first, range.last]);

@@ -44,6 +44,8 @@ pub const PROTOCOL_MIN: u16 = 5;
 pub const PROTOCOL_MAX: u16 = 6;
 /// The first version in which a follower reports an incomplete replica (`TailAck::revoked_snapshot`).
 pub const PROTOCOL_OF_REVOKED_SNAPSHOTS: u16 = 6;
+/// The first version in which one read lease covers all slots of an owner (`PeerFrame::NodeLeaseRequest`).
+pub const PROTOCOL_OF_NODE_LEASES: u16 = 6;
 /// The first version in which GatewayWorker nodes back up each client's user and worker, and exchange close reports.
 pub const PROTOCOL_OF_CLOSE_REPORTS: u16 = 6;
 /// The first version in which an owner sends the fingerprint of its member lists (`SlotComparison::members_digest`).

@@ -207,6 +207,14 @@ rules! {
     LeaseFromReplicas = "lease-from-replicas",
     /// A new owner serves no values while the previous one may have a read lease.
     WaitOutLease = "wait-out-lease",
+    /// A renewal extends a node lease only if the grantor has changed no promise since it confirmed the list of slots.
+    LeaseNeedsGeneration = "lease-needs-generation",
+    /// A node lease doesn't cover a slot that was won after its list was sent.
+    LeaseCoversListed = "lease-covers-listed",
+    /// An owner gives up the slots that a grantor has rejected, before it relies on that grantor's node lease.
+    LeaseExcludesRejected = "lease-excludes-rejected",
+    /// A replica's node lease counts for values only once that replica has registered the replica set.
+    LeaseNeedsRegistration = "lease-needs-registration",
     /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
     /// A transaction runs only if its guards match.

@@ -457,6 +457,24 @@ pub enum PeerFrame {
         /// Slots for which the sender has promised a higher epoch, and that epoch.
         rejected: Vec<SlotEpoch>,
     },
+
+    // Version 6.
+    /// Requests or renews one read lease for all slots of the sender (control lane).
+    NodeLeaseRequest {
+        /// Chosen by the owner. The `NodeLeaseGrant` repeats it.
+        number: u64,
+        /// All slots that the sender owns, which the receiver must promise to it. Empty in a renewal.
+        slots: Vec<RangeTerm>,
+    },
+    /// The response to `NodeLeaseRequest` (control lane).
+    NodeLeaseGrant {
+        /// The number of the `NodeLeaseRequest`.
+        number: u64,
+        /// How often the sender has changed a promise. Two grants with the same number confirm the same slots.
+        generation: u64,
+        /// The requested slots for which the sender has promised a higher epoch, and that epoch.
+        rejected: Vec<SlotEpoch>,
+    },
 }
 
 impl PeerFrame {

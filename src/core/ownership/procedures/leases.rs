@@ -1,9 +1,11 @@
 //! Requests and grants read leases: other nodes, the *lease grantors*, confirm that an owner still owns its slots.
-//! `slot/lease.rs` explains why.
+//! `slot/lease.rs` explains why. A cluster that has an older member uses a lease for each slot, and any other uses
+//! node leases (`procedures/node_leases.rs`).
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::owner::Ownership;
 use crate::slot::lease::LEASE_MS;
+use crate::slot::node_lease::SentRequest;
 use crate::slot::output::Output;
 use crate::slot::parked::PARKED_TIMEOUT_MS;
 use crate::slot::state::SlotState;
@@ -21,8 +23,8 @@ const SLOTS_PER_FRAME: usize = 2_048;
 /// The leases that this node has requested and granted.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// When each request was sent, by its number. A request is kept as long as a response can be useful.
-    requests: BTreeMap<u64, Millis>,
+    /// By number. A request is kept as long as a response can be useful.
+    requests: BTreeMap<u64, SentRequest>,
     last_request: u64,
     /// When the last request that a grantor has confirmed was sent, by slot and term. Empty if one grantor is enough,
     /// and no values are read.
@@ -36,6 +38,19 @@ impl Leases {
     /// Whether this process has handled no event for so long that its leases are invalid.
     pub(super) fn has_stalled(&self, now: Millis) -> bool {
         self.last_event_at.is_some_and(|last| now.since(last) >= STALL_MS)
+    }
+
+    /// Numbers a request that is sent now.
+    pub(super) fn start_request(&mut self, now: Millis, has_list: bool) -> SentRequest {
+        self.last_request += 1;
+        let request = SentRequest { number: self.last_request, at: now, has_list };
+        self.requests.insert(request.number, request);
+        request
+    }
+
+    /// The request with this number, unless it is too old.
+    pub(super) fn request(&self, number: u64) -> Option<SentRequest> {
+        self.requests.get(&number).copied()
     }
 
     /// Records that a grantor has confirmed a request sent at `at`. If enough grantors have confirmed the slot
@@ -102,11 +117,13 @@ impl Ownership {
             }
         }
         for (node, slots) in requests {
+            if self.node.uses_node_leases() {
+                self.request_node_lease(node, &slots, now, out);
+                continue;
+            }
             for slots in slots.chunks(SLOTS_PER_FRAME) {
-                self.leases.last_request += 1;
-                let number = self.leases.last_request;
-                self.leases.requests.insert(number, now);
-                let slots = slots.to_vec();
+                let (number, slots) =
+                    (self.leases.start_request(now, false).number, slots.to_vec());
                 out.send(node, Lane::Control, PeerFrame::LeaseRequest { number, slots });
             }
         }
@@ -114,7 +131,7 @@ impl Ownership {
 
     /// Retries the lease requests of slots that still have parked requests, and drops old lease requests.
     pub(crate) fn check_leases(&mut self, now: Millis, out: &mut Output) {
-        self.leases.requests.retain(|_, at| now.since(*at) < PARKED_TIMEOUT_MS);
+        self.leases.requests.retain(|_, request| now.since(request.at) < PARKED_TIMEOUT_MS);
         self.leases.confirmed.retain(|_, at| now.since(*at) < PARKED_TIMEOUT_MS);
         self.leases.granted.retain(|_, at| now.since(*at) < GRANT_MS);
         for slot in std::mem::take(&mut self.node.pending.lease_requested) {
@@ -146,15 +163,22 @@ impl Ownership {
                 Some(higher) => self.node.replies.fence(owner, slot, higher),
             }
         }
+        if !confirmed.is_empty() && self.try_grant(owner, now) {
+            let slots = confirmed;
+            out.send(owner, Lane::Control, PeerFrame::LeaseGrant { number, slots });
+        }
+    }
+
+    /// Whether this node may grant a lease. If so, it records the grant, so that the next owner waits for its end.
+    pub(super) fn try_grant(&mut self, owner: Incarnation, now: Millis) -> bool {
         // A node that sees too few others may have missed a claim, just like the requesting owner.
         let cluster = &self.node.cluster;
         let is_partitioned =
             cluster.required_replicas() == 0 && cluster.view.len() < cluster.replication_factor();
-        if !confirmed.is_empty() && !is_partitioned {
+        if !is_partitioned {
             self.leases.granted.insert(owner, now);
-            let slots = confirmed;
-            out.send(owner, Lane::Control, PeerFrame::LeaseGrant { number, slots });
         }
+        !is_partitioned
     }
 
     /// Handles a confirmation. If it is the last one that a slot needs, serves the parked requests.
@@ -166,32 +190,40 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
-        let Some(at) = self.leases.requests.get(&number).copied() else { return };
-        let (me, cluster) = (self.node.me, self.node.cluster.clone());
-        let needed = cluster.required_confirmations();
-        for slot_term @ SlotTerm { slot, term } in slots {
-            let Some(owned) = self.slots.owned_in(slot, term) else { continue };
-            let mut confirmed =
-                self.leases.record_confirmation(slot_term, grantor, at, |all| all.len() >= needed);
-            if let Some(at) = confirmed {
-                owned.state.lease.confirm(at);
-            }
-            let values = &mut owned.state.values;
-            if let Some(set) = values.set.as_deref() {
-                // The next owner gets a response from a replica, and from a majority that knows the set.
-                let knows_set = |node| self.registrations.has_registered(node, set.number);
-                let is_quorum = |all: &[Incarnation]| {
-                    let confirms = |node| node == me || all.contains(&node) && knows_set(node);
-                    set.replicas.iter().all(|it| confirms(it.incarnation))
-                        || cluster.is_majority(confirms)
-                };
-                let at = self.leases.record_confirmation(slot_term, grantor, at, is_quorum);
-                (values.lease_confirmed_at, confirmed) =
-                    (values.lease_confirmed_at.max(at), confirmed.or(at));
-            }
-            if confirmed.is_some() {
-                self.serve_parked(slot, now, out);
+        let Some(SentRequest { at, .. }) = self.leases.request(number) else { return };
+        for slot_term in slots {
+            if self.confirm_slot(slot_term, grantor, at) {
+                self.serve_parked(slot_term.slot, now, out);
             }
         }
+    }
+
+    /// Records that a grantor has confirmed a slot, in response to a request sent at `at`. Returns whether enough
+    /// grantors have done so.
+    pub(super) fn confirm_slot(
+        &mut self,
+        slot: SlotTerm,
+        grantor: Incarnation,
+        at: Millis,
+    ) -> bool {
+        let (me, cluster) = (self.node.me, &self.node.cluster);
+        let needed = cluster.required_confirmations();
+        let Some(owned) = self.slots.owned_in(slot.slot, slot.term) else { return false };
+        let confirmed =
+            self.leases.record_confirmation(slot, grantor, at, |all| all.len() >= needed);
+        if let Some(at) = confirmed {
+            owned.state.lease.confirm(at);
+        }
+        let values = &mut owned.state.values;
+        let Some(set) = values.set.as_deref() else { return confirmed.is_some() };
+        // The next owner gets a response from a replica, and from a majority that knows the set.
+        let knows_set = |node| self.registrations.has_registered(node, set.number);
+        let is_quorum = |all: &[Incarnation]| {
+            let confirms = |node| node == me || all.contains(&node) && knows_set(node);
+            set.replicas.iter().all(|it| confirms(it.incarnation)) || cluster.is_majority(confirms)
+        };
+        let at = self.leases.record_confirmation(slot, grantor, at, is_quorum);
+        values.lease_confirmed_at = values.lease_confirmed_at.max(at);
+        confirmed.or(at).is_some()
     }
 }

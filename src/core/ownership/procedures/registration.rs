@@ -53,6 +53,11 @@ impl Registrations {
     pub(crate) fn has_registered(&self, node: Incarnation, batch: u64) -> bool {
         self.nodes.get(&node).is_some_and(|progress| progress.registered >= batch)
     }
+
+    /// The last batch that a node has registered; 0 = none.
+    pub(super) fn last_registered_by(&self, node: Incarnation) -> u64 {
+        self.nodes.get(&node).map_or(0, |progress| progress.registered)
+    }
 }
 
 /// Groups sorted slots by their replica sets, and by an additional key.
@@ -121,10 +126,11 @@ impl Ownership {
 
     /// Adapts to a new cluster state.
     pub(crate) fn update_registrations(&mut self, before: &ClusterState) {
-        let NodeState { cluster, registry, pending, .. } = &mut self.node;
+        let NodeState { cluster, registry, pending, leases, .. } = &mut self.node;
         // Acknowledgements from a node that was still joining don't count, so it gets the sets again.
         let has_joined = |node| cluster.view.contains(node) && !before.view.contains(node);
         self.registrations.nodes.retain(|node, _| cluster.is_live(*node) && !has_joined(*node));
+        leases.retain(|node| cluster.is_live(node) && !has_joined(node));
         if registry.is_active() {
             pending.to_reconcile.extend(self.slots.all_owned().map(|slot| slot.id));
         }

@@ -43,6 +43,8 @@ pub struct Roles {
 #[derive(Debug)]
 pub(crate) struct Slots {
     states: Vec<SlotState>,
+    /// How often a promise has changed since the start. Node leases rely on it.
+    generation: u64,
     /// The last count of the roles, if no role has changed since.
     cached_roles: OnceLock<Roles>,
     /// The slot at which the next expiry scan starts.
@@ -60,6 +62,7 @@ impl Slots {
         let (expire_from, connections_rechecked_at) = (Slot(0), Millis(0));
         Self {
             states,
+            generation: 0,
             cached_roles: OnceLock::new(),
             expire_from,
             skipped_measurements: 0,
@@ -142,7 +145,9 @@ impl Slots {
         let Some(state) = self.states.get_mut(slot.index()) else {
             return PromiseResult::Refused(Epoch::NONE);
         };
+        let before = state.promised();
         let promised = state.promise(epoch, me);
+        self.generation += u64::from(state.promised() != before);
         if matches!(promised, PromiseResult::Granted { .. }) {
             self.invalidate_roles();
         }
@@ -153,7 +158,13 @@ impl Slots {
     /// one.
     pub(crate) fn start_claim(&mut self, slot: Slot, claim: u64, me: Incarnation) -> [Epoch; 2] {
         self.invalidate_roles();
+        self.generation += 1;
         [self[slot].promised(), self[slot].start_claim(claim, me)]
+    }
+
+    /// A number that grows whenever a promise changes.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Makes this node the owner of a slot that it has claimed. Returns the interest that requesters have reported.

@@ -4,6 +4,8 @@
 //! served however long the round trip took: no other node had taken over when the read began.
 //! Operations need no lease, because they are replicated before they are acknowledged. The exception is a stall: after
 //! it, the owner also needs a lease for operations, because the next owner may have applied them already.
+//!
+//! A confirmation is for one slot, or for all slots of the owner (`slot/node_lease.rs`).
 use super::backoff::Backoff;
 use super::log::Log;
 use super::node_state::{NodeState, SlotContext};
@@ -15,7 +17,30 @@ use orbweb_protocol::time::Millis;
 /// How long a confirmation is valid, counted from the request.
 pub(crate) const LEASE_MS: u64 = 500;
 /// The delay before a lease request is retried.
-const RETRY_MS: u64 = 100;
+pub(super) const RETRY_MS: u64 = 100;
+/// A read renews a node lease that is this old. So steady reads never wait, and an idle node sends nothing.
+const RENEW_AFTER_MS: u64 = LEASE_MS / 2;
+
+/// Whether a lease permits a read. The order is from the worst to the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum LeaseState {
+    /// The read must wait.
+    Missing,
+    /// The read may be served, and must start a renewal.
+    Expiring,
+    Fresh,
+}
+
+impl LeaseState {
+    /// The state for a read that arrived at `received_at`, if the last confirmed request was sent at `confirmed_at`.
+    fn new(confirmed_at: Option<Millis>, received_at: Millis, node: &NodeState) -> Self {
+        match confirmed_at.map(|at| received_at.since(at)) {
+            None | Some(LEASE_MS..) => Self::Missing,
+            Some(RENEW_AFTER_MS..) if node.uses_node_leases() => Self::Expiring,
+            Some(_) => Self::Fresh,
+        }
+    }
+}
 
 /// The read lease of an owned slot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,12 +52,15 @@ pub(crate) struct Lease {
     /// When a stall of this process was detected, if no node has confirmed the ownership since. One confirmation is
     /// enough, even if the process stalls again in the meantime.
     suspect_since: Option<Millis>,
+    /// The number of the first request for a node lease that has listed the slot. All later lists have it, too.
+    pub(crate) listed_from: Option<u64>,
 }
 
 impl Lease {
     /// Invalidates the lease, because another node may have taken over the slot.
     pub(crate) fn invalidate(&mut self, now: Millis) {
-        *self = Self { suspect_since: self.suspect_since.or(Some(now)), ..Self::default() };
+        let suspect_since = self.suspect_since.or(Some(now));
+        *self = Self { suspect_since, listed_from: self.listed_from, ..Self::default() };
     }
 
     /// Records that enough nodes have confirmed the ownership, in response to a request sent at `at`.
@@ -73,11 +101,21 @@ impl OwnerState {
         received_at: Millis,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let has_lease = self.has_lease(cx.node, received_at);
-        if !has_lease {
+        let state = self.lease_state(slot, cx.node, received_at);
+        self.use_lease(state, slot, cx)
+    }
+
+    /// Whether a lease in this state permits a read. Requests or renews it if that is due.
+    pub(super) fn use_lease(
+        &mut self,
+        state: LeaseState,
+        slot: Slot,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        if state != LeaseState::Fresh {
             self.request_lease(slot, cx);
         }
-        has_lease
+        state != LeaseState::Missing
     }
 
     /// Requests a confirmation from other nodes, unless a request is pending.
@@ -89,22 +127,33 @@ impl OwnerState {
         }
     }
 
-    /// Whether reads of values may be served. That needs a lease from a set of nodes of which the next owner must reach
-    /// at least one.
-    pub(super) fn has_lease_for_values(&self, node: &NodeState, received_at: Millis) -> bool {
-        let has_followers = self.values.set.as_deref().is_some_and(|set| set.replicas.len() > 1);
-        let confirmed =
-            self.values.lease_confirmed_at.is_some_and(|at| received_at.since(at) < LEASE_MS);
-        self.has_lease(node, received_at)
-            && (confirmed || !has_followers || is_disabled(Rule::LeaseFromReplicas))
+    /// The lease for reads of values. It must come from a set of nodes of which the next owner must reach at least one.
+    pub(super) fn lease_state_for_values(
+        &self,
+        slot: Slot,
+        node: &NodeState,
+        received_at: Millis,
+    ) -> LeaseState {
+        let state = self.lease_state(slot, node, received_at);
+        let set = self.values.set.as_deref().filter(|set| set.replicas.len() > 1);
+        let Some(set) = set.filter(|_| !is_disabled(Rule::LeaseFromReplicas)) else { return state };
+        let confirmed_at = node.confirmed_by_replicas(set, &self.lease);
+        let confirmed_at = confirmed_at.max(self.values.lease_confirmed_at);
+        state.min(LeaseState::new(confirmed_at, received_at, node))
     }
 
-    /// Whether reads may be served, without requesting a lease. All changes inherited from earlier owners must be
-    /// committed, and enough nodes must have confirmed recently that this node still owns the slot.
-    pub(super) fn has_lease(&self, node: &NodeState, received_at: Millis) -> bool {
+    /// The lease for all other reads. All changes inherited from earlier owners must be committed, and enough nodes must
+    /// have confirmed recently that this node still owns the slot.
+    fn lease_state(&self, slot: Slot, node: &NodeState, received_at: Millis) -> LeaseState {
         let alone = node.cluster.view.members().iter().all(|it| it.id.incarnation == node.me);
-        let confirmed = self.lease.confirmed_at.is_some_and(|at| received_at.since(at) < LEASE_MS);
-        self.has_committed_inherited() && (alone || confirmed || is_disabled(Rule::ReadLease))
+        if !self.has_committed_inherited() {
+            LeaseState::Missing
+        } else if alone || is_disabled(Rule::ReadLease) {
+            LeaseState::Fresh
+        } else {
+            let confirmed_at = node.confirmed_by_grantors(slot, &self.lease);
+            LeaseState::new(confirmed_at.max(self.lease.confirmed_at), received_at, node)
+        }
     }
 
     /// An earlier owner may have acknowledged the inherited changes. They must be committed here before any data of the

@@ -9,6 +9,7 @@ use crate::slot::counters::SlotCounters;
 use crate::slot::headroom::SlotMemory;
 use crate::slot::journal::Journal;
 use crate::slot::log::UncommittedChange;
+use crate::slot::node_lease::NodeLeases;
 use crate::slot::output::Output;
 use crate::slot::parked::{OwnerRequest, Parked};
 use crate::slot::pending::PendingWork;
@@ -49,6 +50,7 @@ pub(crate) struct NodeState {
     pub(crate) memory: SlotMemory,
     pub(crate) journal: Journal,
     pub(crate) votes: VoteJournal,
+    pub(crate) leases: NodeLeases,
     pub(crate) slots_with_data: BTreeSet<Slot>,
     /// The requests that wait until this node can serve their slot.
     pub(crate) parked: Parked,
@@ -79,6 +81,7 @@ impl NodeState {
             memory: SlotMemory::default(),
             journal: Journal::default(),
             votes: VoteJournal::default(),
+            leases: NodeLeases::default(),
             slots_with_data: BTreeSet::new(),
             parked: Parked::default(),
             counters: SlotCounters::default(),

@@ -246,6 +246,12 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Followed { slots: vec![FollowAck { slot, term: 7, number: 2 }] },
         PeerFrame::LeaseRequest { number: 11, slots: vec![term] },
         PeerFrame::LeaseGrant { number: 11, slots: vec![term] },
+        PeerFrame::NodeLeaseRequest { number: 11, slots: vec![range] },
+        PeerFrame::NodeLeaseGrant {
+            number: 11,
+            generation: 300,
+            rejected: vec![SlotEpoch { slot, epoch: EPOCH }],
+        },
         PeerFrame::CaughtUp,
         PeerFrame::Inspect { number: 12 },
         PeerFrame::Inspected { number: 12, report: Bytes::from_static(b"{}") },

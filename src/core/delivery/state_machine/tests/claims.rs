@@ -1,7 +1,6 @@
 //! Which nodes a claim contacts, and which messages it omits so that claims stay cheap in a large cluster.
 use super::*;
-use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::peer::{RangeTerm, SlotRange, SlotTerm};
+use orbweb_protocol::peer::{RangeTerm, SlotRange};
 
 /// A claim of alice's slot.
 fn prepare(live: Option<u64>) -> PeerFrame {
@@ -84,44 +83,4 @@ fn a_pending_claim_contacts_a_former_owner_that_returns() {
         "it waits for the unresponsive node"
     );
     assert_eq!(promised_to(&mesh, former_owner), successor);
-}
-
-#[test]
-fn a_lease_needs_as_many_nodes_as_a_claim() {
-    let mut mesh = Mesh::with_copies(3);
-    let ([owner, one, other], slot) = (mesh.roles(), alice().slot(SLOTS));
-    let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
-    let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
-    let Some(PeerFrame::LeaseRequest { number, slots }) = mesh.inject_frame(owner, one, read).pop()
-    else {
-        panic!("the owner requested no lease")
-    };
-    let responses = [one, one, other].map(|grantor| {
-        let sent = mesh.inject_frame(
-            owner,
-            grantor,
-            PeerFrame::LeaseGrant { number, slots: slots.clone() },
-        );
-        sent.iter().any(|frame| matches!(frame, PeerFrame::Response { .. }))
-    });
-    assert_eq!(responses, [false, false, true]);
-}
-
-#[test]
-fn a_node_that_may_have_missed_a_claim_grants_no_lease() {
-    for is_partitioned in [false, true] {
-        let mut mesh = Mesh::new();
-        let ([owner, _, grantor], slot) = (mesh.roles(), alice().slot(SLOTS));
-        let ownership = mesh.machines[&grantor].ownership();
-        let slots = vec![SlotTerm { slot, term: ownership.promised(slot).term }];
-        if is_partitioned {
-            let cluster_state = ClusterState::clone(ownership.cluster_state());
-            let cluster_state =
-                ClusterState { view: view(&[grantor]), serving: Serving::No, ..cluster_state };
-            mesh.inject(grantor, Event::ClusterState(Arc::new(cluster_state)));
-        }
-        let sent = mesh.inject_frame(grantor, owner, PeerFrame::LeaseRequest { number: 1, slots });
-        let confirms = sent.iter().any(|frame| matches!(frame, PeerFrame::LeaseGrant { .. }));
-        assert_eq!(confirms, !is_partitioned);
-    }
 }

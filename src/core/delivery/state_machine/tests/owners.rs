@@ -582,7 +582,7 @@ fn an_owner_requests_no_lease_for_a_slot_that_it_loses_in_the_same_batch() {
         let requests_lease = |action: &Action| {
             matches!(
                 action,
-                Action::Send(OutgoingFrame { frame: PeerFrame::LeaseRequest { .. }, .. })
+                Action::Send(OutgoingFrame { frame: PeerFrame::NodeLeaseRequest { .. }, .. })
             )
         };
         // The read lease request would present the claimant's term as the former owner's.

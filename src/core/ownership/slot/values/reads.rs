@@ -4,6 +4,7 @@ use super::workers::Awaited;
 use super::{OwnedValues, ValuePhase};
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
+use crate::slot::lease::LeaseState;
 use crate::slot::log::{DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
@@ -26,7 +27,13 @@ impl SlotState {
         let table = self.data().map_or(ValueTable::EMPTY, |data| &data.values);
         let state = table.committed_state(key, now)?;
         let is_ready = owned.value_phase(node, now) == ValuePhase::Serving;
-        (is_ready && owned.has_lease_for_values(node, now)).then_some(state)
+        let has_lease = match owned.lease_state_for_values(self.id, node, now) {
+            LeaseState::Missing => false,
+            // Only a request can start the renewal.
+            LeaseState::Expiring => owned.lease.is_request_pending(now),
+            LeaseState::Fresh => true,
+        };
+        (is_ready && has_lease).then_some(state)
     }
 }
 
@@ -41,11 +48,8 @@ impl OwnedValues<'_, '_> {
             ValuePhase::Recovering => true,
             ValuePhase::Unused | ValuePhase::Registering => false,
             ValuePhase::Serving => {
-                let has_lease = self.0.state.has_lease_for_values(cx.node, received_at);
-                if !has_lease {
-                    self.0.state.request_lease(self.0.id, cx);
-                }
-                has_lease
+                let lease = self.0.state.lease_state_for_values(self.0.id, cx.node, received_at);
+                self.0.state.use_lease(lease, self.0.id, cx)
             }
         }
     }
