@@ -19,10 +19,7 @@ use orbweb_runtime::sanitize::SanitizingWriter;
 #[derive(Subcommand, Debug)]
 pub(super) enum ConfigCommand {
     /// Write a configuration file for the nodes of a new cluster, with fresh secrets
-    New {
-        /// The file to create, readable only by its owner; must not exist yet [default: standard output]
-        file: Option<PathBuf>,
-    },
+    New(new::NewFlags),
     /// Convert the configuration of Centrifugo, GatewayWorker, Reverb, Sockudo, soketi or webman's push plugin, and list
     /// the settings without an equivalent; exit code 3 = something is missing that clients or backends will notice
     Import {
@@ -50,7 +47,7 @@ pub(super) fn config(
     out: &mut dyn Write,
 ) -> CommandResult {
     match command {
-        ConfigCommand::New { file } => new::new(file.as_deref(), out)?,
+        ConfigCommand::New(flags) => new::new(flags, out)?,
         ConfigCommand::Import { from, file } => {
             let err = &mut SanitizingWriter::new(io::stderr());
             return import::import(from, file.as_deref(), env, out, err);

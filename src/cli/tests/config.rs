@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::ca::TestCa;
 use super::*;
+use orbweb_config::{Config, Layers};
 use orbweb_storage::DataDir;
 
 /// Writes a new configuration into a directory, and returns its path.
@@ -47,6 +48,61 @@ fn the_commented_out_settings_of_a_new_configuration_are_valid() {
     for key in ["join", "listen", "copies", "allowed_origins"] {
         let set = |line: &str| line.starts_with(&format!("{key} = ")) && line.contains("# file");
         assert!(shown.lines().any(set), "{key} isn't suggested");
+    }
+}
+
+/// Loads the file that `orbweb config new` writes with these flags.
+fn new_config(flags: &str) -> Config {
+    let file = temp_file(&orbweb(&format!("config new {flags}")).expect("a configuration").1);
+    let layers = Layers { file: Some(file.path().to_owned()), flags: Vec::new() };
+    Config::load(&layers, &ProcessEnv::default()).unwrap_or_else(|error| panic!("{flags}: {error}"))
+}
+
+#[test]
+fn each_kind_of_application_gets_a_file_without_warnings() {
+    let all = "chat,pusher,gatewayworker,redis,workerman";
+    for kinds in all.split(',').chain([all, "redis,redis"]) {
+        let file = temp_file(&orbweb(&format!("config new --for {kinds}")).expect("a file").1);
+        let path = file.path().display();
+        let (_, checked) = orbweb(&format!("config check {path}")).expect(kinds);
+        assert_eq!(checked, format!("{path} is valid\n"), "{kinds}");
+        let config = new_config(&format!("--for {kinds} --production a,b,c"));
+        assert_eq!(config.warnings(), [""; 0], "{kinds}");
+        let is_public = kinds.contains("chat") || kinds.contains("pusher");
+        assert_eq!(config.client.tls.cert.is_some(), is_public, "{kinds}");
+        assert_eq!(config.listen.ip().is_loopback(), !is_public, "{kinds}");
+    }
+}
+
+#[test]
+fn a_file_for_production_has_a_majority_quorum_from_three_nodes() {
+    let shown = |nodes: &str| new_config(&format!("--production {nodes}")).to_toml();
+    let five = shown("a,b:7401,fd00::3,d,e");
+    for setting in [
+        r#"join = ["a:7400", "b:7401", "[fd00::3]:7400"]"#,
+        r#"partition = "majority""#,
+        "bootstrap_expect = 5",
+        r#"data_dir = "/var/lib/orbweb""#,
+        r#"admin_listen = "127.0.0.1:9000""#,
+    ] {
+        assert!(five.contains(setting), "{setting} isn't in {five}");
+    }
+    assert!(shown("a,b,c").contains(r#"partition = "majority""#));
+    assert!(shown("a,b").contains(r#"partition = "serve""#));
+}
+
+#[test]
+fn a_wrong_list_for_a_new_configuration_is_named() {
+    let too_many: Vec<_> = (0..1001).map(|number| format!("n{number}")).collect();
+    for (flags, expected) in [
+        ("--production a,b,a:7400", "has a:7400 twice"),
+        ("--production a,,b", "invalid value ''"),
+        (r#"--production a"b"#, "invalid value"),
+        (&format!("--production {}", too_many.join(",")), "at most 1000 machines"),
+        ("--for kafka", "chat, pusher, gatewayworker, redis, workerman"),
+    ] {
+        let error = orbweb(&format!("config new {flags}")).expect_err(flags);
+        assert!(error.contains(expected), "{error}");
     }
 }
 
