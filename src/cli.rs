@@ -22,6 +22,7 @@ mod drain;
 mod flags;
 mod forget;
 mod give_up_values;
+mod help;
 mod man_and_completions;
 mod members;
 mod owner;
@@ -50,9 +51,10 @@ const EXIT_USAGE: u8 = 2;
 /// How long a server command (`serve`, `demo`) waits, once, for its output to be written.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Orbweb: a self-coordinating mesh of realtime messaging nodes.
+/// Orbweb: a realtime messaging server whose nodes form a cluster without a broker.
 #[derive(Parser, Debug)]
 #[command(name = "orbweb", version, args_conflicts_with_subcommands = true)]
+#[command(help_template = help::template())]
 struct Cli {
     #[command(subcommand)]
     command: Option<CliCommand>,
