@@ -139,7 +139,8 @@ fn check_cluster(
             )?);
         }
     };
-    let hint = "docs/recipes/troubleshooting.md explains each reason under Readiness; most resolve on their own";
+    let hint =
+        "docs/reference/health.md explains each reason under Readiness; most resolve on their own";
     let reasons = readiness
         .reasons
         .iter()

@@ -10,7 +10,7 @@ from harness.node import free_port
 from harness.php import call_in_callback, worker
 from harness.proxies import proxied
 
-MANUAL = pathlib.Path(__file__).parents[2] / "docs" / "recipes" / "from-gatewayworker.md"
+MANUAL = pathlib.Path(__file__).parents[2] / "docs" / "reference" / "gatewayworker.md"
 
 
 async def test_clients_behind_nginx_keep_their_addresses() -> None:

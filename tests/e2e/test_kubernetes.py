@@ -156,7 +156,7 @@ def test_a_new_cluster_with_a_majority_quorum_expects_its_pods() -> None:
 
 def test_the_manual_names_each_public_path() -> None:
     paths = yaml.safe_load((CHART / "values.yaml").read_text())["ingress"]["paths"]
-    page = (CHART.parents[2] / "recipes" / "kubernetes.md").read_text()
+    page = (CHART.parents[2] / "reference" / "chart.md").read_text()
     assert [path for path in paths if f"`{path}`" not in page] == []
 
 

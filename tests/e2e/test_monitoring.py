@@ -138,6 +138,6 @@ def test_each_alert_fires_and_links_to_its_section_of_the_manual() -> None:
     )
     assert tested.returncode == 0, tested.stdout + tested.stderr
     names = re.findall(r"- alert: (\w+)", ALERTS)
-    manual = (ROOT / "docs" / "recipes" / "monitoring.md").read_text()
-    assert re.findall(r"manual: (\S+)", ALERTS) == [f"docs/recipes/monitoring.md#{name.lower()}" for name in names]
-    assert re.findall(r"^### (Orbweb\w+)$", manual, re.MULTILINE) == names
+    manual = (ROOT / "docs" / "reference" / "alerts.md").read_text()
+    assert re.findall(r"manual: (\S+)", ALERTS) == [f"docs/reference/alerts.md#{name.lower()}" for name in names]
+    assert re.findall(r"^## (Orbweb\w+)$", manual, re.MULTILINE) == names

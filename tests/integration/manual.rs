@@ -99,8 +99,8 @@ fn every_refusal_cause_is_documented() {
     let (_, causes) = code.split_once("\ncauses! {\n").expect("the causes");
     let (causes, _) = causes.split_once("\n}").expect("their end");
     let causes = causes.lines().filter_map(|line| Some(line.split('"').nth(1)?.to_owned()));
-    let manual = documented_names(&page("docs/recipes/troubleshooting.md"), "## Refused clients");
-    assert_eq!(manual, causes.collect(), "docs/recipes/troubleshooting.md, refused clients");
+    let manual = documented_names(&page("docs/reference/health.md"), "## Refused clients");
+    assert_eq!(manual, causes.collect(), "docs/reference/health.md, refused clients");
 }
 
 /// The variants of an enum of codes, with their numbers.
@@ -115,14 +115,14 @@ fn codes(enum_name: &str) -> Vec<(String, String)> {
 
 #[test]
 fn every_client_visible_code_is_documented() {
-    let (sources, manual) = (sources(), page("docs/reference/clients.md"));
+    let (sources, manual) = (sources(), page("docs/reference/codes.md"));
     let mut seen = 0;
     for (name, number) in
         ["ErrorCode", "UnsubscribeCode", "DisconnectCode"].into_iter().flat_map(codes)
     {
         let used = sources.iter().any(|source| source.contains(&name));
         let documented = manual.contains(&format!("\n| {number} |"));
-        assert_eq!(documented, used, "docs/reference/clients.md: {name}, {number}");
+        assert_eq!(documented, used, "docs/reference/codes.md: {name}, {number}");
         seen += usize::from(used);
     }
     assert!(seen > 20, "only {seen} codes are used");
@@ -166,6 +166,52 @@ fn links_between_pages_resolve() {
         }
     }
     assert!(followed > 50, "only {followed} links");
+}
+
+#[test]
+fn the_table_of_contents_lists_each_page() {
+    let (contents, docs) = (page("docs/SUMMARY.md"), Path::new(ROOT).join("docs"));
+    // The files directly in docs/ are the contents, the front page, and pointers from addresses of earlier releases.
+    for path in files(&docs, "md").iter().filter(|path| path.parent() != Some(&docs)) {
+        let name = path.strip_prefix(&docs).expect("a page in docs/").display();
+        assert!(contents.contains(&format!("]({name})")), "docs/SUMMARY.md lacks {name}");
+    }
+}
+
+#[test]
+fn the_pages_that_the_program_and_its_files_name_exist() {
+    let root = Path::new(ROOT);
+    let deployed =
+        ["yaml", "service", "conf", "cfg"].map(|it| files(&root.join("docs/deploy"), it));
+    let mut followed = 0;
+    for path in files(&root.join("src"), "rs").into_iter().chain(deployed.into_iter().flatten()) {
+        let text = read_to_string(&path).expect("a text file");
+        let words = text.split(|c: char| !c.is_alphanumeric() && !"/.-_#".contains(c));
+        for link in words.filter(|word| word.starts_with("docs/") && word.contains(".md")) {
+            let link = link.trim_end_matches('.');
+            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+            let found = read_to_string(root.join(file)).is_ok_and(|page| {
+                heading.is_empty() || headings(&page).any(|it| anchor(it) == heading)
+            });
+            assert!(found, "{}: {link} doesn't exist", path.display());
+            followed += 1;
+        }
+    }
+    assert!(followed > 30, "only {followed} addresses");
+}
+
+#[test]
+fn the_pages_for_beginners_use_no_terms_of_the_protocol() {
+    for folder in ["tutorials", "recipes", "explanations"] {
+        for path in files(&Path::new(ROOT).join("docs").join(folder), "md") {
+            let text = read_to_string(&path).expect("a page");
+            let mut words =
+                text.split(|c: char| !c.is_alphabetic()).map(|it| it.trim_end_matches('s'));
+            let term =
+                words.find(|it| ["incarnation", "orphaned", "lane", "requester"].contains(it));
+            assert_eq!(term, None, "{}", path.display());
+        }
+    }
 }
 
 /// The lines of a page, each with the language of the code block that it is in.

@@ -9,7 +9,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} doesn't respond to scrapes"
-          manual: docs/recipes/monitoring.md#orbwebnodedown
+          manual: docs/reference/alerts.md#orbwebnodedown
       - alert: OrbwebNodeMissing
         # With service discovery, a dead node drops out of the targets and has no `up`. Its peers report it as missing.
         expr: max by (job, namespace, cluster) (orbweb_member_missing) > 0
@@ -17,56 +17,56 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} nodes disappeared without a graceful shutdown; `orbweb status` lists them"
-          manual: docs/recipes/monitoring.md#orbwebnodemissing
+          manual: docs/reference/alerts.md#orbwebnodemissing
       - alert: OrbwebRefuses
         expr: orbweb_serving_full + orbweb_serving_standalone + orbweb_serving_degraded == 0
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} sees too few peers and acknowledges nothing"
-          manual: docs/recipes/monitoring.md#orbwebrefuses
+          manual: docs/reference/alerts.md#orbwebrefuses
       - alert: OrbwebDegraded
         expr: orbweb_serving_degraded == 1
         for: 5m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} acknowledges with fewer replicas than configured"
-          manual: docs/recipes/monitoring.md#orbwebdegraded
+          manual: docs/reference/alerts.md#orbwebdegraded
       - alert: OrbwebCopiesMissing
         expr: orbweb_slot_under_replicated > 0
         for: 10m
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} slots of {{ $labels.instance }} are under-replicated"
-          manual: docs/recipes/monitoring.md#orbwebcopiesmissing
+          manual: docs/reference/alerts.md#orbwebcopiesmissing
       - alert: OrbwebOnlyCopy
         expr: orbweb_slot_astray > 0
         for: 10m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} may have the only replica of data in {{ $value }} slots: don't stop it"
-          manual: docs/recipes/monitoring.md#orbwebonlycopy
+          manual: docs/reference/alerts.md#orbwebonlycopy
       - alert: OrbwebValuesWaiting
         expr: sum by (job, namespace, cluster) (orbweb_slot_values_waiting) > 0
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "the values of {{ $value }} slots are unavailable: start the nodes that `orbweb status` lists, or run `orbweb give-up-values`"
-          manual: docs/recipes/monitoring.md#orbwebvalueswaiting
+          manual: docs/reference/alerts.md#orbwebvalueswaiting
       - alert: OrbwebValuesAbandoned
         expr: sum by (job, namespace, cluster) (orbweb_slot_values_abandoned) > 0
         for: 0m
         labels: { severity: page }
         annotations:
           summary: "{{ $value }} slots resumed without their latest values: start the nodes that `orbweb status` lists, or run `orbweb give-up-values`"
-          manual: docs/recipes/monitoring.md#orbwebvaluesabandoned
+          manual: docs/reference/alerts.md#orbwebvaluesabandoned
       - alert: OrbwebClaimsStuck
         expr: orbweb_slot_claiming > 0
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} can't finish claiming {{ $value }} slots: requests for their channels wait"
-          manual: docs/recipes/monitoring.md#orbwebclaimsstuck
+          manual: docs/reference/alerts.md#orbwebclaimsstuck
       - alert: OrbwebLinksMissing
         # Each cluster has its own job, namespace or `cluster` label.
         expr: >
@@ -76,14 +76,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} has links to only {{ $value }} nodes"
-          manual: docs/recipes/monitoring.md#orbweblinksmissing
+          manual: docs/reference/alerts.md#orbweblinksmissing
       - alert: OrbwebNodesComeAndGo
         expr: increase(orbweb_claim_begun_total[30m]) > 20
         for: 5m
         labels: { severity: ticket }
         annotations:
           summary: "membership is flapping: {{ $labels.instance }} started {{ $value | humanize }} claims in 30 minutes"
-          manual: docs/recipes/monitoring.md#orbwebnodescomeandgo
+          manual: docs/reference/alerts.md#orbwebnodescomeandgo
       - alert: OrbwebPublishSlow
         expr: >
           histogram_quantile(0.99, sum by (le, job, namespace, cluster) (rate(orbweb_gateway_publish_seconds_bucket[5m]))) > 0.5
@@ -92,70 +92,70 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "p99 publish latency is {{ $value | humanizeDuration }}"
-          manual: docs/recipes/monitoring.md#orbwebpublishslow
+          manual: docs/reference/alerts.md#orbwebpublishslow
       - alert: OrbwebDeliverySlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(orbweb_gateway_delivery_seconds_bucket[5m]))) > 1
         for: 10m
         labels: { severity: page }
         annotations:
           summary: "p99 delivery latency to the clients of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          manual: docs/recipes/monitoring.md#orbwebdeliveryslow
+          manual: docs/reference/alerts.md#orbwebdeliveryslow
       - alert: OrbwebThreadBehind
         expr: increase(orbweb_gateway_overflows_total[10m]) > 0
         for: 0m
         labels: { severity: page }
         annotations:
           summary: "a client thread of {{ $labels.instance }} fell behind and closed its connections"
-          manual: docs/recipes/monitoring.md#orbwebthreadbehind
+          manual: docs/reference/alerts.md#orbwebthreadbehind
       - alert: OrbwebEngineBusy
         expr: rate(orbweb_engine_busy_seconds_total[5m]) > 0.6
         for: 15m
         labels: { severity: ticket }
         annotations:
           summary: "the engine of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
-          manual: docs/recipes/monitoring.md#orbwebenginebusy
+          manual: docs/reference/alerts.md#orbwebenginebusy
       - alert: OrbwebMemoryShort
         expr: orbweb_memory_short == 1
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} is low on memory and refuses publications with error 507"
-          manual: docs/recipes/monitoring.md#orbwebmemoryshort
+          manual: docs/reference/alerts.md#orbwebmemoryshort
       - alert: OrbwebMemoryHigh
         expr: orbweb_memory_resident / orbweb_memory_max > 1
         for: 10m
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of memory_max"
-          manual: docs/recipes/monitoring.md#orbwebmemoryhigh
+          manual: docs/reference/alerts.md#orbwebmemoryhigh
       - alert: OrbwebDiskBehind
         expr: orbweb_data_behind_seconds > 60
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} has written nothing to data_dir for {{ $value | humanizeDuration }}"
-          manual: docs/recipes/monitoring.md#orbwebdiskbehind
+          manual: docs/reference/alerts.md#orbwebdiskbehind
       - alert: OrbwebFilesFew
         expr: orbweb_files_open / orbweb_files_max > 0.9
         for: 5m
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open file limit"
-          manual: docs/recipes/monitoring.md#orbwebfilesfew
+          manual: docs/reference/alerts.md#orbwebfilesfew
       - alert: OrbwebLogIncomplete
         expr: increase(orbweb_log_lines_lost_total[10m]) > 0
         for: 0m
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} is dropping log lines"
-          manual: docs/recipes/monitoring.md#orbweblogincomplete
+          manual: docs/reference/alerts.md#orbweblogincomplete
       - alert: OrbwebFault
         expr: increase(orbweb_task_panics_total[1h]) > 0
         for: 0m
         labels: { severity: ticket }
         annotations:
           summary: "a task of {{ $labels.instance }} panicked because of a bug in Orbweb"
-          manual: docs/recipes/monitoring.md#orbwebfault
+          manual: docs/reference/alerts.md#orbwebfault
       - alert: OrbwebHookFails
         expr: >
           sum by (instance, hook) (rate(orbweb_hook_calls_total{result!="answered"}[5m]))
@@ -164,7 +164,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to your backend's hook {{ $labels.hook }} fail"
-          manual: docs/recipes/monitoring.md#orbwebhookfails
+          manual: docs/reference/alerts.md#orbwebhookfails
       - alert: OrbwebClientsRefused
         # A client with an invalid token counts as an opened connection before it is refused.
         expr: >
@@ -181,14 +181,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} refuses more clients than it accepts"
-          manual: docs/recipes/monitoring.md#orbwebclientsrefused
+          manual: docs/reference/alerts.md#orbwebclientsrefused
       - alert: OrbwebCertificateEnds
         expr: 'min by (instance) ({__name__=~"orbweb_(link|gateway)_certificate_seconds_left"}) < 7 * 86400'
         for: 1h
         labels: { severity: ticket }
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          manual: docs/recipes/monitoring.md#orbwebcertificateends
+          manual: docs/reference/alerts.md#orbwebcertificateends
       - alert: OrbwebVersionsDiffer
         expr: >
           count by (job, namespace, cluster)
@@ -197,4 +197,4 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "the cluster runs {{ $value }} different versions"
-          manual: docs/recipes/monitoring.md#orbwebversionsdiffer
+          manual: docs/reference/alerts.md#orbwebversionsdiffer

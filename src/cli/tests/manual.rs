@@ -1,8 +1,12 @@
-//! Checks that the generated tables in docs/reference/configuration.md and docs/recipes/nodes.md match the code.
+//! Checks that the generated tables in docs/reference/configuration.md and commands.md match the code.
 //! `ORBWEB_WRITE_MANUAL=1 cargo test manual` regenerates them.
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use clap::{Arg, Command, CommandFactory as _};
+
+use crate::cli::Cli;
+use crate::cli::help::GROUPS;
 use orbweb_api as api;
 use orbweb_config::settings::{CHANNEL_SETTINGS, Setting, settings};
 use orbweb_config::{ClientLimits, Config, Layers, Namespace, ProcessEnv};
@@ -43,7 +47,8 @@ fn the_tables_in_the_manual_match_the_code() {
     check_table("docs/reference/configuration.md", "configuration", &settings_table());
     check_table("docs/reference/configuration.md", "channel options", &channel_options_table());
     check_table("docs/reference/configuration.md", "limits", &limits_table());
-    check_table("docs/recipes/nodes.md", "reloadable settings", &reloadable_table());
+    check_table("docs/reference/configuration.md", "reloadable settings", &reloadable_table());
+    check_table("docs/reference/commands.md", "commands", &commands_tables());
 }
 
 #[test]
@@ -72,6 +77,55 @@ fn pages() -> Vec<PathBuf> {
     let files = docs.map(|entry| entry.expect("an entry of docs/").path());
     let pages = files.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.chain([root.join("README.md")]).collect()
+}
+
+/// A section for each command, in the groups of `orbweb --help`.
+fn commands_tables() -> String {
+    let mut orbweb = Cli::command().disable_help_subcommand(true);
+    orbweb.build();
+    let mut text = String::new();
+    for (heading, names) in GROUPS {
+        writeln!(text, "\n## {heading}").expect("a string");
+        for name in names {
+            let command = orbweb.find_subcommand(name).expect("a subcommand");
+            text += &command_section(&format!("orbweb {name}"), command);
+        }
+    }
+    text + "\n"
+}
+
+fn command_section(line: &str, command: &Command) -> String {
+    let about = command.get_about().expect("a description");
+    let mut text = format!("\n### `{line}`\n\n{about}.\n");
+    let is_listed = |flag: &&Arg| {
+        let is_common = ["help", "config", "node", "api_key"].contains(&flag.get_id().as_str());
+        !flag.is_hide_set() && !is_common
+    };
+    let rows: String = command.get_arguments().filter(is_listed).map(argument_row).collect();
+    if ["orbweb config check", "orbweb config show"].contains(&line) {
+        text += "It takes the options of [`orbweb serve`](#orbweb-serve).\n";
+    } else if !rows.is_empty() {
+        write!(text, "\n| argument | meaning |\n| --- | --- |\n{rows}").expect("a string");
+    }
+    for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {
+        text += &command_section(&format!("{line} {}", inner.get_name()), inner);
+    }
+    text
+}
+
+fn argument_row(flag: &Arg) -> String {
+    let mut meaning = flag.get_help().expect("a description").to_string();
+    if flag.get_action().takes_values() {
+        let choices = flag.get_possible_values();
+        let choices: Vec<_> = choices.iter().map(|choice| choice.get_name()).collect();
+        if !choices.is_empty() {
+            write!(meaning, ": {}", choices.join(", ")).expect("a string");
+        }
+        if let Some(default) = flag.get_default_values().first() {
+            write!(meaning, " [default: {}]", default.display()).expect("a string");
+        }
+    }
+    format!("| `{}` | {} |\n", escape_cell(&flag.to_string()), escape_cell(&meaning))
 }
 
 fn settings_table() -> String {

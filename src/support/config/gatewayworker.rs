@@ -38,10 +38,10 @@ declare_settings! {
         /// Address and TCP port for clients of PHP applications built on [GatewayWorker](../recipes/from-gatewayworker.md).
         /// Default: none, which disables all of `[gatewayworker]`.
         pub listen: Option<SocketAddr>;
-        /// The [protocol](../recipes/from-gatewayworker.md#listeners-and-protocols) of the clients at `gatewayworker.listen`.
+        /// The [protocol](gatewayworker.md#listeners-and-protocols) of the clients at `gatewayworker.listen`.
         pub protocol: ListenerProtocol;
         /// Address and TCP port for BusinessWorkers and GatewayClients: their `registerAddress`. By default they use
-        /// [their local node](../recipes/from-gatewayworker.md#shared-address-or-per-node-addresses). Their protocol is
+        /// [their local node](gatewayworker.md#shared-address-or-per-node-addresses). Their protocol is
         /// unencrypted and gives full control over all clients, so make this address reachable only for them.
         pub workers_listen: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1236);
         /// The address at which BusinessWorkers and GatewayClients reach this node. Client ids contain it. Nodes that
@@ -62,7 +62,7 @@ declare_settings! {
         pub registers: Vec<SocketAddr> =>
             allowed("a list of IP addresses with ports, such as 10.0.0.9:1236");
         /// The [hook](hooks.md) that the node calls before it admits a client, on any listener. It [replaces
-        /// `onWebSocketConnect` in `start_gateway.php`](../recipes/from-gatewayworker.md#authentication-and-allowed-origins).
+        /// `onWebSocketConnect` in `start_gateway.php`](gatewayworker.md#authentication-and-allowed-origins).
         pub connect_hook: HookName => reloadable;
         /// Whether clients receive messages in binary frames, as with `websocketType` set to `BINARY_TYPE_ARRAYBUFFER`.
         pub binary: bool = false;
@@ -76,15 +76,15 @@ declare_settings! {
         /// GatewayWorker's `pingNotResponseLimit`: the node disconnects a client that has sent nothing for about this
         /// number of intervals plus one. 0 = never.
         pub pings_unanswered_max: u32 = 0;
-        /// Further [listeners](../recipes/from-gatewayworker.md#listeners-and-protocols), one for each further `Gateway`. Each has
+        /// Further [listeners](gatewayworker.md#listeners-and-protocols), one for each further `Gateway`. Each has
         /// its own `listen`, `protocol`, `binary`, `tls` and ping settings.
         pub listeners: ListenerList;
-        /// The workers in which `onClose` [may run](../recipes/from-gatewayworker.md#onclose-when-a-node-is-down) for the clients of
+        /// The workers in which `onClose` [may run](gatewayworker.md#onclose-when-a-node-is-down) for the clients of
         /// a node that stops or fails. Must be the same on all nodes.
         pub on_close_if_node_down: NodeDownClose;
         /// Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this
         /// namespace, and a client with a uid has that user's inbox. See [shared
-        /// rooms](../recipes/from-gatewayworker.md#bridging-gatewayworker-and-centrifuge-clients) for details. Must be the same on
+        /// rooms](gatewayworker.md#bridging-gatewayworker-and-centrifuge-clients) for details. Must be the same on
         /// all nodes. Default: none, and the two kinds of clients are isolated from each other.
         pub namespace: Option<String> =>
             allowed("the name of a namespace, such as chat"),

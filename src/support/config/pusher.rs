@@ -97,7 +97,7 @@ declare_settings! {
     pub struct PusherConfig in "pusher." {
         /// Apps whose clients and backends [use the Pusher protocol](../recipes/from-pusher.md), such as Laravel Echo. Each is a
         /// `[[pusher.apps]]` table with `id`, `key`, `secret` and the `namespace` of its channels. Optional fields
-        /// are listed in [the guide](../recipes/from-pusher.md#fields-of-an-app). Must be
+        /// are listed in [the guide](pusher.md#fields-of-an-app). Must be
         /// the same on all nodes. Default: none.
         pub apps: PusherApps => contains_secrets, reloadable, cluster_wide;
         /// A prefix for the paths of the Pusher protocol and its health checks, such as /live: Reverb's

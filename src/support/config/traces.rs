@@ -6,7 +6,7 @@ declare_settings! {
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct TracesConfig in "traces." {
         /// The OTLP/HTTP endpoint of a collector, such as http://127.0.0.1:4318/v1/traces. It receives [traces of
-        /// sampled publications](../recipes/monitoring.md#tracing-with-opentelemetry). Default: none, tracing is off.
+        /// sampled publications](tracing.md). Default: none, tracing is off.
         pub url: Option<String> =>
             allowed("a URL that begins with http:// or https://"),
             check(|url| {

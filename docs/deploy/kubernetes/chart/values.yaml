@@ -107,7 +107,7 @@ ingress:
   tls: chat-example-org-tls
   # The public paths: those of the Centrifuge protocol, and Pusher's WebSocket and HTTP API.
   paths: [/connection/, /emulation, /app/, /apps/]
-  # For your controller: see docs/recipes/kubernetes.md.
+  # For your controller: see docs/reference/chart.md.
   annotations: {}
 
 # A CronJob that writes backups to a volume of its own.
