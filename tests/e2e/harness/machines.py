@@ -96,10 +96,13 @@ class Machine:
             time.sleep(0.05)
         self._init_pid = pathlib.Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().strip()
 
+    def enter(self) -> list[str]:
+        """The prefix that runs a command as root on a machine that has booted."""
+        return ["nsenter", "--all", "--target", self._init_pid, "env", "-i", PATH]
+
     def shell(self, script: str, check: bool = True) -> str:
         """Runs commands as root on a machine that has booted."""
-        enter = ["nsenter", "--all", "--target", self._init_pid, "env", "-i", PATH]
-        done = subprocess.run([*enter, "sh", "-ec", script], capture_output=True, text=True, check=False)
+        done = subprocess.run([*self.enter(), "sh", "-ec", script], capture_output=True, text=True, check=False)
         assert done.returncode == 0 or not check, f"{script}: {done.stdout}{done.stderr}"
         return done.stdout
 
