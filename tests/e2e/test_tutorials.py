@@ -24,7 +24,9 @@ from test_examples import ANSWER, expect_words, log_in, logged_in, open_page
 
 DOCS = pathlib.Path(__file__).parents[2] / "docs"
 SITE, NAME = "http://localhost:3000", "chat.example.org"
-FEW_CLIENTS = "[Service]\nEnvironment=ORBWEB_CLIENT_CONNECTIONS_MAX=1000\n"
+# A container can't raise its limit of open files, as the unit does on a real machine. And unoptimised nodes that share
+# a few cores stall when they take over thousands of slots.
+SMALL_NODE = "ORBWEB_CLIENT_CONNECTIONS_MAX=1000 ORBWEB_SLOTS=256"
 
 
 @pytest.mark.hosts
@@ -72,8 +74,7 @@ def prepare(machines: list[Machine]) -> None:
         it.write("/etc/hostname", f"n{number}\n")
         # The hosts reach no mirror. apt has its lists and the packages already.
         it.write("/etc/apt/apt.conf.d/offline", 'Acquire::Retries "0";\n')
-        # A container can't raise its limit of open files, as the unit does on a real machine.
-        it.write("/etc/systemd/system/orbweb.service.d/few.conf", FEW_CLIENTS)
+        it.write("/etc/systemd/system/orbweb.service.d/small.conf", f"[Service]\nEnvironment={SMALL_NODE}\n")
         it.boot()
         it.shell("systemctl start ssh")
 
@@ -85,7 +86,7 @@ async def three_machines() -> AsyncIterator[tuple[Terminal, list[Machine]]]:
         machines = [stack.enter_context(machine(host, "ORBWEB_TUTORIAL_ROOT", names)) for host in network]
         prepare(machines)
         async with terminal(machines[0].enter()) as reader:
-            await reader.type("export HOME=/root && cd")
+            await reader.type(f"export HOME=/root {SMALL_NODE} && cd")
             yield reader, machines
 
 
@@ -178,5 +179,11 @@ async def test_three_machines_in_production() -> None:
         await says(reader, "orbweb members", "quorum: 2 of 3")
         await says(reader, "orbweb doctor", "no problems found")
         machines[2].shell(commands(DOCS / "recipes/nodes.md")["Remove a node"])
+        await says(reader, "orbweb members", "missing")
+        await reader.type(recover["A node is gone for good"])
         await says(reader, "orbweb members", "quorum: 2 of 2")
         assert await kept() == len(keys)
+
+        await reader.type("apt-get purge -y orbweb")
+        assert len(list((machines[0].root / "var/lib/orbweb-backups").iterdir())) == 7
+        assert "orbweb" not in await reader.type("systemctl list-timers")

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import pathlib
 import re
 import shlex
@@ -39,6 +40,13 @@ class Terminal:
         return output
 
 
+def reap_group(pid: int) -> None:
+    """As process 1 of its namespace, this process inherits orphans. A machine can't stop until they are reaped."""
+    with contextlib.suppress(ChildProcessError):
+        while True:
+            os.waitpid(-pid, 0)
+
+
 @contextlib.asynccontextmanager
 async def terminal(prefix: Sequence[str]) -> AsyncIterator[Terminal]:
     """Starts bash after this command prefix. Its background jobs end with it."""
@@ -51,3 +59,4 @@ async def terminal(prefix: Sequence[str]) -> AsyncIterator[Terminal]:
     finally:
         kill_group(shell.pid)
         await shell.wait()
+        reap_group(shell.pid)
