@@ -251,9 +251,19 @@ pub fn thread_mode(config: &Config) -> Threads {
 /// several tasks, and each thread switch costs a wake-up.
 pub fn worker_thread_count(config: &Config) -> usize {
     match config.worker_threads {
-        0 => (available_parallelism().map_or(1, NonZero::get) / 2).max(1),
+        0 => default_worker_threads(core_count()),
         threads => threads.into(),
     }
+}
+
+/// The cores that this process may use.
+pub(super) fn core_count() -> usize {
+    available_parallelism().map_or(1, NonZero::get)
+}
+
+/// Worker threads of their own cost each message about three more wake-ups, so only large machines start with them.
+fn default_worker_threads(cores: usize) -> usize {
+    if cores <= 8 { 1 } else { cores / 2 }
 }
 
 impl MeshSockets {

@@ -1,6 +1,7 @@
 //! Background maintenance of a running node. These tasks and policies connect membership, the state machines, the
 //! links, memory and the disk. The node starts them.
 pub mod cluster_state_task;
+pub(crate) mod engine_load;
 pub mod event_log;
 pub mod join;
 pub(crate) mod local_health;

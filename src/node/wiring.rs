@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use super::certificates::clients;
 use super::cluster::{self, LocalMember, join};
 use super::context::LocalNodeContext;
-use super::environment::{Environment, MeshSockets};
+use super::environment::{Environment, MeshSockets, core_count};
 use super::forwarder::{Forwarder, InboundHandlers};
 use super::gatewayworker::GatewayWorkerSetup;
 use super::handover;
@@ -25,6 +25,7 @@ use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use super::traces;
 use super::{Backends, Node, cluster_refusal_error};
+use crate::node::maintenance::engine_load::EngineLoadMonitor;
 use crate::node::maintenance::event_log::{self, EventLog};
 use crate::node::maintenance::memory_monitor::MemoryMonitor;
 use crate::node::maintenance::persistence::{LoadedData, Persistence, PersistenceHandles};
@@ -330,6 +331,9 @@ fn spawn_engine(
         tracer: shared.tracer.clone(),
     };
     tasks.spawn_critical("engine", engine.run());
+    let (busy_time, threads) = (shared.engine_busy_time.clone(), shared.threads);
+    let monitor = EngineLoadMonitor { busy_time, threads, cores: core_count() };
+    tasks.spawn_critical("engine load", monitor.run());
     Ok((progress_rx, events))
 }
 

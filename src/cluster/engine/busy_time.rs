@@ -13,6 +13,11 @@ impl BusyTime {
     pub(crate) fn add(&self, time: Duration) {
         self.nanos.add(time.as_nanos() as u64);
     }
+
+    /// The time since the node started.
+    pub fn total(&self) -> Duration {
+        Duration::from_nanos(self.nanos.get())
+    }
 }
 
 impl Metrics for BusyTime {
@@ -20,7 +25,7 @@ impl Metrics for BusyTime {
         orbweb_runtime::metrics! { encoder,
             /// Time in which the engine, the one task for all publications and writes, was working. A rate above 0.6:
             /// add nodes
-            "orbweb_engine_busy_seconds" => seconds_counter(Duration::from_nanos(self.nanos.get())),
+            "orbweb_engine_busy_seconds" => seconds_counter(self.total()),
         }
     }
 }

@@ -66,7 +66,7 @@ def clean_environment():
 
 
 def thread_settings(one_thread):
-    """With ORBWEB_E2E_CORES, every node has the threads that it would get on a machine with that many cores."""
+    """With ORBWEB_E2E_CORES, every node has that many shards, and half as many worker threads, like a large machine."""
     if cores := int(os.environ.get("ORBWEB_E2E_CORES", "0")):
         return {"ORBWEB_CLIENT_SHARDS": str(cores), "ORBWEB_WORKER_THREADS": str(cores // 2)}
     return {"ORBWEB_CLIENT_SHARDS": "1"} if one_thread else {}
