@@ -1,4 +1,5 @@
-//! Executes the engine's actions in order. Most of that work is encoding frames.
+//! Executes the engine's actions: first the frames of a batch, in order, and then its other actions, in order. So a
+//! message leaves for the next node before its publisher gets the acknowledgement. Most of the work is encoding frames.
 //!
 //! A node with cores to spare has an *output thread* for it, so that the engine can handle the next events meanwhile.
 //! Waking that thread costs more than a few actions do, so the engine executes small batches itself.
@@ -35,17 +36,23 @@ impl ActionBatch {
         self.actions.is_empty() && self.notifications.is_empty()
     }
 
-    fn execute(&mut self, outputs: &Outputs) {
+    /// `shares_thread`: the links run on the calling thread, so none of them has its connection locked.
+    fn execute(&mut self, outputs: &Outputs, shares_thread: bool) {
+        if let Some(frames) = outputs.send_frames(&self.actions)
+            && shares_thread
+        {
+            frames.write_now();
+        }
         let (mut actions, mut executed) = (self.actions.drain(..), 0);
         for (position, notification) in self.notifications.drain(..) {
             for action in actions.by_ref().take(position - executed) {
-                outputs.execute(action);
+                outputs.execute_locally(action);
             }
             outputs.notify_node(notification);
             executed = position;
         }
         for action in actions {
-            outputs.execute(action);
+            outputs.execute_locally(action);
         }
     }
 }
@@ -63,7 +70,7 @@ struct OutputThread {
 }
 
 impl Executor {
-    /// Creates an executor that works on the engine's task.
+    /// Creates an executor that works on the engine's task. The links must run on the same thread.
     pub fn inline(outputs: Outputs) -> Self {
         Self { outputs: Arc::new(outputs), thread: None }
     }
@@ -76,7 +83,7 @@ impl Executor {
         let executor = Self { outputs: outputs.clone(), thread };
         spawn_critical_thread("engine-output".to_owned(), move || {
             while let Some(mut batch) = batches.blocking_recv() {
-                batch.execute(&outputs);
+                batch.execute(&outputs, false);
                 unfinished.fetch_sub(1, Ordering::Release);
             }
         })?;
@@ -94,7 +101,7 @@ impl Executor {
                 let _ignored = thread.queue.send(std::mem::take(batch)).await;
             }
             _ => {
-                batch.execute(&self.outputs);
+                batch.execute(&self.outputs, self.thread.is_none());
                 batch.actions.shrink_to(EVENT_BATCH_SIZE);
             }
         }

@@ -10,7 +10,7 @@ use orbweb_delivery::event::{Action, ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::value::{ScriptJob, ValueKey};
 use orbweb_runtime::log::span;
-use orbweb_transport::Peers;
+use orbweb_transport::{Peers, SendBatch};
 
 /// The log target of the whole crate.
 const LOG: &str = "orbweb_engine";
@@ -36,9 +36,24 @@ pub struct Outputs {
 }
 
 impl Outputs {
-    pub(crate) fn execute(&self, action: Action) {
+    /// Queues the frames among these actions. Returns `None` on a standalone node.
+    pub(crate) fn send_frames(&self, actions: &[Action]) -> Option<SendBatch<'_>> {
+        let mut batch = self.peers.as_ref()?.batch();
+        for action in actions {
+            // The links count the frames that they drop. The state machines detect a loss by their sequence numbers.
+            if let Action::Send(OutgoingFrame { to, lane, frame }) = action
+                && let Err(error) = batch.send(to, *lane, frame)
+            {
+                tracing::error!(target: LOG, %error, "frame.not_encoded");
+            }
+        }
+        Some(batch)
+    }
+
+    /// Executes an action, after [`Self::send_frames`] has seen it.
+    pub(crate) fn execute_locally(&self, action: Action) {
         match action {
-            Action::Send(outgoing) => self.send(&outgoing),
+            Action::Send(_) => {}
             Action::Reply { to, reply } => {
                 if let Some(shard) = self.shards.get(usize::from(to.shard.0)) {
                     shard.push(ShardMessage::Reply { number: to.number, reply });
@@ -76,14 +91,6 @@ impl Outputs {
             Action::Drained => self.progress.send_modify(|progress| progress.drained = true),
             Action::CaughtUp => self.progress.send_modify(|progress| progress.caught_up = true),
             Action::LogClaim(event) => log_claim(event),
-        }
-    }
-
-    fn send(&self, OutgoingFrame { to, lane, frame }: &OutgoingFrame) {
-        let Some(peers) = &self.peers else { return };
-        // The links count the frames that they drop. The state machines detect a loss by their sequence numbers.
-        if let Err(error) = peers.send(to, *lane, frame) {
-            tracing::error!(target: LOG, %error, "frame.not_encoded");
         }
     }
 

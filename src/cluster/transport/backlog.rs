@@ -1,10 +1,9 @@
 //! A bounded frame queue for one lane of a link. A push never waits for capacity. Small frames are appended to one
-//! buffer, which the writer passes to QUIC without a copy.
+//! buffer, which the writer passes to QUIC without a copy. A push wakes no writer: see `stream_writer.rs`.
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use tokio::sync::Notify;
 
 use orbweb_runtime::tasks::lock;
 
@@ -22,6 +21,16 @@ const COPY_BYTES_MAX: usize = 4 << 10;
 /// The queue is full; the frame was dropped and counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BacklogFull;
+
+/// The position of a frame that was queued.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub(super) enum Queued {
+    /// The queue was empty, so the sender must flush it.
+    First,
+    /// The frame is written together with an earlier one.
+    Later,
+}
 
 /// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +55,6 @@ impl BacklogLimits {
 pub(super) struct LinkBacklog {
     limits: BacklogLimits,
     queue: Mutex<FrameQueue>,
-    not_empty: Notify,
 }
 
 #[derive(Default)]
@@ -88,13 +96,13 @@ impl FrameQueue {
 
 impl LinkBacklog {
     pub(super) fn new(limits: BacklogLimits) -> Self {
-        Self { limits, queue: Mutex::default(), not_empty: Notify::new() }
+        Self { limits, queue: Mutex::default() }
     }
 
     /// Appends an encoded frame, or fails if the queue is full.
-    pub(super) fn try_push(&self, frame: WireFrame) -> Result<(), BacklogFull> {
+    pub(super) fn try_push(&self, frame: WireFrame) -> Result<Queued, BacklogFull> {
         let mut queue = lock(&self.queue);
-        self.admit(&mut queue, frame.len())?;
+        let queued = self.admit(&mut queue, frame.len())?;
         queue.buffer.extend_from_slice(&frame.head);
         if frame.body.len() <= COPY_BYTES_MAX {
             queue.buffer.extend_from_slice(&frame.body);
@@ -103,19 +111,19 @@ impl LinkBacklog {
             queue.shrink_and_seal_buffer();
             queue.chunks.push_back((frame.body, 1));
         }
-        Ok(())
+        Ok(queued)
     }
 
     /// Encodes a frame into the queue. After any error, the queue is as it was.
     pub(super) fn try_encode(
         &self,
         frame: &PeerFrame,
-    ) -> Result<Result<(), BacklogFull>, FrameError> {
+    ) -> Result<Result<Queued, BacklogFull>, FrameError> {
         let mut queue = lock(&self.queue);
         let (len, capacity) = (queue.buffer.len(), queue.buffer.capacity());
         let result =
             encode_direct(frame, &mut queue.buffer).map(|bytes| self.admit(&mut queue, bytes));
-        if matches!(result, Ok(Ok(()))) {
+        if matches!(result, Ok(Ok(_))) {
             queue.end_buffered_frame();
         } else {
             queue.buffer.truncate(len);
@@ -124,31 +132,21 @@ impl LinkBacklog {
         result
     }
 
-    /// Counts a new frame towards the limits, and wakes the writer.
-    fn admit(&self, queue: &mut FrameQueue, bytes: usize) -> Result<(), BacklogFull> {
+    /// Counts a new frame towards the limits.
+    fn admit(&self, queue: &mut FrameQueue, bytes: usize) -> Result<Queued, BacklogFull> {
         if queue.frames >= self.limits.frames || queue.bytes + bytes > self.limits.bytes {
             return Err(BacklogFull);
         }
-        if queue.frames == 0 {
-            self.not_empty.notify_one();
-        }
         (queue.frames, queue.bytes) = (queue.frames + 1, queue.bytes + bytes);
-        Ok(())
+        Ok(if queue.frames == 1 { Queued::First } else { Queued::Later })
     }
 
-    /// Waits for frames, and moves one write's worth into the empty `chunks`. Returns the number of frames. Supports
-    /// one consumer. Cancel safe.
-    pub(super) async fn drain(&self, chunks: &mut Vec<Bytes>) -> usize {
-        loop {
-            let frames = self.take(chunks);
-            if !chunks.is_empty() {
-                return frames;
-            }
-            self.not_empty.notified().await;
-        }
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.queue).frames == 0
     }
 
-    fn take(&self, chunks: &mut Vec<Bytes>) -> usize {
+    /// Moves one write's worth into `chunks`, and returns the number of frames that end in it.
+    pub(super) fn take(&self, chunks: &mut Vec<Bytes>) -> usize {
         let (mut queue, mut frames, mut bytes) = (lock(&self.queue), 0, 0);
         queue.seal_buffer();
         while bytes < WRITE_BYTES
@@ -174,12 +172,12 @@ mod tests {
     fn a_push_fails_at_the_frame_limit_and_at_the_byte_limit() {
         let backlog = LinkBacklog::new(BacklogLimits { frames: 2, bytes: 100 });
         assert_eq!(backlog.try_push(wire_frame(0, 101)), Err(BacklogFull));
-        assert_eq!(backlog.try_push(wire_frame(10, 80)), Ok(()));
+        assert_eq!(backlog.try_push(wire_frame(10, 80)), Ok(Queued::First));
         assert_eq!(backlog.try_push(wire_frame(0, 11)), Err(BacklogFull));
-        assert_eq!(backlog.try_push(wire_frame(0, 10)), Ok(()));
+        assert_eq!(backlog.try_push(wire_frame(0, 10)), Ok(Queued::Later));
         assert_eq!(backlog.try_push(wire_frame(0, 0)), Err(BacklogFull));
         assert_eq!(backlog.take(&mut Vec::new()), 2);
-        assert_eq!(backlog.try_push(wire_frame(0, 100)), Ok(()));
+        assert_eq!(backlog.try_push(wire_frame(0, 100)), Ok(Queued::First));
     }
 
     #[test]
@@ -188,7 +186,7 @@ mod tests {
         let lens = |frames: Vec<WireFrame>| {
             let (backlog, mut chunks) = (LinkBacklog::new(BacklogLimits::DATA), Vec::new());
             for frame in &frames {
-                backlog.try_push(frame.clone()).unwrap();
+                assert!(backlog.try_push(frame.clone()).is_ok());
             }
             assert_eq!(backlog.take(&mut chunks), frames.len());
             chunks.iter().map(Bytes::len).collect::<Vec<_>>()
@@ -220,21 +218,14 @@ mod tests {
     fn a_frame_that_is_refused_after_its_encoding_leaves_no_bytes() {
         let frame = |bytes| PeerFrame::Bus { packet: vec![7; bytes].into() };
         let backlog = LinkBacklog::new(BacklogLimits { frames: 9, bytes: 100 });
-        assert_eq!(backlog.try_encode(&frame(1)).unwrap(), Ok(()));
+        assert_eq!(backlog.try_encode(&frame(1)).unwrap(), Ok(Queued::First));
         assert_eq!(backlog.try_encode(&frame(100)).unwrap(), Err(BacklogFull));
         assert!(backlog.try_encode(&frame(LANE_FRAME_BYTES_MAX)).is_err());
-        assert_eq!(backlog.try_encode(&frame(2)).unwrap(), Ok(()));
+        assert_eq!(backlog.try_encode(&frame(2)).unwrap(), Ok(Queued::Later));
         let (mut chunks, mut expected) = (Vec::new(), Vec::new());
         for bytes in [1, 2] {
             encode_direct(&frame(bytes), &mut expected).unwrap();
         }
         assert_eq!((backlog.take(&mut chunks), chunks.concat()), (2, expected));
-    }
-
-    #[tokio::test]
-    async fn a_push_wakes_the_writer() {
-        let (backlog, mut chunks) = (LinkBacklog::new(BacklogLimits::LINK), Vec::new());
-        let push = async { backlog.try_push(wire_frame(0, 1)) };
-        assert_eq!(tokio::join!(backlog.drain(&mut chunks), push), (1, Ok(())));
     }
 }

@@ -3,12 +3,10 @@
 //! snapshot transfer or a slow state machine never delays gossip or a ping. A stuck link blocks no other.
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use super::backlog::LinkBacklog;
 use super::frames::{FrameError, FrameReader, LANE_FRAME_BYTES_MAX, LaneFrame, decode};
 use super::link::{LANES, Link, LinkCloseReason};
 use super::{Mesh, PeerEvent};
@@ -37,7 +35,9 @@ pub(super) async fn run(
 ) {
     let mut tasks = JoinSet::new();
     let writer = link.clone();
-    tasks.spawn(async move { write(&writer, &writer.link_backlog, link_stream.send).await });
+    tasks.spawn(async move {
+        Err(writer.link_stream.run(link_stream.send, &writer.counters).await.into())
+    });
     let reader = read_link_stream(mesh.clone(), link.clone(), link_stream.receive);
     tasks.spawn(reader.in_current_span());
     let (id, url) = (link.id.clone(), link.url.clone());
@@ -106,22 +106,6 @@ async fn first_close_reason(
     }
 }
 
-async fn write(
-    link: &Link,
-    backlog: &LinkBacklog,
-    mut stream: SendStream,
-) -> Result<(), LinkCloseReason> {
-    let mut chunks = Vec::new();
-    loop {
-        let frames = backlog.drain(&mut chunks).await;
-        let bytes: usize = chunks.iter().map(Bytes::len).sum();
-        stream.write_all_chunks(&mut chunks).await?;
-        chunks.clear();
-        link.counters.sent_frames.add(frames as u64);
-        link.counters.sent_bytes.add(bytes as u64);
-    }
-}
-
 /// Opens a stream whose first byte identifies its kind. Control has priority over data, and data over bulk.
 pub(super) async fn open(connection: &Connection, kind: u8) -> Result<SendStream, LinkCloseReason> {
     let mut stream = connection.open_uni().await?;
@@ -133,10 +117,10 @@ pub(super) async fn open(connection: &Connection, kind: u8) -> Result<SendStream
 
 async fn write_lanes(link: Arc<Link>) -> Result<(), LinkCloseReason> {
     let mut writers = JoinSet::new();
-    for (lane, (_, kind, _)) in LANES.into_iter().enumerate() {
+    for (lane, kind, _) in LANES {
         let stream = open(&link.connection, kind).await?;
         let link = link.clone();
-        writers.spawn(async move { write(&link, &link.lanes[lane], stream).await });
+        writers.spawn(async move { Err(link.lane(lane).run(stream, &link.counters).await.into()) });
     }
     Err(first_close_reason(&mut writers, &link).await)
 }

@@ -23,6 +23,7 @@ mod relay;
 mod send;
 mod socket;
 mod stats;
+mod stream_writer;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tls;
@@ -50,7 +51,7 @@ pub use link::LinkCloseReason;
 pub use liveness::{DirectLink, DirectLinkCodec, DirectLinkConfig};
 pub use orbweb_runtime::secret::Secret;
 pub use registry::Relays;
-pub use send::SendOutcome;
+pub use send::{SendBatch, SendOutcome};
 pub use stats::LinkStatus;
 pub use tls::{SERVER_NAME, TlsError};
 pub use transport::{SOCKET_BUFFER_BYTES, udp};
@@ -236,7 +237,12 @@ impl Peers {
         lane: Lane,
         frame: &PeerFrame,
     ) -> Result<smallvec::SmallVec<[SendOutcome; 4]>, FrameError> {
-        self.mesh.send(to, lane, frame)
+        self.batch().send(to, lane, frame)
+    }
+
+    /// Starts a batch of frames. The caller must not await anything before it has ended the batch.
+    pub fn batch(&self) -> SendBatch<'_> {
+        SendBatch::new(&self.mesh)
     }
 
     /// Sets the nodes to stay linked with. Those without a link are dialled, with retries. Other nodes aren't dialled

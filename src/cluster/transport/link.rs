@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::{BacklogFull, BacklogLimits, LinkBacklog};
+use super::backlog::{BacklogFull, BacklogLimits, Queued};
 use super::frames::{FrameError, WireFrame};
 use super::stats::{LinkCounters, LinkStatus};
+use super::stream_writer::StreamWriter;
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::link::{CloseCode, Hello, LinkFrame};
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -109,9 +110,9 @@ pub(super) struct Link {
     /// Whether this node dialled, rather than accepted, the connection.
     pub(super) dialled: bool,
     pub(super) connection: Connection,
-    /// The send queue of the link stream, which carries pings and gossip.
-    pub(super) link_backlog: LinkBacklog,
-    pub(super) lanes: [LinkBacklog; LANES.len()],
+    /// The link stream, which carries pings and gossip.
+    pub(super) link_stream: StreamWriter,
+    lanes: [StreamWriter; LANES.len()],
     /// The number of the last ping sent.
     pings: AtomicU64,
     /// The highest ping number that the peer has answered.
@@ -140,8 +141,8 @@ impl Link {
             version,
             dialled,
             connection,
-            link_backlog: LinkBacklog::new(BacklogLimits::LINK),
-            lanes: LANES.map(|(_, _, limits)| LinkBacklog::new(limits)),
+            link_stream: StreamWriter::new(BacklogLimits::LINK),
+            lanes: LANES.map(|(_, _, limits)| StreamWriter::new(limits)),
             pings: AtomicU64::new(0),
             pongs: watch::Sender::new(0),
             counters: LinkCounters::default(),
@@ -151,9 +152,14 @@ impl Link {
         })
     }
 
-    /// Queues a frame on a lane.
+    /// Queues a frame on a lane, for the lane's task to write.
     pub(super) fn push(&self, lane: Lane, frame: WireFrame) -> Result<(), BacklogFull> {
-        self.count_drop(self.backlog(lane).try_push(frame))
+        self.push_and_wake(self.lane(lane), frame)
+    }
+
+    /// Queues a frame on a lane.
+    pub(super) fn enqueue(&self, lane: Lane, frame: WireFrame) -> Result<Queued, BacklogFull> {
+        self.count_drop(self.lane(lane).backlog.try_push(frame))
     }
 
     /// Encodes a frame into the queue of a lane.
@@ -161,11 +167,11 @@ impl Link {
         &self,
         lane: Lane,
         frame: &PeerFrame,
-    ) -> Result<Result<(), BacklogFull>, FrameError> {
-        Ok(self.count_drop(self.backlog(lane).try_encode(frame)?))
+    ) -> Result<Result<Queued, BacklogFull>, FrameError> {
+        Ok(self.count_drop(self.lane(lane).backlog.try_encode(frame)?))
     }
 
-    fn backlog(&self, lane: Lane) -> &LinkBacklog {
+    pub(super) fn lane(&self, lane: Lane) -> &StreamWriter {
         match lane {
             Lane::Control => &self.lanes[0],
             Lane::Data => &self.lanes[1],
@@ -180,14 +186,18 @@ impl Link {
 
     /// Queues a frame on the link stream.
     pub(super) fn push_link_frame(&self, frame: &LinkFrame) -> Result<(), BacklogFull> {
-        self.count_drop(
-            WireFrame::control(frame)
-                .map_err(|_| BacklogFull)
-                .and_then(|w| self.link_backlog.try_push(w)),
-        )
+        let frame = self.count_drop(WireFrame::control(frame).map_err(|_| BacklogFull))?;
+        self.push_and_wake(&self.link_stream, frame)
     }
 
-    fn count_drop(&self, pushed: Result<(), BacklogFull>) -> Result<(), BacklogFull> {
+    fn push_and_wake(&self, writer: &StreamWriter, frame: WireFrame) -> Result<(), BacklogFull> {
+        if self.count_drop(writer.backlog.try_push(frame))? == Queued::First {
+            writer.wake();
+        }
+        Ok(())
+    }
+
+    fn count_drop<T>(&self, pushed: Result<T, BacklogFull>) -> Result<T, BacklogFull> {
         pushed.inspect_err(|_| self.counters.dropped.add(1))
     }
 

@@ -33,6 +33,41 @@ async fn linked_nodes_exchange_frames_in_order_on_every_lane() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_batch_is_written_without_a_task_switch() {
+    let [a, mut b] = mesh(["a", "b"], &Secret::generate()).await;
+    // Once a frame has arrived, the lane's stream is open.
+    a.send(&b, Lane::Data, &numbered(0));
+    b.receive_numbers(1).await;
+    let (before, mut batch) = (a.peers.links()[0].sent_frames, a.peers.batch());
+    for n in [1, 2] {
+        batch.send(&[b.id.incarnation], Lane::Data, &numbered(n)).unwrap();
+    }
+    batch.write_now();
+    assert_eq!(a.peers.links()[0].sent_frames, before + 2);
+    assert_eq!(b.receive_numbers(2).await[&a.id.incarnation], [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_batch_that_exceeds_the_flow_control_window_follows_in_order() {
+    let [a, mut b] = mesh(["a", "b"], &Secret::generate()).await;
+    a.send(&b, Lane::Data, &numbered(0));
+    b.receive_numbers(1).await;
+    let large = |n| PeerFrame::Bus { packet: vec![n; 1 << 20].into() };
+    let frames: Vec<_> = (0..7).flat_map(|n| [large(n), numbered(n.into())]).collect();
+    let before = a.peers.links()[0].sent_frames;
+    for (index, frame) in frames.iter().enumerate() {
+        let mut batch = a.peers.batch();
+        batch.send(&[b.id.incarnation], Lane::Data, frame).unwrap();
+        batch.write_now();
+        if index == frames.len() - 3 {
+            assert!(a.peers.links()[0].sent_frames < before + index as u64, "nothing had to wait");
+            tokio::task::yield_now().await;
+        }
+    }
+    assert!(b.receive_frames(frames.len()).await == frames);
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_frame_goes_to_many_nodes() {
     let secret = Secret::generate();
     let [a, mut b, mut c] = mesh(["a", "b", "c"], &secret).await;
