@@ -1,51 +1,20 @@
 //! The load generator's clients. They use raw sockets on one thread, to take as little CPU as possible. This module
 //! knows nothing about the systems' message formats.
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
-use memchr::memmem;
+use anyhow::{Context as _, Result};
 
 use crate::frame::{Stamp, StampScanner};
 use crate::poller::Poller;
+use crate::tls::TlsSession;
 
-/// How many clients connect concurrently. This is below the servers' listen backlogs.
-const CONCURRENT_HANDSHAKES_MAX: usize = 64;
-/// How long to wait for any response while clients connect.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+mod handshakes;
+
+pub(crate) use handshakes::{Arrival, Handshake, Outgoing, Step};
+
 const READ_BYTES: usize = 64 * 1024;
-/// A longer response can't be the expected one.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-
-/// One handshake step: a message to send, and the bytes that identify its response.
-pub(crate) struct Step {
-    pub(crate) send: Outgoing,
-    pub(crate) expect: &'static [u8],
-}
-
-/// The message that a client sends in a handshake step.
-pub(crate) enum Outgoing {
-    /// Fixed bytes. If they are empty, the client only waits.
-    Fixed(Vec<u8>),
-    /// A message built from the previous response.
-    FromResponse(MessageBuilder),
-}
-
-/// Builds a message from a response.
-type MessageBuilder = Box<dyn Fn(&[u8]) -> Vec<u8>>;
-
-impl From<Vec<u8>> for Outgoing {
-    fn from(message: Vec<u8>) -> Self {
-        Self::Fixed(message)
-    }
-}
-
-/// The server that a client connects to, and the steps by which the client joins its room.
-pub(crate) struct Handshake {
-    pub(crate) address: SocketAddr,
-    pub(crate) steps: Vec<Step>,
-}
 
 /// All clients of a run.
 pub(crate) struct ClientPool {
@@ -56,11 +25,14 @@ pub(crate) struct ClientPool {
     started: Instant,
     /// The number of connections that the server closed.
     pub(crate) closed: usize,
+    /// How often a client was refused, and has connected again.
+    pub(crate) retries: u64,
 }
 
 struct Client {
     socket: TcpStream,
-    /// The tail of the last read, which may contain a partial stamp.
+    tls: Option<TlsSession>,
+    /// The received bytes that aren't handled yet: a partial response or stamp.
     partial: Vec<u8>,
     /// Bytes that didn't fit into the socket's send buffer.
     unsent: Vec<u8>,
@@ -76,118 +48,52 @@ pub(crate) struct Delivery {
 }
 
 impl ClientPool {
-    /// Connects all clients, a limited number at a time, and runs their handshakes.
-    pub(crate) fn connect_all(
-        handshakes: impl ExactSizeIterator<Item = Handshake>,
-    ) -> Result<Self> {
-        let mut pool = Self {
-            clients: Vec::with_capacity(handshakes.len()),
+    fn new() -> Result<Self> {
+        Ok(Self {
+            clients: Vec::new(),
             poller: Poller::new()?,
             scanner: StampScanner::new(),
             buffer: vec![0; READ_BYTES],
             started: Instant::now(),
             closed: 0,
-        };
-        let mut pending = PendingHandshakes::default();
-        let mut handshakes = handshakes.fuse();
-        loop {
-            while pending.in_progress < CONCURRENT_HANDSHAKES_MAX
-                && let Some(handshake) = handshakes.next()
-            {
-                pool.connect(handshake, &mut pending)?;
-            }
-            if pending.in_progress == 0 {
-                return Ok(pool);
-            }
-            pool.poll_handshakes(&mut pending)?;
-        }
+            retries: 0,
+        })
     }
 
-    fn connect(&mut self, handshake: Handshake, pending: &mut PendingHandshakes) -> Result<()> {
-        let index = self.clients.len();
+    /// Opens the connection of the next client, or a new one for an earlier client.
+    fn connect(&mut self, index: usize, handshake: &Handshake) -> Result<()> {
         let socket = TcpStream::connect(handshake.address).context("cannot connect a client")?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
         self.poller.add(&socket, index)?;
-        self.clients.push(Client { socket, partial: vec![], unsent: vec![], open: true });
-        pending.steps.push(handshake.steps.into_iter());
-        pending.in_progress += 1;
-        self.send_next_step(index, &[], pending)
-    }
-
-    /// Sends the next handshake step. `received` is the response to the previous one.
-    fn send_next_step(
-        &mut self,
-        index: usize,
-        received: &[u8],
-        pending: &mut PendingHandshakes,
-    ) -> Result<()> {
-        pending.expected.resize(self.clients.len(), None);
-        let step = pending.steps[index].next();
-        pending.expected[index] = step.as_ref().map(|step| step.expect);
-        let Some(Step { send, .. }) = step else {
-            pending.in_progress -= 1;
-            return Ok(());
-        };
-        let message = match send {
-            Outgoing::Fixed(message) => message,
-            Outgoing::FromResponse(build) => build(received),
-        };
-        if message.is_empty() { Ok(()) } else { self.send(index, &message) }
-    }
-
-    fn poll_handshakes(&mut self, pending: &mut PendingHandshakes) -> Result<()> {
-        let ready = self.poller.wait(Some(HANDSHAKE_TIMEOUT))?.to_vec();
-        ensure!(
-            !ready.is_empty(),
-            "{} clients timed out waiting for a handshake response",
-            pending.in_progress
-        );
-        for ready in ready {
-            if ready.writable {
-                self.flush(ready.token)?;
-            }
-            if !ready.readable {
-                continue;
-            }
-            let client = &mut self.clients[ready.token];
-            let read = match client.socket.read(&mut self.buffer) {
-                Ok(read) => read,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
-                Err(error) => {
-                    return Err(error).context("a read failed during a client's handshake");
-                }
-            };
-            client.partial.extend_from_slice(&self.buffer[..read]);
-            let eof = read == 0;
-            self.handle_responses(ready.token, eof, pending)?;
+        let server = handshake.address.ip();
+        let tls =
+            handshake.tls.clone().map(|config| TlsSession::new(config, server)).transpose()?;
+        let client = Client { socket, tls, partial: vec![], unsent: vec![], open: true };
+        match self.clients.get_mut(index) {
+            Some(earlier) => *earlier = client,
+            None => self.clients.push(client),
         }
         Ok(())
     }
 
-    /// Advances the handshake by one step for each buffered response.
-    fn handle_responses(
-        &mut self,
-        index: usize,
-        eof: bool,
-        pending: &mut PendingHandshakes,
-    ) -> Result<()> {
-        while let Some(expected) = pending.expected[index] {
-            let received = &mut self.clients[index].partial;
-            let Some(at) = memmem::find(received, expected) else {
-                if eof || received.len() > RESPONSE_BYTES_MAX {
-                    let (received, expected) = (received.escape_ascii(), expected.escape_ascii());
-                    bail!("a client's handshake received '{received}' but expected '{expected}'");
+    /// Appends what a client has received to its `partial` bytes. Returns whether its connection is still open.
+    fn read_socket(&mut self, index: usize) -> Result<bool> {
+        let client = &mut self.clients[index];
+        let received = match client.socket.read(&mut self.buffer) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(true),
+            Ok(0) | Err(_) => return Ok(false),
+            Ok(read) => &self.buffer[..read],
+        };
+        match &mut client.tls {
+            None => client.partial.extend_from_slice(received),
+            Some(tls) => {
+                if tls.decrypt(received, &mut client.partial)? {
+                    self.send(index, &[])?;
                 }
-                return Ok(());
-            };
-            let response: Vec<u8> = received.drain(..at + expected.len()).collect();
-            self.send_next_step(index, &response, pending)?;
+            }
         }
-        // Anything else that arrives before the first publication is irrelevant.
-        self.clients[index].partial = Vec::new();
-        ensure!(!eof, "a server closed a connection after its handshake");
-        Ok(())
+        Ok(true)
     }
 
     /// Nanoseconds since the pool was created. Stamps use this clock.
@@ -201,6 +107,8 @@ impl ClientPool {
         if !client.open {
             return Ok(());
         }
+        let records = client.tls.as_mut().map(|tls| tls.encrypt(bytes)).transpose()?;
+        let bytes = records.as_deref().unwrap_or(bytes);
         let sent = if client.unsent.is_empty() { try_write(&client.socket, bytes)? } else { 0 };
         if sent < bytes.len() {
             if client.unsent.is_empty() {
@@ -240,37 +148,20 @@ impl ClientPool {
     }
 
     fn read(&mut self, index: usize, on_delivery: &mut impl FnMut(Delivery)) -> Result<()> {
+        let is_open = self.read_socket(index)?;
         let client = &mut self.clients[index];
-        let carried = client.partial.len();
-        self.buffer[..carried].copy_from_slice(&client.partial);
-        let read = match client.socket.read(&mut self.buffer[carried..]) {
-            Ok(0) => 0,
-            Ok(read) => read,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-            Err(_) => 0,
-        };
-        if read == 0 {
+        if !is_open {
             client.open = false;
             self.closed += 1;
             return self.poller.remove(&client.socket);
         }
         let received_ns = self.started.elapsed().as_nanos() as u64;
-        let read = &self.buffer[..carried + read];
-        let partial_len = self
-            .scanner
-            .scan(read, |stamp| on_delivery(Delivery { client: index, stamp, received_ns }));
-        client.partial.clear();
-        client.partial.extend_from_slice(&read[read.len() - partial_len..]);
+        let partial_len = self.scanner.scan(&client.partial, |stamp| {
+            on_delivery(Delivery { client: index, stamp, received_ns });
+        });
+        client.partial.drain(..client.partial.len() - partial_len);
         Ok(())
     }
-}
-
-/// The handshakes in progress, by client index.
-#[derive(Default)]
-struct PendingHandshakes {
-    steps: Vec<std::vec::IntoIter<Step>>,
-    expected: Vec<Option<&'static [u8]>>,
-    in_progress: usize,
 }
 
 /// Writes to a socket without blocking. Returns how many bytes it accepted.

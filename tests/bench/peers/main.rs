@@ -8,7 +8,7 @@
 //! cargo bench --bench peers -- chart FILE.svg FILE.json…
 //! ```
 //!
-//! One load generator speaks raw WebSocket to two nodes of each system. The systems take turns, in rounds. The
+//! One load generator speaks raw WebSocket to the nodes of each system. The systems take turns, in rounds. The
 //! generator counts deliveries by a stamp in the payload, and reads each system's resource usage from `/proc`.
 //! Latencies depend on the machine's other load; the CPU time per delivery hardly does.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a bench prints")]
@@ -25,7 +25,9 @@ mod ports;
 mod process;
 mod report;
 mod scenario;
+mod storm;
 mod systems;
+mod tls;
 mod usage;
 
 use std::process::ExitCode;
@@ -36,6 +38,7 @@ use clap::Parser as _;
 use affinity::CpuAffinity;
 use options::{Command, Options};
 use report::Report;
+use systems::SystemKind;
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -57,13 +60,21 @@ fn main() -> ExitCode {
 fn compare(options: &Options) -> Result<()> {
     process::raise_file_limit()?;
     for system in &options.system {
-        system.check_installed().with_context(|| format!("cannot measure {system}"))?;
+        system.check_installed(options).with_context(|| format!("cannot measure {system}"))?;
     }
     let mut report = Report::new(options)?;
     let affinity = options.apart.then(CpuAffinity::isolate_generator).transpose()?;
     for scenario in options.scenarios() {
+        let (systems, skipped): (Vec<SystemKind>, Vec<_>) =
+            options.system.iter().partition(|system| system.supports(&scenario, options));
+        for system in skipped {
+            eprintln!("{}: skipped for {system}, which can't run it", scenario.name);
+        }
+        if systems.is_empty() {
+            continue;
+        }
         for round in 1..=options.rounds {
-            for &system in options.system.iter().filter(|system| system.supports(&scenario)) {
+            for &system in &systems {
                 eprintln!("{} {round}/{} {system} …", scenario.name, options.rounds);
                 let run = measure::run(system, &scenario, options, affinity.as_ref())
                     .with_context(|| format!("{}, round {round}, {system}", scenario.name))?;
@@ -76,6 +87,7 @@ fn compare(options: &Options) -> Result<()> {
             std::fs::write(file, report.json()?).with_context(|| format!("{}", file.display()))?;
         }
     }
+    ensure!(!report.is_empty(), "none of these systems can run any of these scenarios");
     let mismatches = report.delivery_mismatches();
     ensure!(
         mismatches.is_empty(),

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::affinity::CpuAffinity;
-use crate::client_pool::{ClientPool, Delivery, Handshake};
+use crate::client_pool::{Arrival, ClientPool, Delivery, Handshake, Step};
 use crate::frame::Stamp;
 use crate::options::Options;
 use crate::process::file_limit;
 use crate::scenario::{DATA_BYTES, Member, Scenario, Workload};
 use crate::systems::{System, SystemKind};
-use crate::usage;
+use crate::{storm, usage};
 
 /// The duration of the unmeasured load that warms up caches, JIT compilers and connections.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -43,6 +43,8 @@ pub(crate) struct Run {
     pub(crate) missing: u64,
     pub(crate) extra: u64,
     pub(crate) closed: u64,
+    /// Connections that a server refused, and that their clients opened again.
+    pub(crate) retries: u64,
     pub(crate) cpu_us: f64,
     pub(crate) generator_cpu_us: f64,
     pub(crate) elapsed_s: f64,
@@ -69,7 +71,7 @@ pub(crate) struct Latency {
 
 impl Latency {
     /// Returns `None` if there are no samples.
-    fn from_samples(mut samples_us: Vec<u32>) -> Option<Self> {
+    pub(crate) fn from_samples(mut samples_us: Vec<u32>) -> Option<Self> {
         samples_us.sort_unstable();
         let last = samples_us.len().checked_sub(1)?;
         let at = |per_mille: usize| samples_us[last * per_mille / 1000];
@@ -89,7 +91,7 @@ pub(crate) fn run(
     let directory = RunDirectory::new()?;
     let duration = Duration::from_secs(options.seconds.into());
     let start = || {
-        let start = || kind.start(&directory.0, scenario);
+        let start = || kind.start(&directory.0, scenario, options);
         affinity.map_or_else(start, |affinity| affinity.start(start))
     };
     let run = match scenario.workload {
@@ -107,6 +109,7 @@ pub(crate) fn run(
         Workload::Idle => idle(&*start()?, &members, duration),
         Workload::Connect => connect(&*start()?, &members),
         Workload::Churn { rate } => churn(&*start()?, scenario, rate, duration),
+        Workload::Storm => storm::run(&*start()?, scenario, &members),
     };
     // After a failure, keep the directory: it contains the logs.
     if run.is_ok() {
@@ -118,7 +121,7 @@ pub(crate) fn run(
 fn idle(system: &dyn System, members: &[Member], duration: Duration) -> Result<Run> {
     let pids = system.pids();
     let before = usage::pss_bytes(&pids)?;
-    let mut pool = ClientPool::connect_all(handshakes(system, members)?)?;
+    let mut pool = ClientPool::connect_all(&handshakes(system, members)?)?;
     let (cpu, started_at) = (usage::cpu_us(&pids)?, Instant::now());
     while let Some(remaining) = duration.checked_sub(started_at.elapsed()) {
         pool.receive(remaining, |_| {})?;
@@ -136,12 +139,12 @@ fn idle(system: &dyn System, members: &[Member], duration: Duration) -> Result<R
 
 fn connect(system: &dyn System, members: &[Member]) -> Result<Run> {
     let (warm, members) = members.split_at(members.len() / 10);
-    let warm_pool = ClientPool::connect_all(handshakes(system, warm)?)?;
+    let warm_pool = ClientPool::connect_all(&handshakes(system, warm)?)?;
     // Build the handshakes before the measurement starts, because signing tokens is the generator's work.
     let handshakes = handshakes(system, members)?;
     let pids = system.pids();
     let (cpu, own_cpu, started_at) = (usage::cpu_us(&pids)?, usage::own_cpu_us()?, Instant::now());
-    let pool = ClientPool::connect_all(handshakes)?;
+    let pool = ClientPool::connect_all(&handshakes)?;
     let elapsed_s = started_at.elapsed().as_secs_f64();
     Ok(Run {
         cpu_us: usage::cpu_us(&pids)? - cpu,
@@ -203,15 +206,28 @@ fn churn(system: &dyn System, scenario: &Scenario, rate: u32, duration: Duration
 }
 
 /// Builds the handshake of each member.
-fn handshakes(
-    system: &dyn System,
-    members: &[Member],
-) -> Result<impl ExactSizeIterator<Item = Handshake> + use<>> {
-    let addresses = system.addresses();
-    let handshake = |member: &Member| {
-        Ok(Handshake { address: addresses[member.node], steps: system.handshake(member)? })
-    };
-    Ok(members.iter().map(handshake).collect::<Result<Vec<_>>>()?.into_iter())
+fn handshakes(system: &dyn System, members: &[Member]) -> Result<Vec<Handshake>> {
+    let with_steps = |member| Ok(handshake(system, member, system.handshake(member)?));
+    members.iter().map(with_steps).collect()
+}
+
+/// The handshake of a member with its node.
+pub(crate) fn handshake(system: &dyn System, member: &Member, steps: Vec<Step>) -> Handshake {
+    Handshake { address: system.addresses()[member.node], tls: system.tls(), steps }
+}
+
+/// Connects one client for each room, which publishes this many times, and waits for its own publications.
+pub(crate) fn publish_to_rooms(system: &dyn System, scenario: &Scenario, times: u64) -> Result<()> {
+    let scenario = scenario.with_one_member_per_room();
+    let members = scenario.members();
+    let handshakes = handshakes(system, &members)?;
+    let pool = ClientPool::connect_and_read(&handshakes, Arrival::RETRYING, &mut |_, _| Ok(true))?;
+    let mut traffic = Traffic { system, scenario: &scenario, members, pool, phase: 0, sent: 0 };
+    for _ in 0..times {
+        let Run { missing, .. } = traffic.publish_from_all()?;
+        ensure!(missing == 0, "{missing} publications didn't return to their publishers");
+    }
+    Ok(())
 }
 
 /// Connected clients that publish.
@@ -227,7 +243,7 @@ struct Traffic<'a> {
 
 impl<'a> Traffic<'a> {
     fn new(system: &'a dyn System, scenario: &'a Scenario, members: Vec<Member>) -> Result<Self> {
-        let pool = ClientPool::connect_all(handshakes(system, &members)?)?;
+        let pool = ClientPool::connect_all(&handshakes(system, &members)?)?;
         Ok(Self { system, scenario, members, pool, phase: 0, sent: 0 })
     }
 
@@ -436,7 +452,7 @@ fn check_file_limit(clients: usize) -> Result<()> {
     ensure!(
         required <= limit,
         "{clients} connections need {required} open files, and the limit is {limit}: raise it with \
-         `ulimit -n {required}`, or use fewer connections (--connections, --connects)"
+         `ulimit -n {required}`, or use fewer connections (--connections, --connects, --reconnects)"
     );
     Ok(())
 }

@@ -3,7 +3,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 
 use crate::scenario::{Scenario, Workload};
 use crate::systems::SystemKind;
@@ -20,7 +20,7 @@ pub(crate) struct Options {
         default_value = "floor,orbweb,nats,socketio,mosquitto"
     )]
     pub(crate) system: Vec<SystemKind>,
-    /// Scenarios, by name or by the first part of the name, such as direct; defaults to all except churn
+    /// Scenarios, by name or by the first part of the name, such as direct; defaults to all except churn and storm
     #[arg(long, value_delimiter = ',', value_parser = parse_scenario)]
     pub(crate) scenario: Vec<String>,
     /// Duration of each run
@@ -38,6 +38,12 @@ pub(crate) struct Options {
     /// Number of subscribers in `fanout`, for a quick check; results with different numbers aren't comparable
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) subscribers: u32,
+    /// Number of clients in `storm`; the open file limit must allow for them
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(2..))]
+    pub(crate) reconnects: u32,
+    /// Number of values that the nodes store in `data` [default: 100000]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) keys: Option<u32>,
     /// Pins the load generator to the last core and the servers to the others, to approximate separate machines;
     /// results aren't comparable with runs without it
     #[arg(long)]
@@ -48,8 +54,30 @@ pub(crate) struct Options {
     /// The flag that `cargo bench` passes
     #[arg(long, hide = true, global = true)]
     bench: bool,
+    #[command(flatten)]
+    pub(crate) external: ExternalOptions,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+}
+
+/// The servers of `--system centrifuge`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Your own servers (--system centrifuge)")]
+pub(crate) struct ExternalOptions {
+    /// The IP address and port of each node. A scenario uses as many as it has nodes; repeat one to measure a single
+    /// server
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) address: Vec<SocketAddr>,
+    /// The processes whose CPU time and memory count, with their descendants: the nodes, and their Redis
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) pid: Vec<u32>,
+    /// The HMAC secret with which the servers verify connection tokens (HS256)
+    #[arg(long)]
+    pub(crate) token_secret: Option<String>,
+    /// The addresses accept TLS, with certificates for their IP addresses that this PEM file verifies. Only the
+    /// scenarios `tls` then run
+    #[arg(long)]
+    pub(crate) tls_ca: Option<PathBuf>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -85,8 +113,7 @@ impl Options {
     pub(crate) fn scenarios(&self) -> Vec<Scenario> {
         let is_selected = |scenario: &Scenario| {
             let named = |name: &String| scenario.name == name || scenario.family() == name;
-            self.scenario.is_empty() && !scenario.is_long_running()
-                || self.scenario.iter().any(named)
+            self.scenario.is_empty() && !scenario.is_optional() || self.scenario.iter().any(named)
         };
         let mut selected: Vec<_> = Scenario::all().into_iter().filter(is_selected).collect();
         for scenario in &mut selected {
@@ -97,6 +124,10 @@ impl Options {
                 Workload::Traffic { .. } | Workload::Saturate | Workload::Churn { .. } => {}
                 Workload::Idle => scenario.set_members(self.connections),
                 Workload::Connect => scenario.set_members(self.connects),
+                Workload::Storm => scenario.set_members(self.reconnects),
+            }
+            if let Some(keys) = self.keys.filter(|_| scenario.servers.keys > 0) {
+                scenario.servers.keys = keys;
             }
         }
         selected

@@ -43,13 +43,24 @@ impl Report {
         self.runs.entry((scenario.name, system)).or_default().push(run);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// The systems that have run a scenario.
+    fn systems_of(&self, scenario: &Scenario) -> Vec<SystemKind> {
+        let has_run = |system: &SystemKind| !self.runs(scenario, *system).is_empty();
+        self.systems.iter().copied().filter(has_run).collect()
+    }
+
     /// Formats the table of one scenario.
     pub(crate) fn table(&self, scenario: &Scenario) -> String {
+        let systems = self.systems_of(scenario);
         let mut header = vec!["".to_owned(), unit(scenario).to_owned(), "min – max".to_owned()];
-        header.extend(self.systems.iter().map(|system| format!("÷ {system}")));
+        header.extend(systems.iter().map(|system| format!("÷ {system}")));
         header.extend(columns(scenario).map(str::to_owned));
         let mut rows = vec![header];
-        for &system in &self.systems {
+        for &system in &systems {
             let costs = self.costs(scenario, system);
             let (min, max) = (minimum(&costs), maximum(&costs));
             let mut row = vec![
@@ -58,9 +69,7 @@ impl Report {
                 format!("{} – {}", format_number(min), format_number(max)),
             ];
             row.extend(
-                self.systems
-                    .iter()
-                    .map(|&other| format_number(self.ratio(scenario, system, other))),
+                systems.iter().map(|&other| format_number(self.ratio(scenario, system, other))),
             );
             row.extend(cells(scenario, self.runs(scenario, system)));
             rows.push(row);
@@ -77,10 +86,11 @@ impl Report {
 
     /// Serializes all results, including each run.
     pub(crate) fn json(&self) -> Result<String> {
-        let done = |scenario: &&Scenario| !self.costs(scenario, self.systems[0]).is_empty();
+        let done = |scenario: &&Scenario| !self.systems_of(scenario).is_empty();
         let scenarios = self.scenarios.iter().filter(done).map(|scenario| {
-            let systems = self.systems.iter().map(|&system| {
-                let ratios = self.systems.iter().map(|&other| {
+            let measured = self.systems_of(scenario);
+            let systems = measured.iter().map(|&system| {
+                let ratios = measured.iter().map(|&other| {
                     (other.to_string(), rounded(self.ratio(scenario, system, other)))
                 });
                 let runs = self.runs(scenario, system);
@@ -158,7 +168,7 @@ fn cost(scenario: &Scenario, run: &Run) -> f64 {
         Workload::Traffic { .. } => run.cpu_us / run.received as f64,
         Workload::Saturate => f64::from(run.highest_rate.unwrap_or_default()),
         Workload::Idle => run.memory_bytes.unwrap_or_default() as f64 / 1024.0 / run.clients as f64,
-        Workload::Connect => run.cpu_us / run.clients as f64,
+        Workload::Connect | Workload::Storm => run.cpu_us / run.clients as f64,
         Workload::Churn { .. } => mib(run.memory_bytes.unwrap_or_default()),
     }
 }
@@ -171,6 +181,7 @@ fn unit(scenario: &Scenario) -> &'static str {
         Workload::Idle => "KiB per connection",
         Workload::Connect => "CPU µs per connect",
         Workload::Churn { .. } => "MiB at the end",
+        Workload::Storm => "CPU µs per reconnect",
     }
 }
 
@@ -182,6 +193,7 @@ fn columns(scenario: &Scenario) -> impl Iterator<Item = &'static str> {
         Workload::Idle => &["% of a core", ""],
         Workload::Connect => &["per second", "per second per core", ""],
         Workload::Churn { .. } => &["connections", "MiB over time (12 samples)", ""],
+        Workload::Storm => &["half in s", "all in s", "retries", "recovered", "expected", ""],
     };
     columns.iter().copied()
 }
@@ -221,6 +233,15 @@ fn cells(scenario: &Scenario, runs: &[Run]) -> Vec<String> {
             let samples = last.iter().map(|&bytes| format_number(mib(bytes))).collect::<Vec<_>>();
             vec![sum(|run| run.clients).to_string(), samples.join(" ")]
         }
+        Workload::Storm => vec![
+            median_of(&|run| {
+                run.latency.map_or(f64::NAN, |latency| f64::from(latency.p50_us) / 1e6)
+            }),
+            median_of(&|run| run.elapsed_s),
+            median_of(&|run| run.retries as f64),
+            sum(|run| run.received).to_string(),
+            sum(|run| run.expected).to_string(),
+        ],
     };
     cells.push(note);
     cells
@@ -234,6 +255,7 @@ fn run_json(scenario: &Scenario, run: &Run) -> Value {
         "elapsed_s": rounded(run.elapsed_s),
         "clients": run.clients,
         "closed": run.closed,
+        "retries": run.retries,
         "load": run.load,
     });
     if let Some(bytes) = run.memory_bytes {

@@ -11,6 +11,22 @@ pub(crate) struct Scenario {
     pub(crate) members: usize,
     pub(crate) recipients: Recipients,
     pub(crate) workload: Workload,
+    pub(crate) servers: Servers,
+}
+
+/// How the servers are set up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Servers {
+    pub(crate) nodes: usize,
+    /// Whether clients connect with TLS.
+    pub(crate) tls: bool,
+    /// The number of values that the cluster stores before clients connect.
+    pub(crate) keys: u32,
+}
+
+impl Servers {
+    /// The setup that all systems support.
+    pub(crate) const BASIC: Self = Self { nodes: 2, tls: false, keys: 0 };
 }
 
 #[derive(Clone, Debug)]
@@ -25,6 +41,8 @@ pub(crate) enum Workload {
     Connect,
     /// New users continuously connect, subscribe, publish to each other and disconnect, at `rate` users per second.
     Churn { rate: u32 },
+    /// All members lose their connections, miss some publications, and reconnect at once to recover them.
+    Storm,
 }
 
 /// The clients that receive a publication.
@@ -33,7 +51,7 @@ pub(crate) enum Recipients {
     /// All members of the publisher's room, which is one of `rooms`. `history` says whether Orbweb keeps the rooms'
     /// history; other systems never do.
     Rooms { rooms: usize, history: bool },
-    /// One user, on the other node. Orbweb publishes to that user's inbox. `history` says whether the inbox
+    /// One user, on another node. Orbweb publishes to that user's inbox. `history` says whether the inbox
     /// keeps its history; other systems never do.
     User { history: bool },
 }
@@ -57,12 +75,19 @@ impl Scenario {
             members,
             recipients: reach,
             workload: Workload::Traffic { rate },
+            servers: Servers::BASIC,
         };
         let rooms_of = |rooms| Recipients::Rooms { rooms, history: false };
         let (room, rooms) = (rooms_of(1), rooms_of(100));
         let stream = Recipients::Rooms { rooms: 1, history: true };
         let (direct, history) =
             (Recipients::User { history: false }, Recipients::User { history: true });
+        let users_on = |name, title, reach, servers| Self {
+            servers,
+            ..traffic(name, title, 200, reach, 1000)
+        };
+        let four = Servers { nodes: 4, ..Servers::BASIC };
+        let tls = Servers { tls: true, ..Servers::BASIC };
         vec![
             traffic("fanout-30", "one room, 30/s", 1000, room, 30),
             traffic("fanout-150", "one room, 150/s", 1000, room, 150),
@@ -95,12 +120,40 @@ impl Scenario {
                 history,
                 4000,
             ),
+            // For half of the users, the owner is neither the sender's node nor the recipient's.
+            users_on("four-direct", "users to users on four nodes, 1,000/s", direct, four),
+            users_on(
+                "four-history",
+                "users to users on four nodes, 1,000/s; Orbweb with history, 2 replicas",
+                history,
+                four,
+            ),
+            users_on("tls-direct", "users to users over TLS, 1,000/s", direct, tls),
+            Self {
+                servers: tls,
+                ..traffic("tls-fanout", "one room over TLS, 30/s", 1000, room, 30)
+            },
+            Self {
+                servers: tls,
+                ..Self::without_traffic("tls-connect", "connects with TLS", Workload::Connect)
+            },
+            Self {
+                servers: tls,
+                ..Self::without_traffic("tls-idle", "connected with TLS", Workload::Idle)
+            },
+            users_on(
+                "data",
+                "users to users, 1,000/s, on nodes that store values",
+                direct,
+                Servers { keys: 100_000, ..Servers::BASIC },
+            ),
             Self {
                 name: "saturate",
                 title: "100 rooms, top rate with a p99 below 50 ms; latencies at half that rate",
                 members: 1000,
                 recipients: rooms,
                 workload: Workload::Saturate,
+                servers: Servers::BASIC,
             },
             // Ten members per room. The number of rooms follows from the number of members.
             Self::without_traffic("idle", "connected and subscribed", Workload::Idle),
@@ -116,7 +169,13 @@ impl Scenario {
                 // Two members per room, one on each node.
                 recipients: Recipients::Rooms { rooms: 50, history: true },
                 workload: Workload::Churn { rate: 50 },
+                servers: Servers::BASIC,
             },
+            Self::without_traffic(
+                "storm",
+                "all clients reconnect at once, and recover what they have missed",
+                Workload::Storm,
+            ),
         ]
     }
 
@@ -127,21 +186,40 @@ impl Scenario {
             members: 0,
             recipients: Recipients::Rooms { rooms: 1, history: false },
             workload,
+            servers: Servers::BASIC,
         }
     }
 
     /// Sets the number of members.
     pub(crate) fn set_members(&mut self, members: u32) {
         self.members = members as usize;
-        if matches!(self.workload, Workload::Idle | Workload::Connect) {
-            self.recipients =
-                Recipients::Rooms { rooms: self.members.div_ceil(10), history: false };
+        if matches!(self.workload, Workload::Idle | Workload::Connect | Workload::Storm) {
+            let history = matches!(self.workload, Workload::Storm);
+            self.recipients = Recipients::Rooms { rooms: self.members.div_ceil(10), history };
         }
     }
 
-    /// Whether the scenario runs only when selected by name, because a short run of it is meaningless.
-    pub(crate) fn is_long_running(&self) -> bool {
-        matches!(self.workload, Workload::Churn { .. })
+    /// Whether the scenario runs only when selected by name, because it needs a long run or many open files.
+    pub(crate) fn is_optional(&self) -> bool {
+        matches!(self.workload, Workload::Churn { .. } | Workload::Storm)
+    }
+
+    /// Whether the channels keep a history, on systems that have one.
+    pub(crate) fn has_history(&self) -> bool {
+        let (Recipients::Rooms { history, .. } | Recipients::User { history }) = self.recipients;
+        history
+    }
+
+    /// The same rooms, with one member each.
+    pub(crate) fn with_one_member_per_room(&self) -> Self {
+        Self { members: self.rooms(), ..self.clone() }
+    }
+
+    fn rooms(&self) -> usize {
+        match self.recipients {
+            Recipients::Rooms { rooms, .. } => rooms,
+            Recipients::User { .. } => self.members,
+        }
     }
 
     /// The part of the name before the first hyphen.
@@ -154,7 +232,7 @@ impl Scenario {
         matches!(self.recipients, Recipients::User { .. })
     }
 
-    /// All members: half of each room, and half of the users, on each node.
+    /// All members. Each room, and the users, are spread evenly over the nodes.
     pub(crate) fn members(&self) -> Vec<Member> {
         let member = |index: usize| {
             let (room, target_room) = match self.recipients {
@@ -162,20 +240,22 @@ impl Scenario {
                     let room = index / self.members.div_ceil(rooms);
                     (room, room)
                 }
-                // The adjacent user, who is on the other node.
+                // The adjacent user, who is on another node.
                 Recipients::User { .. } => (index, index ^ 1),
             };
-            Member { user: format!("u{index}"), node: index % 2, room, target_room }
+            Member {
+                user: format!("u{index}"),
+                node: index % self.servers.nodes,
+                room,
+                target_room,
+            }
         };
         (0..self.members).map(member).collect()
     }
 
     /// Returns the member that sends publication `number`: round-robin over the rooms, and over each room's members.
     pub(crate) fn publisher(&self, number: usize) -> usize {
-        let rooms = match self.recipients {
-            Recipients::Rooms { rooms, .. } => rooms,
-            Recipients::User { .. } => self.members,
-        };
+        let rooms = self.rooms();
         let size = self.members / rooms;
         (number % rooms) * size + (number / rooms) % size
     }

@@ -2,14 +2,19 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
+use rustls::ClientConfig;
 
 use crate::client_pool::Step;
+use crate::options::Options;
 use crate::process::Server;
-use crate::scenario::{Member, Scenario};
+use crate::scenario::{Member, Scenario, Servers, Workload};
 
+pub(crate) mod centrifuge;
+mod external;
 mod floor;
 mod mosquitto;
 mod nats;
@@ -18,6 +23,7 @@ mod protobuf;
 mod pusher;
 mod socketio;
 
+use centrifuge::CentrifugeClients;
 use orbweb::Protocol;
 
 /// The script that installs the other systems.
@@ -46,14 +52,20 @@ pub(crate) enum SystemKind {
     Socketio,
     /// Mosquitto, two brokers with a bridge
     Mosquitto,
+    /// Running servers that speak Centrifuge's protocol, such as Centrifugo; see --address
+    Centrifuge,
 }
 
-/// A running two-node system and its client protocol.
+/// A running system and its client protocol.
 pub(crate) trait System {
     /// The IDs of its processes.
     fn pids(&self) -> Vec<u32>;
     /// The address at which clients of each node connect.
-    fn addresses(&self) -> [SocketAddr; 2];
+    fn addresses(&self) -> &[SocketAddr];
+    /// The configuration of its clients, if they use TLS.
+    fn tls(&self) -> Option<Arc<ClientConfig>> {
+        None
+    }
     /// The steps by which a client authenticates and joins its room.
     fn handshake(&self, member: &Member) -> Result<Vec<Step>>;
     /// Encodes the frame that publishes `data` to the member's target room or user.
@@ -62,11 +74,15 @@ pub(crate) trait System {
     fn echoes(&self) -> bool {
         true
     }
+    /// Its clients, if they speak Centrifuge's protocol in JSON, and so can recover publications.
+    fn centrifuge(&self) -> Option<&CentrifugeClients> {
+        None
+    }
 }
 
 impl SystemKind {
-    /// Checks that the required programs are installed.
-    pub(crate) fn check_installed(self) -> Result<()> {
+    /// Checks that the required programs are installed, or running.
+    pub(crate) fn check_installed(self, options: &Options) -> Result<()> {
         match self {
             Self::Floor => Ok(()),
             Self::Orbweb | Self::OrbwebOne | Self::OrbwebProtobuf | Self::OrbwebPusher => {
@@ -83,16 +99,32 @@ impl SystemKind {
                 find_program("node").and(find_program("redis-server")).map(drop)
             }
             Self::Mosquitto => find_program("mosquitto").map(drop),
+            Self::Centrifuge => external::check(&options.external),
         }
     }
 
-    /// Whether the system's clients can run this scenario.
-    pub(crate) fn supports(self, scenario: &Scenario) -> bool {
-        self != Self::OrbwebPusher || !scenario.is_one_to_one()
+    /// Whether the system and its clients can run this scenario.
+    pub(crate) fn supports(self, scenario: &Scenario, options: &Options) -> bool {
+        let recovers = matches!(scenario.workload, Workload::Storm);
+        match self {
+            Self::Orbweb | Self::OrbwebOne | Self::OrbwebOther => true,
+            Self::OrbwebProtobuf => !recovers,
+            Self::OrbwebPusher => !recovers && !scenario.is_one_to_one(),
+            Self::Nats => !recovers && scenario.servers.keys == 0,
+            Self::Floor | Self::Socketio | Self::Mosquitto => {
+                !recovers && scenario.servers == Servers::BASIC
+            }
+            Self::Centrifuge => external::supports(scenario, &options.external),
+        }
     }
 
-    /// Starts two nodes configured for the scenario. They write their logs to the directory.
-    pub(crate) fn start(self, directory: &Path, scenario: &Scenario) -> Result<Box<dyn System>> {
+    /// Starts the nodes of the scenario. They write their logs to the directory.
+    pub(crate) fn start(
+        self,
+        directory: &Path,
+        scenario: &Scenario,
+        options: &Options,
+    ) -> Result<Box<dyn System>> {
         let mut attempts = (0..START_ATTEMPTS).map(|_| -> Result<Box<dyn System>> {
             Ok(match self {
                 Self::Floor => Box::new(floor::Floor::start(directory)?),
@@ -109,14 +141,12 @@ impl SystemKind {
                         Self::OrbwebPusher => Protocol::Pusher,
                         _ => Protocol::Json,
                     };
-                    let recipients = scenario.recipients;
-                    Box::new(orbweb::Orbweb::start(
-                        &binary, directory, recipients, shards, protocol,
-                    )?)
+                    Box::new(orbweb::Orbweb::start(&binary, directory, scenario, shards, protocol)?)
                 }
-                Self::Nats => Box::new(nats::Nats::start(directory)?),
+                Self::Nats => Box::new(nats::Nats::start(directory, scenario.servers)?),
                 Self::Socketio => Box::new(socketio::SocketIo::start(directory)?),
                 Self::Mosquitto => Box::new(mosquitto::Mosquitto::start(directory)?),
+                Self::Centrifuge => Box::new(external::External::new(scenario, &options.external)?),
             })
         });
         let first = attempts.next().context("the number of start attempts is 0")?;
@@ -136,6 +166,7 @@ impl fmt::Display for SystemKind {
             Self::Nats => "nats",
             Self::Socketio => "socketio",
             Self::Mosquitto => "mosquitto",
+            Self::Centrifuge => "centrifuge",
         })
     }
 }
@@ -161,6 +192,11 @@ fn find_program(name: &str) -> Result<PathBuf> {
     let directories = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
     found.with_context(|| format!("{name} is missing; install it with: {SETUP}"))
+}
+
+/// Returns this many free addresses.
+fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
+    (0..count).map(|_| crate::ports::free()).collect()
 }
 
 fn pids(servers: &[Server]) -> Vec<u32> {

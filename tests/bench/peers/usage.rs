@@ -64,7 +64,7 @@ fn with_descendants(all: &BTreeMap<u32, Process>, roots: &[u32]) -> Vec<u32> {
     while let Some(&parent) = found.get(next) {
         found.extend(
             all.iter()
-                .filter(|(_, process_info)| process_info.parent == parent)
+                .filter(|(pid, process_info)| process_info.parent == parent && !roots.contains(pid))
                 .map(|(&pid, _)| pid),
         );
         next += 1;

@@ -39,8 +39,8 @@ impl System for Floor {
         pids(&self.servers)
     }
 
-    fn addresses(&self) -> [SocketAddr; 2] {
-        self.addresses
+    fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
     }
 
     fn handshake(&self, member: &Member) -> Result<Vec<Step>> {

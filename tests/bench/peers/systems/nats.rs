@@ -1,21 +1,25 @@
-//! nats-server: a cluster of two, each with its WebSocket listener.
+//! nats-server: a cluster, each node with its WebSocket listener.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Result;
+use rustls::ClientConfig;
 
-use super::{Step, System, install_dir, pids, room_name, upgrade};
+use super::{Step, System, free_addresses, install_dir, pids, room_name, upgrade};
 use crate::frame::{Opcode, client_frame};
 use crate::ports;
 use crate::process::Server;
-use crate::scenario::Member;
+use crate::scenario::{Member, Servers};
+use crate::tls::{self, Certificate};
 
 const USER: &str = "bench";
 const PASSWORD: &str = "a password that opens nothing but a benchmark";
 
 pub(super) struct Nats {
-    servers: [Server; 2],
-    addresses: [SocketAddr; 2],
+    servers: Vec<Server>,
+    addresses: Vec<SocketAddr>,
+    tls: Option<Arc<ClientConfig>>,
 }
 
 pub(super) fn binary() -> PathBuf {
@@ -23,21 +27,28 @@ pub(super) fn binary() -> PathBuf {
 }
 
 impl Nats {
-    pub(super) fn start(directory: &Path) -> Result<Self> {
-        let addresses = [ports::free()?, ports::free()?];
-        let routes = [ports::free()?, ports::free()?];
+    pub(super) fn start(directory: &Path, setup: Servers) -> Result<Self> {
+        let (addresses, routes) = (free_addresses(setup.nodes)?, free_addresses(setup.nodes)?);
+        let certificate = setup.tls.then(|| Certificate::create(directory)).transpose()?;
+        let tls_setting = match &certificate {
+            Some(Certificate { cert, key }) => {
+                format!("tls {{ cert_file: {cert:?}, key_file: {key:?} }}")
+            }
+            None => "no_tls: true".to_owned(),
+        };
         let node = |index: usize| -> Result<Server> {
+            let others = routes.iter().filter(|route| **route != routes[index]);
+            let others: Vec<_> = others.map(|route| format!("nats://{route}")).collect();
             let config = format!(
                 "server_name: n{index}\n\
                  listen: \"{}\"\n\
                  authorization {{ user: {USER}, password: \"{PASSWORD}\" }}\n\
-                 websocket {{ listen: \"{}\", no_tls: true }}\n\
-                 cluster {{ name: bench, listen: \"{}\", routes: [\"nats://{}\"] }}\n\
+                 websocket {{ listen: \"{}\", {tls_setting} }}\n\
+                 cluster {{ name: bench, listen: \"{}\", routes: {others:?} }}\n\
                  ping_interval: \"10m\"\n",
                 ports::free()?,
                 addresses[index],
                 routes[index],
-                routes[1 - index],
             );
             let path = directory.join(format!("nats-{index}.conf"));
             std::fs::write(&path, config)?;
@@ -46,7 +57,9 @@ impl Nats {
             server.wait_until_listening(addresses[index])?;
             Ok(server)
         };
-        Ok(Self { servers: [node(0)?, node(1)?], addresses })
+        let servers = (0..setup.nodes).map(node).collect::<Result<_>>()?;
+        let tls = certificate.map(|it| tls::client_config(&it.cert)).transpose()?;
+        Ok(Self { servers, addresses, tls })
     }
 }
 
@@ -55,8 +68,12 @@ impl System for Nats {
         pids(&self.servers)
     }
 
-    fn addresses(&self) -> [SocketAddr; 2] {
-        self.addresses
+    fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    fn tls(&self) -> Option<Arc<ClientConfig>> {
+        self.tls.clone()
     }
 
     fn handshake(&self, member: &Member) -> Result<Vec<Step>> {

@@ -57,8 +57,8 @@ impl System for SocketIo {
         pids(&self.servers)
     }
 
-    fn addresses(&self) -> [SocketAddr; 2] {
-        self.addresses
+    fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
     }
 
     fn handshake(&self, member: &Member) -> Result<Vec<Step>> {
