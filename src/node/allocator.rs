@@ -10,10 +10,11 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Periodically returns freed pages to the OS. It never returns. The allocator has no timer, so the memory left by one
 /// burst of clients would add to that of the next. This needs its own thread, because a purge after a large burst is
-/// slow.
+/// slow. So is freeing the values of a large slot, which this thread does, too.
 pub(crate) fn purge_loop() {
     loop {
         std::thread::sleep(PURGE_INTERVAL);
+        orbweb_protocol::cow_map::free_dropped();
         Allocator::arenas_purge();
     }
 }

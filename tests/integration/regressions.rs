@@ -320,7 +320,7 @@ fn node_with_large_slots() -> (Mesh, Incarnation, [Slot; 2]) {
 }
 
 fn pull(pull: u64, slot: Slot) -> Event {
-    let slots = vec![SlotPositions { slot, streams: vec![] }];
+    let slots = vec![SlotPositions { slot, streams: vec![], table: None }];
     let frame = PeerFrame::Pull { claim: 1, pull, slots };
     Event::Frames { from: Incarnation(7), frames: vec![frame] }
 }

@@ -79,6 +79,8 @@ pub(crate) struct RunConfig {
     pub(crate) sync_before_ack: bool,
     /// Interval between two requests of the value workload, which replaces publications; 0 disables it.
     pub(crate) value_interval_ms: u64,
+    /// The memory from which the values of a slot count as large; `None` = as in a real node.
+    pub(crate) large_slot_bytes: Option<usize>,
     /// Interval between two isolations of single nodes; 0 disables them.
     pub(crate) isolate_interval_ms: u64,
     /// Whether the network may partition, and faults may overlap and last long.
@@ -155,6 +157,7 @@ impl RunConfig {
             zones: if seed % 5 == 4 { 2 + (seed / 5 % 2) as usize } else { 0 },
             sync_before_ack: maybe_draw(only_in(&[Scenario::Blackouts], 0.5), 1..2) > 0,
             value_interval_ms: 0,
+            large_slot_bytes: None,
             isolate_interval_ms: 0,
             partitions: false,
             majority: false,
@@ -185,6 +188,8 @@ impl RunConfig {
         let isolates = base == Scenario::Crashes && matches!(seed % 8, 4 | 6);
         let values = Self {
             value_interval_ms: rng.random_range(4..20),
+            // From below one value, so that every slot is copied in steps, to the size of a typical slot.
+            large_slot_bytes: (seed / 8 % 2 == 1).then_some(64 << (seed / 16 % 6)),
             isolate_interval_ms: if isolates { rng.random_range(300..1_500) } else { 0 },
             fault_phase_ms: drawn.fault_phase_ms + if isolates { ISOLATION_MS } else { 0 },
             slots: drawn.slots.min(16),

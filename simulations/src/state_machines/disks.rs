@@ -134,7 +134,7 @@ impl World {
         let mut ownership = writer.machine.disk();
         // A compaction also writes what is committed, which a real node may not do for an hour.
         if self.disks.syncs.is_multiple_of(COMPACT_EVERY) && self.disk_checks_enabled {
-            ownership.rewrite(log.force_compaction());
+            ownership.compact(log.force_compaction());
         }
         let fails = self.config.sync_before_ack
             && self.disk_checks_enabled
@@ -145,6 +145,7 @@ impl World {
         loop {
             let batch = ownership.take_batch(Millis(self.now), &log.priority_slots());
             let (more, batch_info) = (batch.has_more, (batch.number, batch.has_waiters));
+            log.set_large_slots(&batch.large_slots);
             if let Err(WriteError { slots, .. }) =
                 log.write(batch.into_records(), uptime_ms, &members)
             {

@@ -15,7 +15,7 @@ use orbweb_ownership::serving::{DegradedPolicy, Serving, ServingGate};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ValueQuery, ValueResponse};
+use orbweb_protocol::value::{ValueQuery, ValueResponse, ValueSettings};
 
 use super::backend::event_filter;
 use super::clients::Disconnected;
@@ -87,6 +87,8 @@ impl World {
             false => self.config.copies,
         };
         let mut machine = StateMachine::new(node, self.settings(copies), self.rng.random());
+        let large_slot_bytes = self.config.large_slot_bytes;
+        machine.set_value_settings(ValueSettings { large_slot_bytes, ..ValueSettings::default() });
         if self.config.watched_users > 0 {
             machine.set_webhook_filter(event_filter());
         }

@@ -22,6 +22,19 @@ pub(super) struct SegmentFile {
     pub(super) created_at_ms: u64,
 }
 
+/// What a record means for the earlier files of its slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Written {
+    /// It starts a snapshot that is complete after the same write, and supersedes them.
+    Snapshot,
+    /// It starts a snapshot that takes several writes.
+    FirstPart,
+    /// It completes that snapshot, which supersedes the files before its first part.
+    LastPart,
+    /// The slot still needs them.
+    Other,
+}
+
 /// The segment files of a log, and the file in which each slot starts.
 #[derive(Debug)]
 pub(super) struct SegmentIndex {
@@ -32,6 +45,10 @@ pub(super) struct SegmentIndex {
     pub(super) unneeded: Vec<u64>,
     /// The approximate size of the live data.
     live_bytes: u64,
+    /// The size of each large slot. All others count as equal.
+    pub(super) large_slots: BTreeMap<Slot, u64>,
+    /// The slot whose snapshot is unfinished, and the file with its first part.
+    rewrite: Option<(Slot, u64)>,
     /// The volume's free space at the last check. Only a write updates it, because the check may block.
     pub(super) free_bytes: u64,
     /// The newest file when slots were last *spread*: moved out of a file in which too many start.
@@ -62,6 +79,8 @@ impl SegmentIndex {
                 .collect(),
             unneeded: sizes.keys().copied().filter(|file| !is_needed(file)).collect(),
             live_bytes: 0,
+            large_slots: BTreeMap::new(),
+            rewrite: None,
             free_bytes: u64::MAX,
             last_spread_segment: next,
             segment_bytes: SEGMENT_BYTES,
@@ -83,10 +102,16 @@ impl SegmentIndex {
         self.live_bytes = bytes;
     }
 
-    /// Records that a file has data of a slot, and whether that is a snapshot that supersedes all earlier data.
-    pub(super) fn record_slot(&mut self, slot: Slot, file: u64, is_snapshot: bool) {
+    /// Records that a file has data of a slot.
+    pub(super) fn record_slot(&mut self, slot: Slot, file: u64, written: Written) {
         let first_segment = self.first_segments.entry(slot).or_insert(file);
-        *first_segment = if is_snapshot { file } else { *first_segment };
+        let rewrite = self.rewrite.take_if(|it| it.0 == slot && written != Written::Other);
+        match (written, rewrite) {
+            (Written::Snapshot, _) => *first_segment = file,
+            (Written::FirstPart, _) => self.rewrite = Some((slot, file)),
+            (Written::LastPart, Some((_, first))) => *first_segment = first,
+            (Written::LastPart | Written::Other, _) => {}
+        }
     }
 
     /// The files that no slot needs any more, except the last one.
@@ -126,8 +151,16 @@ impl SegmentIndex {
 
     /// The estimated bytes to write before the oldest file can be deleted.
     fn compaction_cost(&self) -> u64 {
-        self.live_bytes * self.slots_in_oldest().count() as u64
-            / self.first_segments.len().max(1) as u64
+        let unstarted = self.slots_in_oldest().filter(|slot| self.rewrite.is_none_or(|it| it.0 != *slot));
+        self.cost_of_small_slots() + unstarted.filter_map(|it| self.large_slots.get(&it)).sum::<u64>()
+    }
+
+    /// The part of that cost that can be divided.
+    fn cost_of_small_slots(&self) -> u64 {
+        let bytes = self.live_bytes.saturating_sub(self.large_slots.values().sum());
+        let slots = self.first_segments.len().saturating_sub(self.large_slots.len()).max(1);
+        let in_oldest = self.slots_in_oldest().filter(|slot| !self.large_slots.contains_key(slot));
+        bytes * in_oldest.count() as u64 / slots as u64
     }
 
     /// Whether so much is obsolete that rewriting the oldest slots frees more space than it takes.
@@ -161,13 +194,14 @@ impl SegmentIndex {
     /// If too many slots start in the oldest file, returns some of them, once for each new file.
     fn slots_to_spread(&mut self) -> Vec<Slot> {
         let last = self.segments.last_key_value().map_or(0, |(last, _)| *last);
-        let (cost, segment) = (self.compaction_cost(), self.segment_bytes);
+        let (cost, segment) = (self.cost_of_small_slots(), self.segment_bytes);
         let cost_max = if self.free_bytes < 4 * segment { segment / 2 } else { 2 * segment };
         if last <= self.last_spread_segment || cost <= cost_max {
             return vec![];
         }
         self.last_spread_segment = last;
         let mut slots = self.oldest_slots();
+        slots.retain(|slot| !self.large_slots.contains_key(slot));
         let moved = slots.len() as u64 * (segment / 2) / cost;
         slots.truncate(moved.max(1) as usize);
         slots

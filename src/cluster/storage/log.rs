@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use super::LogFiles;
-use super::compaction::{SegmentFile, SegmentIndex};
+use super::compaction::{Written, SegmentFile, SegmentIndex};
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, append};
+use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, append, FORMAT_MAX};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::membership::Votes;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -50,7 +50,7 @@ impl<F: LogFiles> DiskLog<F> {
         let next_number = existing.last().map_or(1, |last| last + 1);
         let index = SegmentIndex::new(&existing, next_number, on_disk);
         let (members, appendable, written_bytes) = (None, false, 0);
-        let header = SegmentHeader { first_file_of_run: next_number, ..header };
+        let header = SegmentHeader { format: FORMAT, first_file_of_run: next_number, ..header };
         let unsynced = existing.last().copied();
         let votes = on_disk.votes.clone();
         Ok(Self {
@@ -91,6 +91,11 @@ impl<F: LogFiles> DiskLog<F> {
     /// Sets the approximate size of the node's live data.
     pub fn set_live_bytes(&mut self, bytes: u64) {
         self.index.set_live_bytes(bytes);
+    }
+
+    /// Sets the slots that make up a large part of the live data, with their sizes.
+    pub fn set_large_slots(&mut self, slots: &[(Slot, u64)]) {
+        self.index.large_slots = slots.iter().copied().collect();
     }
 
     /// Writes and syncs records, together with the cluster time `cluster_time_ms` and the members.
@@ -176,6 +181,9 @@ impl<F: LogFiles> DiskLog<F> {
                 format!("the volume is full: {} MB more are needed", shortfall.div_ceil(1_000_000));
             return Err(io::Error::new(ErrorKind::StorageFull, cause));
         }
+        if self.header.format < FORMAT_MAX && records.iter().any(|it| matches!(it, Record::SlotPart { .. })) {
+            (self.header.format, self.appendable) = (FORMAT_MAX, false);
+        }
         let mut bytes = Vec::new();
         let add =
             |bytes: &mut Vec<u8>, record: &Record| append(bytes, record).map_err(io::Error::other);
@@ -190,7 +198,6 @@ impl<F: LogFiles> DiskLog<F> {
             add(
                 &mut bytes,
                 &Record::Header(SegmentHeader {
-                    format: FORMAT,
                     cluster_time_ms,
                     ..self.header.clone()
                 }),
@@ -226,13 +233,13 @@ impl<F: LogFiles> DiskLog<F> {
     }
 
     /// Records what was synced, and deletes obsolete files.
-    fn record_sync(&mut self, length: u64, written_slots: Vec<(Slot, bool)>, members: &Members) {
+    fn record_sync(&mut self, length: u64, written_slots: Vec<(Slot, Written)>, members: &Members) {
         self.members = Some(members.clone());
         self.written_bytes += length;
         let Some((&last, segment)) = self.index.segments.iter_mut().next_back() else { return };
         segment.bytes += length;
-        for (slot, is_snapshot) in written_slots {
-            self.index.record_slot(slot, last, is_snapshot);
+        for (slot, written) in written_slots {
+            self.index.record_slot(slot, last, written);
         }
         for file in self.index.obsolete() {
             self.delete(file);
@@ -278,12 +285,18 @@ fn is_disk_full(cause: &io::Error) -> bool {
     [ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&cause.kind())
 }
 
-/// Returns the slot of a record, and whether the record starts a full snapshot of it.
-fn slot_of(record: &Record) -> Option<(Slot, bool)> {
+/// Returns the slot of a record, and what it means for the slot's earlier files.
+fn slot_of(record: &Record) -> Option<(Slot, Written)> {
     match record {
-        Record::Slot { part, snapshot, .. } => Some((snapshot.slot, *part == 0)),
-        Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, false)),
-        Record::MergedSnapshot { snapshot, .. } => Some((snapshot.slot, false)),
+        Record::Slot { part: 0, snapshot, .. } | Record::SlotPart { part: 0, is_last: true, snapshot, .. } => {
+            Some((snapshot.slot, Written::Snapshot))
+        }
+        Record::SlotPart { part: 0, snapshot, .. } => Some((snapshot.slot, Written::FirstPart)),
+        Record::SlotPart { is_last: true, snapshot, .. } => Some((snapshot.slot, Written::LastPart)),
+        Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, Written::Other)),
+        Record::Slot { snapshot, .. } | Record::SlotPart { snapshot, .. } | Record::MergedSnapshot { snapshot, .. } => {
+            Some((snapshot.slot, Written::Other))
+        }
         Record::Header(_)
         | Record::Members { .. }
         | Record::Membership { .. }

@@ -148,6 +148,7 @@ impl Ownership {
         self.claim_due_slots(now, out);
         let cx = &mut self.node.context(now, out);
         self.replication_timers.tick(&mut self.slots, &self.pulls.served, cx);
+        self.continue_catch_ups(now, out);
         self.pull_snapshots(now, out);
         self.check_leases(now, out);
         self.schedule_reconciles(now);
@@ -183,7 +184,7 @@ impl Ownership {
 
     /// Whether the last flush has created more work, so that another one is needed.
     pub fn needs_flush(&self) -> bool {
-        !self.node.pending.to_reconcile.is_empty()
+        !self.node.pending.to_reconcile.is_empty() || !self.node.pending.unsent.is_empty()
     }
 
     /// Handles a frame for an owner, claimant or replica. Returns any other frame unhandled.

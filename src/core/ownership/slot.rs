@@ -11,6 +11,7 @@ mod connections;
 pub mod counters;
 pub(crate) mod events;
 
+mod exports;
 pub(crate) mod follower;
 mod handoff;
 pub mod headroom;

@@ -94,7 +94,8 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
                     ensure(query.slot == *slot && slot.0 < slots, InvalidFrame::Slot)?
                 }
                 Query::Values(query) => {
-                    ensure(query.slot(slots) == *slot && slot.0 < slots, InvalidFrame::Slot)?
+                    ensure(query.slot(slots) == *slot && slot.0 < slots, InvalidFrame::Slot)?;
+                    ensure(query.keys().iter().all(|key| key.slot(slots) == *slot), InvalidFrame::Slot)?;
                 }
                 _ => check_slot(*slot, channel)?,
             }
@@ -132,6 +133,10 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             ensure(ends.is_sorted() && held.len() <= usize::from(slots), InvalidFrame::Ranges)
         }
         PeerFrame::Register { sets, .. } => values::check_registrations(sets, slots),
+        PeerFrame::Pull { slots: pulled, .. } => {
+            let mut tables = pulled.iter().flat_map(|positions| &positions.table);
+            tables.try_for_each(|table| values::check_version(&table.version))
+        }
         PeerFrame::Pulled { snapshots, .. } => {
             snapshots.iter().try_for_each(|snapshot| check_snapshot(snapshot, slots))
         }
@@ -216,7 +221,7 @@ fn check_snapshot(snapshot: &SlotSnapshot, slots: u16) -> Result<(), InvalidFram
         ensure(ranges.len() <= RANGES_MAX, InvalidFrame::Snapshot)?;
         ranges.iter().try_for_each(check_change_range)?;
     }
-    table_part.iter().try_for_each(values::check_table_part)?;
+    table_part.iter().try_for_each(|part| values::check_table_part(part, snapshot.slot, slots))?;
     values.iter().try_for_each(|values| values::check_snapshot(values, snapshot.slot, slots))?;
     if let Some(EventsSnapshot { pending: waiting, watermarks }) = events {
         ensure(waiting.len() <= EVENTS_MAX, InvalidFrame::Snapshot)?;
@@ -287,7 +292,7 @@ fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFr
         Change::TakeOverValues { epoch, .. } => {
             return ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange);
         }
-        Change::Values { change, .. } => return values::check_snapshot(change, slot, slots),
+        Change::Values { change, .. } | Change::ValuesPart { change, .. } => return values::check_snapshot(change, slot, slots),
         Change::PurgeValueTombstones { keys } => {
             return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), InvalidFrame::Slot);
         }

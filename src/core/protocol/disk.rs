@@ -25,8 +25,11 @@ use crate::membership::{MemberAddress, Membership, Votes};
 use crate::peer::{Change, SlotSnapshot};
 pub use segment::{SIGNATURE_BYTES, SegmentReader, append, has_signature};
 
-/// The format that this version writes. Format 2 adds the version vector of values to format 1.
+/// The format that this version writes at first. Format 2 adds the version vector of values to format 1.
 pub const FORMAT: u8 = 2;
+/// The newest format. It adds [`Record::SlotPart`], and is written only once a node needs that. Until then, the node
+/// can be rolled back with its data.
+pub const FORMAT_MAX: u8 = 3;
 
 /// One record of a segment.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -99,6 +102,22 @@ pub enum Record {
     },
     /// All promises and replica sets.
     Votes(Arc<Votes>),
+
+    // Format 3.
+    /// Like `Slot`, for a large slot: other records lie between the parts. The snapshot has the state at its first part,
+    /// and the slot's records since then apply to it. Only one such snapshot is written at a time.
+    SlotPart {
+        /// The highest epoch that the node promised for the slot.
+        promised: Epoch,
+        /// The number of the part, from 0.
+        part: u32,
+        /// Whether no part follows.
+        is_last: bool,
+        /// Whether the earlier records have the same state, so that the later ones also apply to those.
+        is_compaction: bool,
+        /// The data of this part.
+        snapshot: SlotSnapshot,
+    },
 }
 
 /// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.
@@ -176,6 +195,6 @@ pub enum SegmentError {
     #[error("the file can't be read: {0}")]
     Io(String),
     /// A newer version wrote the segment.
-    #[error("the file has format {0}, but this version supports only formats up to {FORMAT}")]
+    #[error("the file has format {0}, but this version supports only formats up to {FORMAT_MAX}")]
     UnsupportedFormat(u8),
 }

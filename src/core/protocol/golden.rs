@@ -6,6 +6,7 @@
 mod backup;
 mod collections;
 mod frames;
+mod large_slots;
 mod parts;
 mod replicas;
 mod sessions;
@@ -122,6 +123,7 @@ fn peer_frames_match_released_versions() {
         backup::frames(),
         collections::frames(),
         sessions::frames(),
+        large_slots::frames(),
         vec![replicas::promise_with_predecessors()],
     ]
     .concat();

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod channel;
 pub mod codes;
 pub mod collection;
+pub mod cow_map;
 mod deserialize;
 pub mod disk;
 #[cfg(test)]

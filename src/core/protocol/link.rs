@@ -58,6 +58,12 @@ pub const PROTOCOL_OF_MUTED_JOINS: u16 = 6;
 /// The first version in which members gossip a membership with versions, and name their predecessors to a claimant
 /// (`ClaimResponse::predecessors`).
 pub const PROTOCOL_OF_MEMBERSHIP: u16 = 6;
+/// The first version in which a replica of a large slot catches up from recent changes (`SlotPositions::table`), and in
+/// which a change may be sent in parts (`Change::ValuesPart`).
+pub const PROTOCOL_OF_LARGE_SLOTS: u16 = 6;
+/// The first version in which the layout of keys is state of the cluster, and owners refuse misplaced keys. It also has
+/// `ValueQuery::Many`.
+pub const PROTOCOL_OF_LAYOUTS: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

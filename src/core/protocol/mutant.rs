@@ -23,6 +23,20 @@ macro_rules! rules {
 }
 
 rules! {
+    /// The Redis databases that aren't sharded lie in one slot each.
+    WholeDatabases = "whole-databases",
+    /// An owner refuses a key that the layout in its slot places elsewhere.
+    CheckPlacement = "check-placement",
+    /// A key is copied to its new slot only if no other node has copied one since it was read.
+    GuardMoves = "guard-moves",
+    /// A large slot has a spare replica, so that its writes wait for no copy after a failure.
+    SpareReplica = "spare-replica",
+    /// A node that gets no values, because it seemed to have them, checks that it still does.
+    VerifyOmittedTable = "verify-omitted-table",
+    /// A change of values that is applied later than it was received is written to the disk again.
+    JournalLateChanges = "journal-late-changes",
+    /// A replay applies the changes that were written during a rewrite to its result.
+    ReplayDuringRewrite = "replay-during-rewrite",
     /// A node refuses to promise an epoch if it has promised a higher one.
     Fence = "fence",
     /// A node that lost a slot to a higher promise claims it again after a backoff.

@@ -47,7 +47,7 @@ pub use snapshot::{
     UserSnapshot,
 };
 pub use value::{
-    ChangeLink, EpochChanges, HistoryOrigin, MemberBase, PurgedKey, ReplySnapshot, TablePart,
+    ChangeLink, EpochChanges, HistoryOrigin, KnownTable, RecentChange, TableChange, MemberBase, PurgedKey, ReplySnapshot, TablePart,
     TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot, VersionVector,
 };
 pub use version_vector::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};

@@ -4,6 +4,7 @@
 mod cache;
 mod group;
 mod key;
+mod layout;
 mod script;
 mod step;
 mod summary;
@@ -17,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use super::collection::{Collection, CollectionKind, CollectionOp};
-use super::ids::Slot;
+use super::ids::{Slot, Epoch};
 use super::user::Stamp;
 pub use cache::{CacheRule, ValueSettings, ValueUsage};
 pub use group::{BUILT_IN_GROUPS, GroupId, KeyGroups};
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
+pub use layout::{ClusterLayout, InvalidLayout, Layout};
 pub use script::{ScriptJob, ScriptRequest, ScriptResult};
 pub(crate) use step::add_to_integer;
 pub use step::{
@@ -34,6 +36,8 @@ pub const VALUE_BYTES_MAX: usize = 10 << 20;
 /// Maximum size of a transaction in bytes. The same limit applies to the values that it writes, and to those that it
 /// returns.
 pub const TRANSACTION_BYTES_MAX: usize = 11 << 20;
+/// Maximum size of what a script changes in its slot, in bytes. A member that it moves counts twice.
+pub const SCRIPT_CHANGE_BYTES_MAX: usize = 512 << 20;
 /// Bytes of overhead that are counted for each step, guard and value, in addition to its key and content.
 pub const STEP_OVERHEAD_BYTES: usize = 96;
 /// The maximum TTL: a hundred years. Longer ones are clamped to it.
@@ -61,6 +65,15 @@ pub struct ValueVersion {
 }
 
 impl ValueVersion {
+    /// In a guard, it matches any key without a value.
+    pub const ABSENT: Self = Self {
+        stamp: Some(Stamp { epoch: Epoch { term: u64::MAX, ..Epoch::NONE }, index: 0 }),
+        exists: false,
+        absent_at: None,
+    };
+    /// In a guard, it matches no key.
+    pub const CHANGED: Self = Self { stamp: None, exists: true, absent_at: None };
+
     /// Whether the key may have changed since it had the `earlier` version. Purging a tombstone is no change.
     pub fn has_changed_since(&self, earlier: &Self) -> bool {
         match (self.exists, earlier.exists) {
@@ -255,6 +268,10 @@ pub enum ValueReply {
     // Version 5.
     /// The script has run, and this is its [reply](ScriptResult::reply).
     Script(Bytes),
+
+    // Version 6.
+    /// Nothing has run, because the [layout](ClusterLayout) has changed: a key belongs to another slot now.
+    Misplaced,
 }
 
 impl ValueReply {
@@ -267,7 +284,7 @@ impl ValueReply {
             Self::Leased(Some(job)) => job.key.name().len() + job.bytes.len() + STEP_OVERHEAD_BYTES,
             Self::Queued(key) => key.name().len() + STEP_OVERHEAD_BYTES,
             Self::Script(reply) => reply.len() + STEP_OVERHEAD_BYTES,
-            Self::Leased(None) | Self::Conflict => STEP_OVERHEAD_BYTES,
+            Self::Leased(None) | Self::Conflict | Self::Misplaced => STEP_OVERHEAD_BYTES,
         }
     }
 }
@@ -318,6 +335,15 @@ pub enum ValueQuery {
     Members(ValueKey, Box<CollectionOp>),
     /// Like `Reserve`, but the response comes once the key has a collection of this type.
     AwaitMembers(ValueKey, CollectionKind),
+
+    // Version 6.
+    /// Read keys of one slot at one moment. The response is [`ValueResponse::States`].
+    Many {
+        /// At least one key.
+        keys: Vec<ValueKey>,
+        /// Whether the response has the bytes of strings. It never has members.
+        needs_bytes: bool,
+    },
 }
 
 impl ValueQuery {
@@ -328,19 +354,33 @@ impl ValueQuery {
             | Self::Metadata(key)
             | Self::Members(key, _)
             | Self::AwaitMembers(key, _) => key.slot(slots),
+            Self::Many { keys, .. } => keys.first().map(|key| key.slot(slots)).unwrap_or_default(),
             Self::List { slot, .. } => *slot,
             Self::Reserve(queue) => queue.slot(slots),
         }
     }
 
-    /// The key, if the query is about one.
-    pub fn key(&self) -> Option<&ValueKey> {
+    /// The keys that it names.
+    pub fn keys(&self) -> &[ValueKey] {
         match self {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
-            | Self::AwaitMembers(key, _) => Some(key),
-            Self::List { .. } | Self::Reserve(_) => None,
+            | Self::AwaitMembers(key, _) => std::slice::from_ref(key),
+            Self::Many { keys, .. } => keys,
+            Self::List { .. } | Self::Reserve(_) => &[],
+        }
+    }
+
+    /// The same keys, for a change of their places.
+    pub fn keys_mut(&mut self) -> &mut [ValueKey] {
+        match self {
+            Self::Read(key)
+            | Self::Metadata(key)
+            | Self::Members(key, _)
+            | Self::AwaitMembers(key, _) => std::slice::from_mut(key),
+            Self::Many { keys, .. } => keys,
+            Self::List { .. } | Self::Reserve(_) => &mut [],
         }
     }
 
@@ -354,6 +394,9 @@ impl ValueQuery {
         match self {
             Self::Read(key) | Self::Metadata(key) | Self::AwaitMembers(key, _) => key.name().len(),
             Self::Members(key, op) => key.name().len() + op.size_bytes(),
+            Self::Many { keys, .. } => {
+                keys.iter().map(|key| key.name().len() + STEP_OVERHEAD_BYTES).sum()
+            }
             Self::List { .. } => 0,
             Self::Reserve(queue) => queue.name().len(),
         }
@@ -379,6 +422,12 @@ pub enum ValueResponse {
     // Version 5.
     /// The outcome of an operation on a collection.
     Outcome(StepOutcome),
+
+    // Version 6.
+    /// The response to `Many`, in the order of its keys.
+    States(Vec<ValueState>),
+    /// A key isn't here, and the [layout](ClusterLayout) places it in another slot.
+    Misplaced,
 }
 
 impl ValueResponse {
@@ -388,7 +437,12 @@ impl ValueResponse {
             Self::State(state) => state.value.as_ref().map_or(0, StoredValue::size_bytes),
             Self::Outcome(outcome) => outcome.returned_bytes(),
             Self::Keys { keys, .. } => keys.iter().map(|key| key.name().len()).sum(),
-            Self::JobAvailable => 0,
+            Self::States(states) => {
+                let values = states.iter().flat_map(|state| &state.value);
+                values.map(StoredValue::size_bytes).sum::<usize>()
+                    + states.len() * STEP_OVERHEAD_BYTES
+            }
+            Self::JobAvailable | Self::Misplaced => 0,
         }
     }
 }

@@ -184,11 +184,11 @@ impl Persistence {
             self.engine.call(move |machine, now| machine.disk().restore_votes(&votes, now)).await;
         }
         for (slot, on_disk) in on_disk.into_slots() {
-            let restore = move |machine: &mut StateMachine, now| {
-                machine.disk().restore(slot, on_disk, now);
-            };
-            if self.engine.call(restore).await.is_none() {
-                return state;
+            let mut rest = Some(on_disk);
+            while let Some(on_disk) = rest {
+                let restore = move |machine: &mut StateMachine, now| machine.disk().restore_step(slot, on_disk, now);
+                let Some(next) = self.engine.call(restore).await else { return state };
+                rest = next;
             }
         }
         let logged_slots = log.slots();
@@ -296,6 +296,10 @@ impl Persistence {
             });
             let (batch, live_bytes) = taken.await?;
             log.set_live_bytes(live_bytes);
+            log.set_large_slots(&batch.large_slots);
+            if batch.is_compacting {
+                self.flush_requested.notify_one();
+            }
             let (has_more, number, has_waiters) = (batch.has_more, batch.number, batch.has_waiters);
             if !batch.is_empty() || write_clock {
                 let records = move || batch.into_records();
@@ -314,7 +318,7 @@ impl Persistence {
                 self.engine_sender.push(Event::JournalSynced(number)).await.ok()?;
             }
             // These slots are written in the next round, so that a wrong estimate can't keep the disk busy.
-            self.rewrite(log.slots_to_compact(cluster_time_ms)).await?;
+            self.compact(log.slots_to_compact(cluster_time_ms)).await?;
             if !has_more {
                 self.health.record_sync(cluster_time_ms, log.written_bytes());
                 return Some((log, Ok(())));
@@ -323,11 +327,11 @@ impl Persistence {
         }
     }
 
-    async fn rewrite(&self, slots: Vec<Slot>) -> Option<()> {
+    async fn compact(&self, slots: Vec<Slot>) -> Option<()> {
         if slots.is_empty() {
             return Some(());
         }
-        self.engine.call(move |machine, _| machine.disk().rewrite(slots)).await
+        self.engine.call(move |machine, _| machine.disk().compact(slots)).await
     }
 
     /// Adopts the cluster time of the other nodes. A node with a new disk joins without knowing it, and two clusters

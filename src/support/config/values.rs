@@ -46,6 +46,7 @@ impl ValuesConfig {
             bytes_max: self.memory_max.map(|size| size.0),
             caches: self.caches.iter().filter_map(|cache| parse_cache(cache)).collect(),
             reports_expiry: self.notify_expired,
+            large_slot_bytes: None,
         }
     }
 

@@ -11,6 +11,7 @@ mod full_replicas;
 mod handover;
 mod idempotency;
 mod journal;
+mod large_slots;
 mod leases;
 mod locks;
 mod members;

@@ -171,6 +171,40 @@ impl ClusterState {
         first().chain(self.second_zone_replica(placement, slot, first()))
     }
 
+    /// The replicas of a slot, and the nodes that would take the place of any one of them.
+    fn with_spares_in(&self, placement: &Placement, slot: Slot) -> Vec<Incarnation> {
+        let mut nodes: Vec<Incarnation> = self.replicas_in(placement, slot).collect();
+        if self.copies < 2 || is_disabled(Rule::SpareReplica) {
+            return nodes;
+        }
+        for failed in nodes.clone() {
+            let is_left = |node: &Incarnation| {
+                *node != failed && (!self.view.is_standby(*node) || self.is_joining(*node))
+            };
+            let left = || placement.preference_list(slot).filter(is_left);
+            let mut next: Vec<Incarnation> = left().take(self.replication_factor()).collect();
+            if self.applies_zones(placement) && !self.zones.span_two(next.iter().copied()) {
+                next.extend(left().find(|node| next.iter().any(|it| !self.zones.are_same(*it, *node))));
+            }
+            next.retain(|node| !nodes.contains(node));
+            nodes.extend(next);
+        }
+        nodes
+    }
+
+    /// The [`Self::replication_targets`] of a large slot. They include *spare replicas*: whichever node fails, enough
+    /// others have the slot, so that no write waits for a copy.
+    pub(crate) fn large_slot_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
+        let mut targets = self.replication_targets(owner, slot);
+        let planned = self.with_spares_in(&self.planned, slot).into_iter().filter(|it| self.is_joining(*it));
+        for node in self.with_spares_in(&self.placement, slot).into_iter().chain(planned) {
+            if node != owner && self.is_live(node) && !targets.contains(&node) {
+                targets.push(node);
+            }
+        }
+        targets
+    }
+
     /// The node that must store a slot in addition to `replicas`, if they share a zone.
     fn second_zone_replica(
         &self,

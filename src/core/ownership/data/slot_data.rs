@@ -9,6 +9,7 @@ mod digest;
 mod events;
 mod export;
 mod idempotency;
+mod parts;
 mod ranges;
 mod records;
 mod removed;
@@ -24,7 +25,7 @@ use crate::data::user::UserRecord;
 use crate::data::values::ValueTable;
 use applied::AppliedOperations;
 pub use applied::GAPS_MAX;
-pub use assembler::SnapshotAssembler;
+pub use assembler::{AssembledPart, SnapshotAssembler};
 pub use changes::{ChangeSource, Committed, CommittedPublication, NewPublication};
 use detached::DetachedEntry;
 pub use detached::{BRANCHES_MAX, DETACHED_LIMIT_MIN};
@@ -41,6 +42,7 @@ use orbweb_protocol::peer::{ChannelInterest, LastPosition};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use ranges::ChangeRanges;
+pub(crate) use parts::SnapshotParts;
 pub use ranges::RANGES_MAX;
 pub use removed::REMOVED_POSITIONS_MAX;
 use removed::Removals;
@@ -134,7 +136,9 @@ impl SlotData {
         let mut optional = if self.removed.is_unallocated() { 0 } else { self.removed.bytes() };
         optional += if self.events.is_unallocated() { 0 } else { self.events.bytes() };
         optional += if self.ranges.is_unallocated() { 0 } else { self.ranges.bytes() };
-        optional += if self.values.is_unallocated() { 0 } else { self.values.bytes() };
+        if !self.values.is_unallocated() {
+            optional += self.values.bytes() + self.values.recent_bytes();
+        }
         let operations = self.applied.bytes() + self.keys.bytes();
         self.streams.bytes() + self.users.bytes() + operations + detached + optional
     }

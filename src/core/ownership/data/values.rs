@@ -11,18 +11,22 @@ mod entry;
 mod eviction;
 mod expiry;
 mod export;
+mod large;
 mod legacy;
 mod merge;
+mod reader;
+mod recent;
 mod replies;
 #[cfg(test)]
 mod tests;
 mod usage;
 
+use std::sync::{Arc};
+
 use bytes::Bytes;
 
 use crate::data::lazy_box::HasEmpty;
-use crate::data::slot_data::SNAPSHOT_PART_BYTES;
-use changes::BufferedChanges;
+use changes::ChangeQueue;
 use entry::LastChange;
 use eviction::UsedAt;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
@@ -33,15 +37,15 @@ use orbweb_protocol::peer::{TableVersion, ValueSnapshot, ValuesSnapshot, Version
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{
-    CollectionCount, KeyCount, KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey,
-    ValueResponse, ValueState, ValueVersion,
-};
+use orbweb_protocol::value::{CollectionCount, KeyCount, KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState, ValueVersion, ClusterLayout, Layout};
+use orbweb_protocol::cow_map::{CowMap};
+pub use large::LARGE_SLOT_BYTES;
+pub(crate) use reader::TableReader;
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 pub use usage::SpaceUsage;
 
 /// Keys in the order of a time.
-type DeadlineIndex = SmallMap<(Millis, ValueKey), ()>;
+type DeadlineIndex = CowMap<(Millis, ValueKey), ()>;
 
 /// A stored value that a step of a transaction starts from.
 pub(crate) struct StepInput {
@@ -61,11 +65,18 @@ pub struct ValueTable {
     history: Option<VersionVector>,
     /// Changes up to this stamp are known to be committed.
     committed: Stamp,
-    buffered: Option<Box<BufferedChanges>>,
+    /// Changes that have arrived before the table that they continue.
+    buffered: Option<Box<ChangeQueue>>,
+    /// The last changes of a large table, for replicas that lack only these.
+    recent: Option<Box<ChangeQueue>>,
+    /// The size from which the table counts as large.
+    large_bytes: usize,
+    /// The decoded value of the key with the layout.
+    layout: Option<Arc<Layout>>,
     /// Includes expired values until the owner removes them.
-    live: SmallMap<ValueKey, LastChange>,
+    live: CowMap<ValueKey, LastChange>,
     /// Stored separately, so that scans for jobs or keys don't have to skip them.
-    tombstones: SmallMap<ValueKey, LastChange>,
+    tombstones: CowMap<ValueKey, LastChange>,
     replies: ReplyCache,
     bytes: usize,
     /// The sum of the fingerprints of all keys.
@@ -92,13 +103,16 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     history: None,
     committed: Stamp { epoch: Epoch::NONE, index: 0 },
     buffered: None,
-    live: SmallMap::new(),
-    tombstones: SmallMap::new(),
+    recent: None,
+    large_bytes: LARGE_SLOT_BYTES,
+    layout: None,
+    live: CowMap::new(),
+    tombstones: CowMap::new(),
     replies: ReplyCache::new(),
     bytes: 0,
     keys_fingerprint: 0,
-    expiry_index: SmallMap::new(),
-    tombstone_index: SmallMap::new(),
+    expiry_index: CowMap::new(),
+    tombstone_index: CowMap::new(),
     counts: SmallMap::new(),
     collection_counts: SmallMap::new(),
     last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
@@ -138,7 +152,7 @@ impl ValueTable {
 
     /// Approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
-        let buffered = self.buffered.as_deref().map_or(0, BufferedChanges::bytes);
+        let buffered = self.buffered.as_deref().map_or(0, ChangeQueue::bytes);
         let history = self.history.as_ref().map_or(0, VersionVector::bytes);
         match self.is_empty() {
             true => buffered,
@@ -294,38 +308,15 @@ impl ValueTable {
         ValueResponse::Keys { keys, next: None }
     }
 
-    /// The last change of each key. A large collection has several entries.
-    pub fn snapshot_entries(&self, now: Millis) -> impl Iterator<Item = ValueSnapshot> {
-        let to_snapshot = move |key: &ValueKey, last: &LastChange, value| ValueSnapshot {
-            key: key.clone(),
-            stamp: last.stamp,
-            value,
-            deleted_ago_ms: last.expires_at().map_or(0, |expires_at| now.since(expires_at)),
-            committed: last.stamp <= self.committed,
-            in_transaction: last.in_transaction,
-        };
-        // The owner's clock may be behind, and its next delta needs the bytes of a value that has expired here.
-        let expired = |last: &LastChange| self.has_history().then(|| last.content(Some(0)));
-        let live = self.live.iter().flat_map(move |(key, last)| {
-            let parts = into_parts(last.value(key, now).or_else(|| expired(last)));
-            parts.map(move |part| to_snapshot(key, last, part))
-        });
-        live.chain(self.tombstones.iter().map(move |(key, last)| to_snapshot(key, last, None)))
+    /// Whether the slot stores a layout that places a key elsewhere.
+    pub(crate) fn is_misplaced(&self, key: &ValueKey) -> bool {
+        self.layout.as_ref().is_some_and(|layout| !layout.has_placed(key))
+            && !is_disabled(Rule::CheckPlacement)
     }
 
     fn last(&self, key: &ValueKey) -> Option<&LastChange> {
         self.live.get(key).or_else(|| self.tombstones.get(key))
     }
-}
-
-/// Splits a large collection, so that each part fits into a part of a snapshot.
-fn into_parts(value: Option<StoredValue>) -> impl Iterator<Item = Option<StoredValue>> {
-    let ttl_ms = value.as_ref().and_then(|value| value.ttl_ms);
-    let collection = value.as_ref().and_then(|value| value.collection.as_deref());
-    let large = collection.filter(|collection| collection.bytes() > SNAPSHOT_PART_BYTES);
-    let parts = large.map_or(Vec::new(), |collection| collection.split(SNAPSHOT_PART_BYTES / 2));
-    let whole = parts.is_empty().then_some(value);
-    parts.into_iter().map(move |part| Some(StoredValue::collection(part, ttl_ms))).chain(whole)
 }
 
 // Mutations.
@@ -400,7 +391,8 @@ impl ValueTable {
             return false;
         };
         let Some(last) = self.live.get_mut(key) else { return false };
-        if last.stamp >= *stamp || value.kind().is_some() || !last.can_overwrite(&value.bytes) {
+        let is_plain = value.kind().is_none() && !key.is_layout();
+        if last.stamp >= *stamp || !is_plain || !last.can_overwrite(&value.bytes) {
             return false;
         }
         let (size, fingerprint, deadline) =
@@ -433,6 +425,10 @@ impl ValueTable {
         self.bytes += last.memory_size(&key);
         self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(&key));
         if is_live {
+            if key.is_layout() {
+                let layout = ClusterLayout::decode(&last.content(None).bytes);
+                self.layout = layout.map(|it| Arc::new(it.current));
+            }
             self.count_collection(&last, true);
             self.counts.get_or_default(key.space()).keys += 1;
             self.move_deadline(&key, None, last.deadline(&key));
@@ -445,6 +441,7 @@ impl ValueTable {
 
     fn remove(&mut self, key: &ValueKey) -> Option<LastChange> {
         let last = if let Some(last) = self.live.remove(key) {
+            self.layout.take_if(|_| key.is_layout());
             self.count_collection(&last, false);
             self.counts.get_or_default(key.space()).keys -= 1;
             self.move_deadline(key, last.deadline(key), None);

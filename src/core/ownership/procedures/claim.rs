@@ -190,6 +190,7 @@ impl Claims {
         digests: &[SlotDigest],
         slots: &Slots,
         pulls: &Pulls,
+        node: &NodeState,
     ) -> Vec<SlotPositions> {
         let Some(claim) = self.open.get(&number) else { return vec![] };
         if is_disabled(Rule::PullBeforeServing) {
@@ -203,7 +204,7 @@ impl Claims {
             let known = local == Some(remote.digest) || in_flight.contains(*remote);
             claim.slots.contains(&remote.slot) && !known
         };
-        let positions = |remote: &SlotDigest| pulls.stream_positions(slots, remote.slot);
+        let positions = |remote: &SlotDigest| pulls.stream_positions(slots, remote.slot, node);
         digests.iter().filter(differs).map(positions).collect()
     }
 
@@ -342,7 +343,7 @@ impl Ownership {
         let missing = match from == self.node.me {
             true => vec![],
             false => {
-                self.claims.slots_to_pull(from, number, &response.digests, &self.slots, &self.pulls)
+                self.claims.slots_to_pull(from, number, &response.digests, &self.slots, &self.pulls, &self.node)
             }
         };
         for missing in split_into_pulls(missing) {

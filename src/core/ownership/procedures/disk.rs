@@ -6,7 +6,6 @@ use crate::owner::Ownership;
 use crate::slot::journal::Batch;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
-use crate::slot::state::SlotState;
 use crate::slot::unsynced::InFlightBatch;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame};
@@ -44,7 +43,14 @@ impl DiskState<'_> {
         self.rewrite(known.into_iter().chain(slots_with_data));
     }
 
-    /// Marks slots to be rewritten in full: the disk has lost them, or their old file will be deleted.
+    /// Marks slots to be rewritten in full, because their old file will be deleted.
+    pub fn compact(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        for state in slots.into_iter().filter_map(|slot| self.slots.get(slot)) {
+            self.node.journal.mark_for_compaction(state);
+        }
+    }
+
+    /// Marks slots to be rewritten in full, because the disk has lost them.
     pub fn rewrite(&mut self, slots: impl IntoIterator<Item = Slot>) {
         let slots = slots.into_iter().filter(|slot| self.slots.get(*slot).is_some());
         slots.for_each(|slot| self.node.journal.mark_for_rewrite(slot));
@@ -54,10 +60,9 @@ impl DiskState<'_> {
     /// `priority` come first.
     pub fn take_batch(&mut self, now: Millis, priority: &[Slot]) -> Batch {
         let slots = &*self.slots;
-        let slot_records =
-            |slot| slots.get(slot).map(|slot| slot.to_records(now)).unwrap_or_default();
-        let applied = |slot| slots.get(slot).and_then(SlotState::applied_range);
-        let mut batch = self.node.journal.take_batch(priority, slot_records, applied);
+        let mut batch = self.node.journal.take_batch(priority, |slot| &slots[slot], now);
+        let large = self.node.large_slots.iter().filter_map(|slot| Some((*slot, slots.data(*slot)?)));
+        batch.large_slots = large.map(|(slot, data)| (slot, data.bytes() as u64)).collect();
         let is_last = self.node.votes.is_closed && !batch.has_more;
         if self.node.votes.start_batch(batch.number) || is_last {
             batch.votes = Some(self.votes(is_last || self.node.journal.unsynced.is_enabled()));

@@ -75,7 +75,7 @@ impl Ownership {
             return;
         }
         let is_affected = |slot, cx: &SlotContext<'_>| {
-            let replicas = || cx.node.cluster.replication_targets(cx.node.me, slot);
+            let replicas = || cx.node.replication_targets(slot);
             needs_memory(cx.node.memory.least_headroom(replicas))
         };
         let bytes = memory.usage.values_max_bytes / BATCH_DIVISOR;

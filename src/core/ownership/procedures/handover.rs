@@ -66,7 +66,9 @@ impl Ownership {
         let [list_deadline, progress_deadline] = self.handovers.deadlines();
         let held = self.handovers.owners.get(&owner);
         let is_current = held.is_some_and(|held| held.view_hash == cluster.view.hash());
-        !is_current && now < list_deadline || self.holder(slot).is_some() && now < progress_deadline
+        !is_current && now < list_deadline || self.holder(slot).is_some()
+                // The owner may wait for the copy of a large slot on a third node.
+                && (now < progress_deadline || self.node.large_slots.contains(&slot))
     }
 
     /// Drops expired lists, and sends this node's own if it is due. Call this at each tick and view change.
@@ -94,7 +96,8 @@ impl Ownership {
         }
     }
 
-    /// The slots that this node can still serve, and of which the preferred owner has no full replica.
+    /// The slots that this node can still serve, and of which the preferred owner has no full replica. A large slot
+    /// waits for all its next replicas.
     fn slots_to_hold(&self) -> impl Iterator<Item = Slot> {
         let cluster = &self.node.cluster;
         let may_hold = self.orphans.is_leaving()
@@ -102,7 +105,9 @@ impl Ownership {
             && !is_disabled(Rule::MoveAfterCopy);
         let logs = self.slots.logs(&self.node).take_while(move |_| may_hold);
         logs.filter_map(|(slot, log)| {
-            (!log.is_full_replica(cluster.placement.preferred_owner(slot)?)).then_some(slot)
+            let needed = if self.node.large_slots.contains(&slot) { usize::MAX } else { 1 };
+            let mut replicas = cluster.designated_replicas(slot).take(needed);
+            replicas.any(|node| !log.is_full_replica(node)).then_some(slot)
         })
     }
 

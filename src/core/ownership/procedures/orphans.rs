@@ -207,7 +207,7 @@ impl Ownership {
                 Some(false) => {}
                 None if self.pulls.is_pulling(from, orphan) => {}
                 None => {
-                    missing.push(self.pulls.stream_positions(&self.slots, slot));
+                    missing.push(self.pulls.stream_positions(&self.slots, slot, &self.node));
                     orphans.push(orphan);
                 }
             }

@@ -6,13 +6,15 @@ mod sender;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::slots::Slots;
-use crate::data::slot_data::SnapshotAssembler;
+use crate::data::slot_data::{SnapshotAssembler, AssembledPart};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
+use crate::slot::node_state::{NodeState};
+use orbweb_protocol::link::{PROTOCOL_OF_LARGE_SLOTS};
 pub use sender::PARTS_IN_FLIGHT;
 pub(crate) use sender::ServedPulls;
 
@@ -29,6 +31,8 @@ const FIRST_PART_TIMEOUT_MS: u64 = 1_000;
 const NEXT_PART_TIMEOUT_MS: u64 = 2_000;
 /// Both sides probe the bulk lane once a pull has made no progress for this long.
 const PROBE_AFTER_MS: u64 = 500;
+/// After this many parts, a pull that no claim waits for lets the others go first.
+const LONG_PULL_PARTS: u64 = 32;
 
 /// The numbers of a pull and of its claim, both assigned by the node that pulls.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +90,8 @@ pub(crate) struct Pulls {
     started: u64,
     /// Slots for which a snapshot didn't continue the local data. The next pull requests everything.
     needs_full_pull: BTreeSet<Slot>,
+    /// The same for their values.
+    needs_whole_table: BTreeSet<Slot>,
     /// The pulls of other nodes.
     pub(crate) served: ServedPulls,
 }
@@ -97,16 +103,20 @@ enum PartResult {
     /// The part can't be used, and the pull is aborted.
     Refused,
     /// The part completes these snapshots.
-    Accepted(Vec<SlotSnapshot>),
+    Accepted(Vec<AssembledPart>),
 }
 
 impl Pulls {
-    /// The last positions of this node's streams in a slot. The sender sends what follows them.
-    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotPositions {
-        let known = slots.data(slot).filter(|_| !self.needs_full_pull.contains(&slot));
+    /// The last positions of this node's streams in a slot, and the version of its values. The sender sends what
+    /// follows them.
+    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot, node: &NodeState) -> SlotPositions {
+        let known = |unless: &BTreeSet<Slot>| slots.data(slot).filter(|_| !unless.contains(&slot));
+        let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS;
+        let table = known(&self.needs_whole_table).filter(|_| is_supported);
         SlotPositions {
             slot,
-            streams: known.map(|data| data.known_positions()).unwrap_or_default(),
+            streams: known(&self.needs_full_pull).map(|data| data.known_positions()).unwrap_or_default(),
+            table: table.and_then(|data| data.values.known()).map(Box::new),
         }
     }
 
@@ -219,12 +229,12 @@ impl Pulls {
         let current = snapshots.first().map(|snapshot| snapshot.slot);
         let mut remaining = open.slots[open.completed..].iter();
         open.completed += remaining.position(|slot| Some(*slot) == current).unwrap_or(0);
-        let assembled = snapshots.into_iter().map(|snapshot| open.assembler.push(snapshot));
+        let assembled = snapshots.into_iter().map(|snapshot| open.assembler.push(snapshot, now));
         let assembled = if lost { None } else { assembled.collect() };
         // The sender serves pulls in this order, so the later ones are queued behind this one.
-        let rank = (open.is_background, pull);
+        let rank = rank_of(open.is_background, open.received, pull);
         for (number, other) in &mut self.open {
-            if other.from == from && (other.is_background, *number) >= rank {
+            if other.from == from && rank_of(other.is_background, other.received + PARTS_IN_FLIGHT, *number) >= rank {
                 other.timer = ResponseTimer::start(now);
             }
         }
@@ -264,14 +274,14 @@ impl Ownership {
             PartResult::Accepted(snapshots) => snapshots,
         };
         self.node.counters.snapshot_parts_pulled += 1;
-        for snapshot in assembled {
-            let slot = snapshot.slot;
+        for part in assembled {
+            let slot = part.snapshot.slot;
             let Some(state) = self.slots.get_mut(slot) else { continue };
-            if !snapshot.detached.is_empty() {
+            if !part.snapshot.detached.is_empty() {
                 self.pending_snapshots.record_detached(slot, pull);
             }
             let had_data = state.has_data();
-            let merged = state.merge(snapshot, from, now, &mut self.node);
+            let merged = state.merge(part, from, now, &mut self.node);
             // An owner must not append under a lower epoch than any in its streams. If the snapshot has a higher one,
             // the owner steps down, and claims the slot again.
             if let Some(higher) = merged.epoch.filter(|higher| *higher > state.promised()) {
@@ -295,14 +305,16 @@ impl Ownership {
                 // The next pull requests everything. The data that could be applied was handled above, because it won't
                 // be new in the next pull.
                 self.pulls.needs_full_pull.insert(slot);
+                self.pulls.needs_whole_table.extend(merged.lacks_values.then_some(slot));
                 self.pulls.open.remove(&pull);
                 return cancel_pull(from, pull, out);
             }
         }
         if last && let Some(finished) = self.pulls.open.remove(&pull) {
             self.pulls.needs_full_pull.retain(|slot| !finished.slots.contains(slot));
+            self.pulls.needs_whole_table.retain(|slot| !finished.slots.contains(slot));
             self.orphans.record_merged(&self.slots, from, &finished.orphans);
-            self.finish_snapshots(from, pull, now, out);
+            self.finish_snapshots(pull, now, out);
         }
         out.send(from, Lane::Control, PeerFrame::PulledAck { pull, number });
         if last && claim != NO_CLAIM {
@@ -310,6 +322,12 @@ impl Ownership {
             self.check_claim(claim, now, out);
         }
     }
+}
+
+/// The order in which a sender serves the pulls of one node, given how many `parts` each has had: those of claims first,
+/// and long copies last.
+fn rank_of(is_background: bool, parts: u64, number: u64) -> (bool, bool, u64) {
+    (is_background, is_background && parts > LONG_PULL_PARTS, number)
 }
 
 /// Runs the timer of a pull from or to a node, and returns whether the pull must be dropped.

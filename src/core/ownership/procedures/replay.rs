@@ -37,6 +37,8 @@ pub struct RecoveredState {
     /// Whether the node shut down cleanly, and so wrote everything.
     pub stopped_cleanly: bool,
     slots: BTreeMap<Slot, ReplayedSlot>,
+    /// The large slot whose rewrite lies between other records, if one is unfinished.
+    interleaved: Option<Box<InterleavedRewrite>>,
     /// The length of each file that could be read.
     files: BTreeMap<u64, u64>,
     /// The first file of the current run: the files that the node wrote without a restart or a failure in between.
@@ -70,6 +72,16 @@ struct PartialRewrite {
     data: SlotData,
 }
 
+/// A rewrite in [`Record::SlotPart`]s, of which only some have been read.
+#[derive(Debug)]
+struct InterleavedRewrite {
+    slot: Slot,
+    /// The replica that the parts build.
+    replica: ReplayedSlot,
+    /// The slot's records since the first part, with their times.
+    later: Vec<(Record, Millis)>,
+}
+
 /// The number of a part of a rewrite, counted from 0, and how many parts there are.
 struct PartNumber {
     part: u32,
@@ -97,6 +109,33 @@ impl ReplayedSlot {
         self.is_intact
     }
 
+    /// Applies a record in this file that continues the replica.
+    fn apply(&mut self, record: Record, file: u64, now: Millis) {
+        if let Record::Changes { epoch, .. } = record {
+            self.promised = self.promised.max(epoch);
+        }
+        match record {
+            _ if !self.extend_to_file(file) => {}
+            Record::Changes { epoch, after, changes, committed, .. } => {
+                if self.follower.0 != epoch {
+                    self.follower = (epoch, FollowerState::new(after));
+                }
+                // The last change of values may be in a snapshot that was written before it was committed.
+                let last = self.data.values.last_index(epoch);
+                if (1..=committed).contains(&last) {
+                    self.data.commit_values(Stamp { epoch, index: last });
+                }
+                self.follower.1.replay(&mut self.data, after, &changes, committed, now);
+            }
+            Record::MergedSnapshot { snapshot, from_owner } => {
+                // If this leaves a hole in a stream, the node had the same hole in memory.
+                let _is_complete = self.data.merge_from(snapshot, from_owner, now);
+            }
+            Record::Committed { .. } => self.data.commit_all(self.promised),
+            other => unreachable!("no record of one slot: {other:?}"),
+        }
+    }
+
     /// Adds the next part of a snapshot that replaces the data once it is complete. The parts of an unfinished snapshot
     /// are dropped.
     fn add_part(
@@ -113,7 +152,7 @@ impl ReplayedSlot {
         else {
             return;
         };
-        let Some(snapshot) = rewrite.assembler.push(snapshot) else { return };
+        let Some(snapshot) = rewrite.assembler.push(snapshot, now) else { return };
         rewrite.data.merge_from(snapshot, false, now);
         rewrite.parts_read += 1;
         if rewrite.parts_read == parts {
@@ -185,40 +224,46 @@ impl RecoveredState {
                 self.members.stable = if previous_was_members { before } else { Vec::new() };
             }
             Record::Slot { promised, part, parts, snapshot } => {
+                self.interleaved.take_if(|it| it.slot == snapshot.slot);
                 let slot = self.slot(snapshot.slot);
                 slot.promised = slot.promised.max(promised);
                 slot.add_part(PartNumber { part, parts }, snapshot, file, now);
             }
-            Record::Changes { slot, epoch, after, changes, committed } => {
-                let slot = self.slot(slot);
-                slot.promised = slot.promised.max(epoch);
-                if !slot.extend_to_file(file) {
-                    return;
-                }
-                if slot.follower.0 != epoch {
-                    slot.follower = (epoch, FollowerState::new(after));
-                }
-                // The last change of values may be in a snapshot that was written before it was committed.
-                let last = slot.data.values.last_index(epoch);
-                if (1..=committed).contains(&last) {
-                    slot.data.commit_values(Stamp { epoch, index: last });
-                }
-                slot.follower.1.replay(&mut slot.data, after, &changes, committed, now);
-            }
-            Record::MergedSnapshot { snapshot, from_owner } => {
+            Record::SlotPart { promised, part, is_last, is_compaction, snapshot } => {
                 let slot = self.slot(snapshot.slot);
-                if slot.extend_to_file(file) {
-                    // If this leaves a hole in a stream, the node had the same hole in memory.
-                    let _is_complete = slot.data.merge_from(snapshot, from_owner, now);
-                }
+                slot.promised = slot.promised.max(promised);
+                slot.is_intact &= is_compaction;
+                let parts = if is_last { part.saturating_add(1) } else { u32::MAX };
+                self.add_interleaved_part(PartNumber { part, parts }, snapshot, file);
             }
-            Record::Committed { slot } => {
-                let slot = self.slot(slot);
-                if slot.extend_to_file(file) {
-                    slot.data.commit_all(slot.promised);
+            Record::Changes { slot, .. }
+            | Record::Committed { slot }
+            | Record::MergedSnapshot { snapshot: SlotSnapshot { slot, .. }, .. } => {
+                if let Some(rewrite) = self.interleaved.as_mut().filter(|it| it.slot == slot) {
+                    rewrite.later.push((record.clone(), now));
                 }
+                self.slot(slot).apply(record, file, now);
             }
             Record::CleanShutdown => {}
+        }
+    }
+
+    /// Adds the next part of a large slot. After the last one, the records since the first are applied to the result.
+    fn add_interleaved_part(&mut self, number: PartNumber, snapshot: SlotSnapshot, file: u64) {
+        let (slot, now) = (snapshot.slot, self.now());
+        if number.part == 0 {
+            let ReplayedSlot { promised, follower, .. } = self.slot(slot);
+            let replica = ReplayedSlot { promised: *promised, follower: follower.clone(), ..ReplayedSlot::new(false) };
+            self.interleaved = Some(Box::new(InterleavedRewrite { slot, replica, later: Vec::new() }));
+        }
+        if let Some(rewrite) = self.interleaved.as_mut().filter(|it| it.slot == slot) {
+            rewrite.replica.add_part(number, snapshot, file, now);
+        }
+        if let Some(mut rewrite) = self.interleaved.take_if(|it| it.replica.is_intact) {
+            for (record, at) in rewrite.later.into_iter().filter(|_| !is_disabled(Rule::ReplayDuringRewrite)) {
+                rewrite.replica.apply(record, file, at);
+            }
+            *self.slot(slot) = rewrite.replica;
         }
     }
 
@@ -247,6 +292,7 @@ impl RecoveredState {
 
     fn mark_all_incomplete(&mut self) {
         self.slots.values_mut().for_each(|slot| slot.is_intact = false);
+        self.interleaved = None;
     }
 
     fn slot(&mut self, slot: Slot) -> &mut ReplayedSlot {
@@ -301,7 +347,7 @@ impl RecoveredState {
         let now = self.now();
         self.slots.into_iter().map(move |(slot, replayed)| {
             let ReplayedSlot { promised, data, .. } = replayed;
-            (slot, StoredSlot { promised, parts: data.snapshot_parts(slot, &[], now) })
+            (slot, StoredSlot::new(slot, promised, &data, now))
         })
     }
 }

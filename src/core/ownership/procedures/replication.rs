@@ -73,8 +73,11 @@ impl ReplicationTimers {
         let joining = cluster.joining.iter().map(|member| member.id.incarnation);
         for node in joining.filter(|node| *node != cx.node.me) {
             let is_caught_up = |(slot, log): (Slot, &Log)| {
-                !cluster.is_planned_replica(node, slot)
-                    || log.followers.get(&node).is_some_and(|follower| follower.is_full_replica())
+                let is_planned = match cx.node.large_slots.contains(&slot) {
+                    true => cluster.large_slot_targets(cx.node.me, slot).contains(&node),
+                    false => cluster.is_planned_replica(node, slot),
+                };
+                !is_planned || log.followers.get(&node).is_some_and(|follower| follower.is_full_replica())
             };
             if !self.caught_up_sent_at.contains_key(&node) && slots.logs(cx.node).all(is_caught_up)
             {
@@ -183,7 +186,7 @@ impl Slots {
         slots.retain(|slot| {
             let is_sending = |node| served.is_sending(node, *slot, cx.now);
             self.owned(*slot).is_some_and(|mut it| {
-                !it.request_snapshots(is_sending, backlog, cx.now, &mut requests)
+                !it.request_snapshots(is_sending, backlog, cx, &mut requests)
             })
         });
         for (node, node_requests) in requests {

@@ -10,7 +10,9 @@ use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueState};
+use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueState, KeySpace, ValueResponse};
+use crate::data::lazy_box::{HasEmpty as _};
+use crate::data::values::{ValueTable};
 
 /// Where a request can be served.
 enum Route {
@@ -53,6 +55,11 @@ impl Ownership {
     /// The state of a key for a running script: committed or not, because the script's result follows it in the log.
     pub fn value_for_script(&self, slot: Slot, key: &ValueKey, now: Millis) -> ValueState {
         self.slots.data(slot).map(|data| data.values.state(key, now)).unwrap_or_default()
+    }
+
+    /// Like [`Self::value_for_script`], for one page of the slot's keys.
+    pub fn keys_for_script(&self, slot: Slot, space: KeySpace, from: u32, now: Millis) -> ValueResponse {
+        self.slots.data(slot).map_or(ValueTable::EMPTY, |data| &data.values).list(space, from, now)
     }
 
     /// Executes the result of a script, if this node still owns its slot.

@@ -1,29 +1,58 @@
 //! Restores this node's data from its disk. The node is then a new incarnation: it has no role, and its data is an
 //! ordinary replica. Claims merge the data of all nodes.
 use super::disk::DiskState;
-use crate::data::slot_data::{SlotData, SnapshotAssembler};
+use crate::data::slot_data::{SlotData, SnapshotAssembler, SnapshotParts};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::SlotSnapshot;
+use orbweb_protocol::peer::{ RecentChange};
 use orbweb_protocol::time::Millis;
 
-/// The data of a slot, as read from a disk.
-#[derive(Clone, PartialEq, Debug)]
+/// How many parts of a snapshot one step restores. Gossip and links run between two steps.
+const PARTS_PER_STEP: usize = 8;
+
+/// The data of a slot, as read from a disk. It is restored part by part.
+#[derive(Debug)]
 pub struct StoredSlot {
-    /// The highest epoch that the node had promised.
+    /// The highest epoch that the node had promised, or that the parts so far have.
     pub promised: Epoch,
-    /// A snapshot of all its data, in parts.
-    pub parts: Vec<SlotSnapshot>,
+    parts: SnapshotParts,
+    recent: Vec<RecentChange>,
+    /// The time of the replay, from which the TTLs in the parts count.
+    read_at: Millis,
+    assembler: SnapshotAssembler,
+    restored: SlotData,
+}
+
+impl StoredSlot {
+    pub(super) fn new(slot: Slot, promised: Epoch, data: &SlotData, read_at: Millis) -> Self {
+        Self {
+            promised,
+            parts: data.start_snapshot(slot, &[], None, read_at),
+            recent: data.values.recent_changes(read_at).collect(),
+            read_at,
+            assembler: SnapshotAssembler::default(),
+            restored: SlotData::default(),
+        }
+    }
 }
 
 impl DiskState<'_> {
     /// Restores a slot. Call this before the first cluster state is set.
     pub fn restore(&mut self, slot: Slot, stored: StoredSlot, now: Millis) {
-        let Some(state) = self.slots.get_mut(slot) else { return };
-        let (mut assembler, mut highest) = (SnapshotAssembler::default(), stored.promised);
-        let mut data = SlotData::default();
-        for mut snapshot in stored.parts.into_iter().filter_map(|part| assembler.push(part)) {
+        let mut rest = Some(stored);
+        while let Some(stored) = rest {
+            rest = self.restore_step(slot, stored, now);
+        }
+    }
+
+    /// Restores some parts of a slot, and returns the rest.
+    pub fn restore_step(&mut self, slot: Slot, mut stored: StoredSlot, now: Millis) -> Option<StoredSlot> {
+        let state = self.slots.get_mut(slot)?;
+        let StoredSlot { promised: highest, parts, read_at, assembler, restored: data, .. } = &mut stored;
+        let parts_of_step = std::iter::from_fn(|| parts.next(*read_at)).take(PARTS_PER_STEP);
+        for mut part in parts_of_step.filter_map(|part| assembler.push(part, now)) {
+            let snapshot = &mut part.snapshot;
             let streams = snapshot.streams.iter().map(|stream| &stream.channel);
             let channels: Vec<Channel> =
                 streams.chain(snapshot.users.iter().map(|user| &user.user)).cloned().collect();
@@ -38,8 +67,15 @@ impl DiskState<'_> {
             {
                 events.pending.retain(|event| self.node.webhook_filter.includes_pending(event));
             }
-            data.merge_from(snapshot, false, now);
-            highest = highest.max(data.max_epoch_of(&channels).unwrap_or(Epoch::NONE));
+            data.merge_from(part, false, now);
+            *highest = data.max_epoch_of(&channels).unwrap_or(Epoch::NONE).max(*highest);
+        }
+        if !stored.parts.is_empty() {
+            return Some(stored);
+        }
+        let StoredSlot { promised: highest, recent, restored: mut data, .. } = stored;
+        if let Some(table) = data.values.existing_mut() {
+            table.restore_recent(recent, now);
         }
         data.expire(now, false);
         if !data.is_empty() {
@@ -50,5 +86,6 @@ impl DiskState<'_> {
         if !is_disabled(Rule::EpochFloor) {
             state.restore(highest);
         }
+        None
     }
 }

@@ -308,6 +308,11 @@ impl Slots {
             usage.breakdown.presence = presence;
             let logs = node.pending.unacked.iter().filter_map(|slot| self.get(slot)?.log());
             usage.queued_bytes = (logs.map(Log::bytes).sum::<usize>() + node.parked.bytes()) as u64;
+            let spares = node.large_slots.iter().filter(|slot| {
+                !self.owns(**slot) && !node.cluster.is_designated_replica(node.me, **slot)
+            });
+            usage.spare_bytes =
+                spares.filter_map(|slot| self.data(*slot)).map(|it| it.values.bytes() as u64).sum();
             let is_half_free = usage.stored_bytes + usage.queued_bytes < usage.max_bytes / 2;
             if is_half_free
                 && self.skipped_measurements < node.slots_with_data.len() / SLOTS_PER_SKIP

@@ -14,6 +14,10 @@ use orbweb_protocol::time::Millis;
 const CONCURRENT_PULLS_MAX: usize = 2;
 /// The maximum number of slots in one of these pulls.
 const SLOTS_PER_PULL: usize = 64;
+/// The maximum number of concurrent pulls of recent changes. There is one for each slot: it may need the whole table.
+const CATCH_UP_PULLS_MAX: usize = 16;
+/// While a large slot is transferred, its new changes may use this fraction of the memory for data.
+const BUFFER_DIVISOR: u64 = 4;
 
 /// A snapshot that this node must pull.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +31,21 @@ struct PendingSnapshot {
     snapshot_index: u64,
     /// Whether requests wait for it.
     urgent: bool,
+    size: TransferSize,
     /// The pull that transfers it.
     pull: Option<u64>,
+    /// Whether it has arrived, and this node is applying the changes since.
+    is_catching_up: bool,
+}
+
+/// How much a snapshot is expected to transfer. Each size has pulls and limits of its own, so that none waits for a
+/// larger one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum TransferSize {
+    /// The recent changes of a large slot that this node has already.
+    Changes,
+    Small,
+    Large,
 }
 
 impl PendingSnapshot {
@@ -69,21 +86,30 @@ impl PendingSnapshots {
     }
 
     /// The owner and the slots of the next pull. `None` if there is nothing more to pull, or enough is in flight.
-    /// Urgent snapshots go first, and may use one extra pull.
     fn next_pull(&self, pulls: &Pulls) -> Option<(Incarnation, Vec<Slot>)> {
-        let in_flight = self.0.values().filter(|pending| pending.is_in_flight(pulls));
-        let in_flight: BTreeSet<Option<u64>> = in_flight.map(|pending| pending.pull).collect();
-        let urgent = self.0.values().any(|pending| pending.urgent && !pending.is_in_flight(pulls));
-        if in_flight.len() >= CONCURRENT_PULLS_MAX + usize::from(urgent) {
+        [TransferSize::Changes, TransferSize::Small, TransferSize::Large]
+            .into_iter()
+            .find_map(|size| self.next_pull_of(size, pulls))
+    }
+
+    /// Urgent snapshots go first, and may use one extra pull.
+    fn next_pull_of(&self, size: TransferSize, pulls: &Pulls) -> Option<(Incarnation, Vec<Slot>)> {
+        let (pulls_max, slots_max) = match size {
+            TransferSize::Changes => (CATCH_UP_PULLS_MAX, 1),
+            TransferSize::Small => (CONCURRENT_PULLS_MAX, SLOTS_PER_PULL),
+            TransferSize::Large => (1, 1),
+        };
+        let all = || self.0.iter().filter(move |(_, it)| it.size == size && !it.is_catching_up);
+        let in_flight = all().filter(|(_, pending)| pending.is_in_flight(pulls));
+        let in_flight: BTreeSet<Option<u64>> = in_flight.map(|(_, pending)| pending.pull).collect();
+        let urgent = all().any(|(_, pending)| pending.urgent && !pending.is_in_flight(pulls));
+        if in_flight.len() >= pulls_max + usize::from(urgent) {
             return None;
         }
-        let is_next = move |pending: &PendingSnapshot| {
-            pending.urgent == urgent && !pending.is_in_flight(pulls)
-        };
-        let idle = || self.0.iter().filter(move |(_, pending)| is_next(pending));
+        let idle = || all().filter(move |(_, it)| it.urgent == urgent && !it.is_in_flight(pulls));
         let owner = idle().next()?.1.owner;
         let of_owner = idle().filter(|(_, pending)| pending.owner == owner);
-        Some((owner, of_owner.map(|(slot, _)| *slot).take(SLOTS_PER_PULL).collect()))
+        Some((owner, of_owner.map(|(slot, _)| *slot).take(slots_max).collect()))
     }
 
     /// Records that a pull transfers a snapshot with all changes up to `snapshot_index`.
@@ -93,9 +119,14 @@ impl PendingSnapshots {
         }
     }
 
-    /// Removes and returns the snapshots that a pull has transferred.
-    fn take(&mut self, pull: u64) -> Vec<(Slot, PendingSnapshot)> {
-        self.0.extract_if(.., |_, pending| pending.pull == Some(pull)).collect()
+    /// Records that a pull has transferred its snapshots, and returns their slots.
+    fn record_arrival(&mut self, pull: u64) -> Vec<Slot> {
+        let arrived = self.0.iter_mut().filter(|(_, pending)| pending.pull == Some(pull));
+        let record = |(slot, pending): (&Slot, &mut PendingSnapshot)| {
+            (pending.pull, pending.is_catching_up) = (None, true);
+            *slot
+        };
+        arrived.map(record).collect()
     }
 }
 
@@ -110,7 +141,7 @@ impl Ownership {
         out: &mut Output,
     ) {
         let mut completed = Vec::new();
-        for FollowRequest { slot, term, number: snapshot_id, digest, committed, urgent } in
+        for FollowRequest { slot, term, number: snapshot_id, digest, committed, urgent, is_large } in
             slots.iter().copied()
         {
             let epoch = Epoch { term, owner };
@@ -146,15 +177,21 @@ impl Ownership {
                 }
             } else {
                 let owner_has_data = state.handoff().owner_has_data();
-                let (pull, snapshot_index) = (None, 0);
+                let size = match state.data().is_some_and(|data| data.values.is_large()) {
+                    true if is_large => TransferSize::Changes,
+                    _ if is_large => TransferSize::Large,
+                    _ => TransferSize::Small,
+                };
                 let pending = PendingSnapshot {
                     owner,
                     term,
                     snapshot_id,
                     owner_has_data,
-                    snapshot_index,
+                    snapshot_index: 0,
                     urgent,
-                    pull,
+                    size,
+                    pull: None,
+                    is_catching_up: false,
                 };
                 self.pending_snapshots.0.insert(slot, pending);
             }
@@ -167,103 +204,53 @@ impl Ownership {
     pub(crate) fn pull_snapshots(&mut self, now: Millis, out: &mut Output) {
         while let Some((owner, slots)) = self.pending_snapshots.next_pull(&self.pulls) {
             let missing =
-                slots.iter().map(|slot| self.pulls.stream_positions(&self.slots, *slot)).collect();
+                slots.iter().map(|slot| self.pulls.stream_positions(&self.slots, *slot, &self.node)).collect();
             let pull = self.pulls.start(owner, NO_CLAIM, missing, now, out);
             for slot in slots {
                 let (follower, _) = self.slots[slot].follow(0);
                 follower.start_snapshot();
+                let bytes_max = self.node.memory.usage.max_bytes / BUFFER_DIVISOR;
+                follower.set_transfer_bytes_max(usize::try_from(bytes_max).unwrap_or(usize::MAX));
                 self.pending_snapshots.record_pull(slot, pull, follower.committed());
             }
         }
     }
 
-    /// Handles a finished pull, and acknowledges its snapshots to the owner.
-    pub(crate) fn finish_snapshots(
-        &mut self,
-        owner: Incarnation,
-        pull: u64,
-        now: Millis,
-        out: &mut Output,
-    ) {
-        let mut completed = Vec::new();
-        for (slot, PendingSnapshot { term, snapshot_id, owner_has_data, snapshot_index, .. }) in
-            self.pending_snapshots.take(pull)
-        {
-            // Only if no node has claimed the slot in the meantime: a claimant got the digest from before this
-            // snapshot.
-            let state = self.slots.get_mut(slot);
-            if let Some(state) = state.filter(|it| it.promised() == Epoch { term, owner }) {
-                state.complete_snapshot(
-                    snapshot_index,
-                    owner_has_data,
-                    &mut self.node.context(now, out),
-                );
-                completed.extend(state.acknowledge_snapshot(snapshot_id));
-            }
-        }
-        self.node.counters.snapshots_pulled += completed.len() as u64;
-        self.node.journal.unsynced.ack_snapshots(owner, completed, out);
+    /// Handles a finished pull.
+    pub(crate) fn finish_snapshots(&mut self, pull: u64, now: Millis, out: &mut Output) {
+        let slots = self.pending_snapshots.record_arrival(pull);
+        self.catch_up(slots, now, out);
         self.pull_snapshots(now, out);
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::cluster::placement::Placement;
-    use crate::cluster::serving::Serving;
-    use crate::cluster::state::ClusterState;
-    use crate::cluster::view::{Member, View};
-    use crate::slot::presence::SessionSettings;
-    use orbweb_protocol::ids::NodeId;
-    use orbweb_protocol::peer::PeerFrame;
-
-    fn cluster_state(nodes: &[Incarnation]) -> Arc<ClusterState> {
-        let member = |node: &Incarnation| {
-            let name = format!("n{}", { node.0 }).parse().expect("a name");
-            Member { id: NodeId { name, incarnation: *node }, weight: 1 }
-        };
-        let view = View::new(nodes.iter().map(member));
-        let placement = Arc::new(Placement::compute(&view, 1));
-        let live = nodes.iter().copied().collect();
-        let (planned, serving) = (placement.clone(), Serving::Full);
-        Arc::new(ClusterState {
-            view,
-            placement,
-            planned,
-            live,
-            copies: 1,
-            serving,
-            joining: vec![],
-            ..ClusterState::default()
-        })
+    /// Continues to apply the changes that have waited for snapshots. Call this at each tick.
+    pub(crate) fn continue_catch_ups(&mut self, now: Millis, out: &mut Output) {
+        let arrived = self.pending_snapshots.0.iter().filter(|(_, pending)| pending.is_catching_up);
+        self.catch_up(arrived.map(|(slot, _)| *slot).collect(), now, out);
     }
 
-    #[test]
-    fn a_claimant_pulls_no_snapshot_from_the_previous_owner() {
-        let [me, owner] = [1, 2].map(Incarnation);
-        let mut ownership = Ownership::new(me, 1, 1, SessionSettings::default(), 0);
-        ownership.set_cluster_state(cluster_state(&[me, owner]), Millis(1), &mut Output::default());
-        let request = FollowRequest {
-            slot: Slot(0),
-            term: 9,
-            number: 1,
-            digest: 7,
-            committed: true,
-            urgent: false,
-        };
-        let mut out = Output::default();
-        ownership.handle_follow(owner, &[request], Millis(2), &mut out);
-        let pulls = |out: &Output| {
-            out.frames.iter().filter(|it| matches!(it.frame, PeerFrame::Pull { .. })).count()
-        };
-        assert_eq!(pulls(&out), 1);
-        let mut out = Output::default();
-        ownership.set_cluster_state(cluster_state(&[me]), Millis(3), &mut out);
-        assert_eq!(ownership.roles().claiming, 1);
-        (1..400).for_each(|tick| ownership.tick(Millis(50 * tick), &mut out));
-        assert_eq!(pulls(&out), 0, "the owner is dead");
+    /// Applies some buffered changes of each slot. Acknowledges the snapshots of those that have no more.
+    fn catch_up(&mut self, slots: Vec<Slot>, now: Millis, out: &mut Output) {
+        let mut completed: BTreeMap<Incarnation, Vec<_>> = BTreeMap::new();
+        for slot in slots {
+            let Some(state) = self.slots.get_mut(slot) else { continue };
+            state.apply_buffered(None, &mut self.node);
+            if state.is_catching_up() {
+                continue;
+            }
+            // Only if no node has claimed the slot in the meantime: a claimant got the digest from before this
+            // snapshot.
+            let pending = self.pending_snapshots.0.remove(&slot);
+            if let Some(PendingSnapshot { owner, snapshot_id, owner_has_data, snapshot_index, .. }) =
+                pending.filter(|it| state.promised() == Epoch { term: it.term, owner: it.owner })
+            {
+                state.complete_snapshot(snapshot_index, owner_has_data, &mut self.node.context(now, out));
+                completed.entry(owner).or_default().extend(state.acknowledge_snapshot(snapshot_id));
+            }
+        }
+        for (owner, snapshots) in completed {
+            self.node.counters.snapshots_pulled += snapshots.len() as u64;
+            self.node.journal.unsynced.ack_snapshots(owner, snapshots, out);
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! The owner then doesn't count it as a full replica.
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::borrow::{Cow};
 
 use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
 use crate::slot::node_state::{NodeState, SlotContext};
@@ -18,9 +19,7 @@ use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{
-    Change, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck, ValuesSnapshot,
-};
+use orbweb_protocol::peer::{Change, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck, ValuesSnapshot, ChangeLink};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -28,11 +27,13 @@ use orbweb_protocol::user::Stamp;
 /// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again
 /// before it serves them.
 const PENDING_MAX: usize = 16_384;
+/// The maximum size of the changes that wait for a snapshot, unless that of a large slot is being transferred.
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// With this replication factor, one follower is enough to commit a change: the owner is the other replica.
 pub(crate) const EARLY_DELIVERY_REPLICAS: u8 = 2;
 
 /// A follower's progress in the owner's replication log.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct FollowerState {
     /// This node has the changes after the index `from`, up to and including `index`.
     from: u64,
@@ -49,6 +50,18 @@ pub(crate) struct FollowerState {
     has_dropped: bool,
     /// The number of the last snapshot that it has acknowledged; 0 = none.
     snapshot_id: u64,
+    /// During the transfer of a large slot, the size of the changes that may wait for it.
+    transfer_bytes_max: usize,
+    /// The parts of a large change so far.
+    partial: Option<Box<PartialChange>>,
+}
+
+/// The first parts of a large change of values.
+#[derive(Clone, Debug)]
+struct PartialChange {
+    link: ChangeLink,
+    parts: u32,
+    change: ValuesSnapshot,
 }
 
 impl FollowerState {
@@ -89,6 +102,41 @@ impl FollowerState {
     /// Records that this node starts to pull a snapshot, or has the same data as the owner.
     pub(crate) fn start_snapshot(&mut self) {
         self.has_dropped = false;
+    }
+
+    /// Lets this many bytes of changes wait for the snapshot that is being transferred.
+    pub(crate) fn set_transfer_bytes_max(&mut self, bytes: usize) {
+        self.transfer_bytes_max = bytes;
+    }
+
+    pub(super) fn buffered_bytes_max(&self) -> usize {
+        self.transfer_bytes_max.max(BUFFERED_BYTES_MAX)
+    }
+
+    /// Returns the change to apply for the next one of the log: none for a part, and the whole after the last part.
+    pub(super) fn join_parts<'a>(&mut self, next: &'a Arc<Change>) -> Option<Cow<'a, Arc<Change>>> {
+        match (&**next, self.partial.take()) {
+            (Change::ValuesPart { change, link, number: 0 }, _) => {
+                let change = ValuesSnapshot::clone(change);
+                self.partial = Some(Box::new(PartialChange { link: *link, parts: 1, change }));
+                None
+            }
+            (Change::ValuesPart { change, link, number }, partial) => {
+                self.partial = partial.filter(|it| (it.link, it.parts) == (*link, *number));
+                let partial = self.partial.as_mut()?;
+                partial.change.append(change);
+                partial.parts += 1;
+                None
+            }
+            (Change::Values { change, lowest_pending, link: Some(link) }, Some(partial))
+                if partial.link.index == link.index =>
+            {
+                let change = ValuesSnapshot { replies: change.replies.clone(), ..partial.change };
+                let (lowest_pending, link) = (*lowest_pending, Some(partial.link));
+                Some(Cow::Owned(Change::Values { change: change.into(), lowest_pending, link }.into()))
+            }
+            _ => Some(Cow::Borrowed(next)),
+        }
     }
 
     /// Releases unused capacity, and the payloads of pending changes, which a commit doesn't need. They stay pending for
@@ -144,6 +192,9 @@ impl FollowerState {
         for change in changes {
             data.apply(change, ChangeSource::Disk, now);
             self.append(change);
+        }
+        if let Some(table) = data.values.existing_mut() {
+            table.trim_buffer(BUFFERED_BYTES_MAX);
         }
         self.commit(committed, |index, change| data.commit(index, change));
     }
@@ -229,7 +280,7 @@ impl SlotState {
             return;
         }
         if from > follower.from {
-            (follower.from, follower.index) = (from, from);
+            (follower.from, follower.index, follower.partial) = (from, from, None);
             (follower.committed, follower.delivered_after) = (0, from);
         }
         let behind = after > follower.index;
@@ -296,7 +347,7 @@ impl SlotState {
         let (slot, term) = (self.id, self.promised().term);
         let (follower, replica) = self.follow(0);
         follower.is_complete(replica.data()).then(|| {
-            follower.snapshot_id = follower.snapshot_id.max(number);
+            (follower.snapshot_id, follower.transfer_bytes_max) = (follower.snapshot_id.max(number), 0);
             FollowAck { slot, term, number }
         })
     }

@@ -37,6 +37,8 @@ pub struct MemoryUsage {
     pub values_max_bytes: u64,
     /// Whether there is capacity for more.
     pub headroom: Headroom,
+    /// The values of which this node is only a spare replica.
+    pub(crate) spare_bytes: u64,
     pub(crate) measured_at: Millis,
 }
 
@@ -63,6 +65,7 @@ impl Default for MemoryUsage {
             streams: 0,
             value_counts: ValueCounts::default(),
             queued_bytes,
+            spare_bytes: 0,
             max_bytes: u64::MAX,
             values_max_bytes: u64::MAX,
             headroom,
@@ -89,7 +92,10 @@ impl MemoryUsage {
         let size =
             ClusterSize { members: cluster.view.len(), standby: cluster.view.standby().len() };
         let max = match size.members - size.standby > usize::from(cluster.copies) {
-            true => without_reserve(self.max_bytes, size, cluster.failure_domain_len()),
+            // Spare replicas are what this node would take over, so they use the reserve.
+            true => without_reserve(self.max_bytes, size, cluster.failure_domain_len())
+                .saturating_add(self.spare_bytes)
+                .min(self.max_bytes),
             false => self.max_bytes,
         };
         self.values_max_bytes = values_max.unwrap_or(max / 4 * VALUES_SHARE).min(max);
@@ -148,13 +154,8 @@ impl SlotMemory {
         others.fold(self.usage.headroom, Headroom::max)
     }
 
-    /// Returns the error for new data if this node or one of the `replicas` has reached the level `refused_at`.
-    fn check_headroom(
-        &mut self,
-        replicas: impl FnOnce() -> Vec<Incarnation>,
-        refused_at: Headroom,
-    ) -> Option<ErrorCode> {
-        let headroom = self.least_headroom(replicas);
+    /// Returns the error for new data if the headroom has reached the level `refused_at`.
+    fn check_headroom(&mut self, headroom: Headroom, refused_at: Headroom) -> Option<ErrorCode> {
         if headroom == Headroom::DiskFailed {
             return Some(ErrorCode::NoDisk);
         }
@@ -204,8 +205,8 @@ impl OwnerState {
         if node.journal.unsynced.is_disk_failing() {
             return Some(ErrorCode::NoDisk);
         }
-        let replicas = || node.cluster.replication_targets(node.me, slot);
-        node.memory.check_headroom(replicas, refused_at)
+        let headroom = node.memory.least_headroom(|| node.replication_targets(slot));
+        node.memory.check_headroom(headroom, refused_at)
     }
 }
 

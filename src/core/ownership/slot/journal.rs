@@ -4,13 +4,16 @@
 //!
 //! The disk is updated like a follower: with the owner's changes one by one, and with snapshots as they arrive. After
 //! any other change of the data, or if a slow disk lets the buffer overflow, the whole slot is rewritten.
+//!
+//! A large slot is rewritten over many batches, from a snapshot of one moment. Its changes are written between the parts.
+//! So while the rewrite only compacts the files, nothing waits for it.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::data::slot_data::{SlotData, snapshot_bytes};
+use crate::data::slot_data::{SlotData, snapshot_bytes, SnapshotParts};
 use crate::slot::log::change_bytes;
 use crate::slot::state::SlotState;
-use crate::slot::unsynced::{AppliedRange, UnsyncedAcks};
+use crate::slot::unsynced::{ UnsyncedAcks};
 use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::membership::Votes;
@@ -39,6 +42,34 @@ enum Entry {
     Record(Box<Record>),
 }
 
+/// The rewrite of a large slot.
+#[derive(Debug)]
+struct Rewrite {
+    slot: Slot,
+    promised: Epoch,
+    /// Whether the disk has the slot's data already.
+    is_compaction: bool,
+    parts: SnapshotParts,
+    next_part: u32,
+    step_bytes: usize,
+}
+
+impl Rewrite {
+    /// The records for the next batch.
+    fn next_records(&mut self, now: Millis) -> Vec<Record> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < self.step_bytes
+            && let Some(snapshot) = self.parts.next(now)
+        {
+            bytes += snapshot_bytes(&snapshot);
+            let Self { promised, is_compaction, next_part: part, .. } = *self;
+            records.push(Record::SlotPart { promised, part, is_last: self.parts.is_empty(), is_compaction, snapshot });
+            self.next_part += 1;
+        }
+        records
+    }
+}
+
 /// The buffer of pending disk writes. Without a disk, it stays empty.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
@@ -47,6 +78,10 @@ pub(crate) struct Journal {
     bytes: usize,
     /// Slots that must be rewritten in full. Their changes aren't buffered until then.
     to_rewrite: BTreeSet<Slot>,
+    /// Large slots to rewrite, although the disk has their data.
+    to_compact: BTreeSet<Slot>,
+    /// The one large slot that is being rewritten.
+    running: Option<Rewrite>,
     /// Acknowledgements that wait for the disk.
     pub(crate) unsynced: UnsyncedAcks,
 }
@@ -62,7 +97,8 @@ impl Journal {
     ) {
         if self.enabled {
             let entry = Entry::Change { epoch, index, committed, change: change.clone() };
-            self.add(slot, entry, change_bytes(change));
+            // One large change must not make the buffer overflow.
+            self.add(slot, entry, change_bytes(change).min(BUFFER_BYTES_MAX / 4));
         }
     }
 
@@ -101,33 +137,68 @@ impl Journal {
         }
     }
 
-    /// Takes the next batch to write. Among the slots to rewrite, those in `priority` come first. `slot_records`
-    /// returns the size of a slot's data, and the records for all of it. `applied_range` returns which changes of a
-    /// slot this node has.
-    pub(crate) fn take_batch(
+    /// Marks a slot to be rewritten, so that its old files can be deleted.
+    pub(crate) fn mark_for_compaction(&mut self, state: &SlotState) {
+        if !state.is_rewritten_in_steps() {
+            self.mark_for_rewrite(state.id);
+        } else if self.enabled && self.running.as_ref().is_none_or(|it| it.slot != state.id) {
+            self.to_compact.insert(state.id);
+        }
+    }
+
+    /// Takes the next batch to write. Among the slots to rewrite, those in `priority` come first.
+    pub(crate) fn take_batch<'a>(
         &mut self,
         priority: &[Slot],
-        slot_records: impl Fn(Slot) -> (usize, Vec<Record>),
-        applied_range: impl Fn(Slot) -> Option<AppliedRange>,
+        state_of: impl Fn(Slot) -> &'a SlotState,
+        now: Millis,
     ) -> Batch {
-        let mut batch_entries = std::mem::take(&mut self.entries);
+        let mut entries = std::mem::take(&mut self.entries);
         self.bytes = 0;
-        let (mut bytes, mut priority) = (0, priority.iter());
+        self.running.take_if(|it| self.to_rewrite.contains(&it.slot));
+        let (mut bytes, mut priority, mut large) = (0, priority.iter(), Vec::new());
         let mut next = || {
             let next = priority.find(|slot| self.to_rewrite.remove(slot)).copied();
             next.or_else(|| self.to_rewrite.pop_first())
         };
+        let to_entry = |slot| move |record| (slot, Entry::Record(Box::new(record)));
         while bytes < REWRITE_BYTES_PER_BATCH
             && let Some(slot) = next()
         {
-            let (slot_bytes, records) = slot_records(slot);
+            self.to_compact.remove(&slot);
+            if state_of(slot).is_rewritten_in_steps() {
+                large.push(slot);
+                continue;
+            }
+            let (slot_bytes, records) = state_of(slot).to_records(now);
             bytes += slot_bytes + SLOT_OVERHEAD_BYTES;
-            let records = records.into_iter();
-            batch_entries.extend(records.map(|record| (slot, Entry::Record(Box::new(record)))));
+            entries.extend(records.into_iter().map(to_entry(slot)));
         }
-        let (number, has_waiters) = self.unsynced.start_batch(&self.to_rewrite, applied_range);
-        let has_more = !self.to_rewrite.is_empty();
-        Batch { entries: batch_entries, votes: None, number, has_waiters, has_more }
+        // A slot that the disk lacks comes before any compaction.
+        if !large.is_empty() && self.running.as_ref().is_none_or(|it| it.is_compaction) {
+            self.running = state_of(large.remove(0)).start_rewrite(false, now);
+        }
+        self.to_rewrite.extend(large);
+        if self.running.is_none() && self.to_rewrite.is_empty() {
+            self.running = self.to_compact.pop_first().and_then(|it| state_of(it).start_rewrite(true, now));
+        }
+        if let Some(rewrite) = &mut self.running {
+            entries.extend(rewrite.next_records(now).into_iter().map(to_entry(rewrite.slot)));
+        }
+        self.running.take_if(|it| it.parts.is_empty());
+        let unwritten = self.running.as_ref().filter(|it| !it.is_compaction).map(|it| it.slot);
+        let is_unwritten = |slot: &Slot| unwritten == Some(*slot) || self.to_rewrite.contains(slot);
+        let (number, has_waiters) =
+            self.unsynced.start_batch(is_unwritten, |slot| state_of(slot).applied_range());
+        Batch {
+            entries,
+            votes: None,
+            number,
+            has_waiters,
+            has_more: unwritten.is_some() || !self.to_rewrite.is_empty(),
+            is_compacting: self.running.is_some() || !self.to_compact.is_empty(),
+            large_slots: Vec::new(),
+        }
     }
 
     fn add(&mut self, slot: Slot, entry: Entry, bytes: usize) {
@@ -157,6 +228,10 @@ pub struct Batch {
     pub has_waiters: bool,
     /// Whether more writes are already pending.
     pub has_more: bool,
+    /// Whether a large slot is being rewritten. The next batch should then be taken at once, too.
+    pub is_compacting: bool,
+    /// The large slots, with their sizes in memory.
+    pub large_slots: Vec<(Slot, u64)>,
 }
 
 impl Batch {
@@ -213,6 +288,16 @@ impl Batch {
 }
 
 impl SlotState {
+    fn is_rewritten_in_steps(&self) -> bool {
+        self.data().is_some_and(|data| data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes())
+    }
+
+    fn start_rewrite(&self, is_compaction: bool, now: Millis) -> Option<Rewrite> {
+        let (slot, promised, data) = (self.id, self.promised(), self.data()?);
+        let (parts, step_bytes) = (data.start_snapshot(slot, &[], None, now), data.values.step_bytes());
+        Some(Rewrite { slot, promised, is_compaction, parts, next_part: 0, step_bytes })
+    }
+
     /// The size of the data in bytes, and the disk records for all of it.
     pub(crate) fn to_records(&self, now: Millis) -> (usize, Vec<Record>) {
         let empty = SlotData::default();

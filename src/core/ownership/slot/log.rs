@@ -259,7 +259,7 @@ pub(crate) fn change_bytes(change: &Change) -> usize {
         Change::Remove { removal, .. } => (removal.last_positions.len() + 1) * ENTRY_OVERHEAD_BYTES,
         Change::EventsDelivered { watermarks, .. } => (watermarks.len() + 1) * ENTRY_OVERHEAD_BYTES,
         Change::IdempotencyKey { key, .. } => key.len() + ENTRY_OVERHEAD_BYTES,
-        Change::Values { change, .. } => change.size_bytes(),
+        Change::Values { change, .. } | Change::ValuesPart { change, .. } => change.size_bytes(),
         Change::PurgeValueTombstones { keys } => {
             keys.iter().map(|it| it.key.name().len() + ENTRY_OVERHEAD_BYTES).sum()
         }

@@ -52,6 +52,8 @@ pub(crate) struct NodeState {
     pub(crate) votes: VoteJournal,
     pub(crate) leases: NodeLeases,
     pub(crate) slots_with_data: BTreeSet<Slot>,
+    /// The slots that need spare replicas, judged by the values on this node.
+    pub(crate) large_slots: BTreeSet<Slot>,
     /// The requests that wait until this node can serve their slot.
     pub(crate) parked: Parked,
     pub(crate) counters: SlotCounters,
@@ -83,6 +85,7 @@ impl NodeState {
             votes: VoteJournal::default(),
             leases: NodeLeases::default(),
             slots_with_data: BTreeSet::new(),
+            large_slots: BTreeSet::new(),
             parked: Parked::default(),
             counters: SlotCounters::default(),
             replies: PendingReplies::new(me),
@@ -99,6 +102,14 @@ impl NodeState {
     /// The context for the current event.
     pub(crate) fn context<'a>(&'a mut self, now: Millis, out: &'a mut Output) -> SlotContext<'a> {
         SlotContext { now, node: self, out }
+    }
+
+    /// The nodes to which this node replicates a slot that it owns.
+    pub(crate) fn replication_targets(&self, slot: Slot) -> Vec<Incarnation> {
+        match self.large_slots.contains(&slot) {
+            true => self.cluster.large_slot_targets(self.me, slot),
+            false => self.cluster.replication_targets(self.me, slot),
+        }
     }
 
     /// Whether this process has stalled recently. The frames that it reads may then be stale, and their senders dead.

@@ -17,6 +17,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, SlotTerm};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use super::exports::{Exports};
 
 /// How long an owner keeps the tombstones of records for unreachable replicas: one day. Otherwise nodes that never
 /// return would cost memory forever.
@@ -45,6 +46,7 @@ pub(crate) struct OwnerState {
     /// The script that writes to values wait for.
     pub(crate) script: Option<Box<RunningScript>>,
     pub(crate) values: OwnerValueState,
+    pub(super) exports: Exports,
 }
 
 impl OwnerState {
@@ -62,6 +64,7 @@ impl OwnerState {
             workers: None,
             script: None,
             values: OwnerValueState::default(),
+            exports: Exports::default(),
         }
     }
 

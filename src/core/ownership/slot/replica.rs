@@ -1,25 +1,29 @@
 //! This node's replica of a slot. Only this module can modify it, and it does so in three ways:
 //!
 //! - It applies and commits the changes of the replication log: this file.
-//! - It merges data from another node or from the disk: `replica/merge.rs`.
+//! - It merges data from another node or from the disk: `replica/merge.rs` and `replica/catch_up.rs`.
 //! - It drops expired data: `replica/expiry.rs`.
 //!
 //! Each modification updates the memory accounting. All other code only reads the data.
+mod catch_up;
 mod expiry;
 mod merge;
 
 use std::sync::Arc;
 
 use super::headroom::MemoryUsage;
-use super::log::Waiters;
+use super::log::{Waiters, change_bytes};
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use super::state::SlotState;
 use crate::data::slot_data::{ChangeSource, Committed, DataSize, SlotData};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::peer::{Change, ChannelInterest};
+use orbweb_protocol::peer::{Change, ChannelInterest, ChangeLink, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+
+/// The size of the parts of a large change.
+const CHANGE_PART_BYTES: usize = 1 << 20;
 
 /// The data of a slot. Most slots of an idle node have none.
 #[derive(Debug, Default)]
@@ -92,6 +96,29 @@ impl OwnedSlot<'_> {
         self.append_to_log(change, cx)
     }
 
+    /// Like [`Self::propose`], for a change of values that is too large for a frame. The log gets it in parts.
+    pub(super) fn propose_in_parts(
+        &mut self,
+        change: ValuesSnapshot,
+        lowest_pending: u64,
+        link: ChangeLink,
+        cx: &mut SlotContext<'_>,
+    ) -> &mut Waiters {
+        let parts = change.split(CHANGE_PART_BYTES);
+        let link = ChangeLink { index: link.index + parts.len() as u64, ..link };
+        let replies = ValuesSnapshot { replies: change.replies.clone(), ..ValuesSnapshot::new(change.epoch) };
+        let whole = Arc::new(Change::Values { change: change.into(), lowest_pending, link: Some(link) });
+        self.replica.open(self.id, cx.node).apply(&whole, true, cx.now, cx.node);
+        let (slot, stamp) = (self.id, Stamp { epoch: self.epoch, index: link.index });
+        let log = self.log_or_open(cx);
+        cx.node.journal.append_change(slot, stamp, log.committed(), &whole);
+        for (number, part) in (0..).zip(parts) {
+            self.push_to_log(Change::ValuesPart { change: part.into(), link, number }, cx);
+        }
+        let link = Some(ChangeLink { previous: link.index - 1, ..link });
+        &mut self.push_to_log(Change::Values { change: replies.into(), lowest_pending, link }, cx).waiters
+    }
+
     /// Returns the data, and creates it if there is none. Only slots with data are visited by expiry and replication.
     pub(crate) fn open_data(&mut self, node: &mut NodeState) -> &SlotData {
         &self.replica.open(self.id, node).data
@@ -120,9 +147,17 @@ impl SlotState {
         let (slot, epoch) = (self.id, self.promised());
         let (follower, replica) = self.follow(from);
         for change in changes {
-            replica.open(slot, cx.node).apply(change, false, cx.now, cx.node);
             let stamp = Stamp { epoch, index: follower.append(change) };
-            cx.node.journal.append_change(slot, stamp, follower.committed(), change);
+            let Some(change) = follower.join_parts(change) else { continue };
+            replica.open(slot, cx.node).apply(&change, false, cx.now, cx.node);
+            cx.node.journal.append_change(slot, stamp, follower.committed(), &change);
+        }
+        if replica.data().is_some_and(|data| data.values.has_buffered_changes()) {
+            let bytes_max = follower.buffered_bytes_max();
+            // It applies more than it receives, so it catches up at any rate of writes.
+            let received: usize = changes.iter().map(|it| change_bytes(it) + size_of::<ValuesSnapshot>()).sum();
+            self.apply_buffered(Some(2 * received), cx.node);
+            self.replica.update(&mut cx.node.memory.usage, |data| data.values.trim_buffer(bytes_max));
         }
     }
 

@@ -40,7 +40,7 @@ impl OwnedSlot<'_> {
         if committable > log.committed() {
             cx.node.counters.changes_committed += committable - log.committed();
             let replicas = log.replica_count(committable);
-            let had_uncommitted_inherited = !log.has_committed_inherited();
+            let (had_uncommitted_inherited, was_full) = (!log.has_committed_inherited(), !log.has_capacity());
             let mut ready = log.commit(committable);
             let inherited_committed = had_uncommitted_inherited && log.has_committed_inherited();
             cx.node.pending.unsent_commits.insert(self.id);
@@ -64,7 +64,7 @@ impl OwnedSlot<'_> {
             cx.node.uncommitted_queues.reclaim(&mut ready);
             if self.state.values.takeover_index > 0 && !self.state.values.is_confirmed(cx.node) {
                 OwnedValues(self).continue_confirmation(committable, cx);
-            } else if inherited_committed {
+            } else if inherited_committed || was_full {
                 self.serve_parked(cx);
             }
         }

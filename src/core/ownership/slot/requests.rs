@@ -80,6 +80,7 @@ impl OwnedSlot<'_> {
                 }) => {
                     let id = OperationId { requester: request.from, number: *number };
                     !self.state.accepts_operations(self.id, cx)
+                        || !self.state.accepts_changes()
                         || !OwnedValues(self).accepts_writes(cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }

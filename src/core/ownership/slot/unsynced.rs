@@ -89,19 +89,19 @@ impl UnsyncedAcks {
         self.is_stalled || self.last_failed > self.last_synced
     }
 
-    /// Records what the batch that is being taken covers: all slots except those in `to_rewrite`. `applied` returns
+    /// Records what the batch that is being taken covers: all slots except the unwritten ones. `applied` returns
     /// which changes of a slot this node has. Returns the batch's number, and whether anything waits for it.
     pub(crate) fn start_batch(
         &mut self,
-        to_rewrite: &BTreeSet<Slot>,
+        is_unwritten: impl Fn(&Slot) -> bool,
         applied: impl Fn(Slot) -> Option<AppliedRange>,
     ) -> (u64, bool) {
         (self.last_taken, self.flush_requested) = (self.last_taken + 1, false);
         let number = self.last_taken;
         let slots: Vec<Slot> =
-            self.slots.extract_if(.., |slot| !to_rewrite.contains(slot)).collect();
+            self.slots.extract_if(.., |slot| !is_unwritten(slot)).collect();
         let snapshots =
-            self.snapshots.extract_if(.., |slot, _| !to_rewrite.contains(slot)).collect();
+            self.snapshots.extract_if(.., |slot, _| !is_unwritten(slot)).collect();
         let has_waiters = !slots.is_empty() || self.is_disk_failing();
         if has_waiters {
             let applied = slots.into_iter().filter_map(applied).collect();

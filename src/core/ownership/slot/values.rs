@@ -26,7 +26,8 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
-use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest};
+use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest, SCRIPT_CHANGE_BYTES_MAX};
+use orbweb_protocol::link::{PROTOCOL_OF_LARGE_SLOTS, PROTOCOL_OF_LAYOUTS};
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
@@ -122,11 +123,16 @@ impl OwnedValues<'_, '_> {
             return Err(ErrorCode::TooManyRequests);
         }
         let script = self.take_script_result(id);
+        let protocol_version = cx.node.cluster.protocol_version;
+        let bytes_max = match script.is_some() && protocol_version >= PROTOCOL_OF_LARGE_SLOTS {
+            true => SCRIPT_CHANGE_BYTES_MAX,
+            false => TRANSACTION_BYTES_MAX,
+        };
         let mut execution = self.start_execution(cx);
         let reply = match script {
-            Some(script) => execution.run(&script.transaction).map(|reply| match reply {
+            Some(script) => execution.run(&script.transaction, bytes_max).map(|reply| match reply {
                 ValueReply::Executed(_) => ValueReply::Script(script.reply),
-                conflict => conflict,
+                refusal => refusal,
             }),
             None => execution.execute(request),
         };
@@ -136,14 +142,21 @@ impl OwnedValues<'_, '_> {
             refusal.map_or(Ok(()), Err)?;
         }
         let (mut change, expired) = execution.into_change();
-        if change.size_bytes() > TRANSACTION_BYTES_MAX {
+        let bytes = change.size_bytes();
+        if bytes > bytes_max {
             return Err(ErrorCode::LimitExceeded);
         }
         let has_workers = self.0.state.workers.is_some();
         let ready: SmallVec<[_; 1]> = workers::ready(&change).take_while(|_| has_workers).collect();
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        self.propose(change, expired, lowest, cx).operations.push(id);
+        let link = (bytes > TRANSACTION_BYTES_MAX).then(|| self.table().next_link(self.0.next_stamp().index));
+        let waiters = match link.flatten() {
+            Some(link) => self.0.propose_in_parts(change, lowest, link, cx),
+            None => self.propose(change, Vec::new(), lowest, cx),
+        };
+        waiters.expired_keys = expired;
+        waiters.operations.push(id);
         for awaited in &ready {
             self.wake_workers(awaited, cx);
         }
@@ -157,6 +170,7 @@ impl OwnedValues<'_, '_> {
             is_partial: cx.node.registry.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
+            checks_placement: cx.node.cluster.protocol_version >= PROTOCOL_OF_LAYOUTS,
         };
         Execution::new(self.table(), mode, self.0.next_stamp(), cx.now)
     }

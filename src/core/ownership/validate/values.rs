@@ -4,7 +4,7 @@ use super::{
 };
 use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
+use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, TableChange};
 use orbweb_protocol::peer::{
     KnownReplicaSet, RangeTerm, Registration, ReplicaSet, TablePart, TableVersion, ValueDelta,
     ValueSnapshot, ValuesSnapshot,
@@ -52,8 +52,21 @@ pub(super) fn check_snapshot(
     })
 }
 
-pub(super) fn check_table_part(part: &TablePart) -> Result<(), InvalidFrame> {
-    let TablePart::Last(TableVersion { history, committed }) = part else { return Ok(()) };
+pub(super) fn check_table_part(part: &TablePart, slot: Slot, slots: u16) -> Result<(), InvalidFrame> {
+    match part {
+        TablePart::More => Ok(()),
+        TablePart::Last(version) | TablePart::Omitted(version) => check_version(version),
+        TablePart::Changes(changes) => changes.iter().try_for_each(|recent| match &recent.change {
+            TableChange::TakeOver(epoch, _) => ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange),
+            TableChange::Values(change, _, link) => {
+                ensure(link.index < COUNTER_MAX, InvalidFrame::OutOfRange)?;
+                check_snapshot(change, slot, slots)
+            }
+        }),
+    }
+}
+
+pub(super) fn check_version(TableVersion { history, committed }: &TableVersion) -> Result<(), InvalidFrame> {
     let (origins, epochs) = (&history.origins, &history.epochs);
     ensure(
         origins.len() <= HISTORY_ORIGINS_MAX && epochs.len() <= HISTORY_EPOCHS_MAX,

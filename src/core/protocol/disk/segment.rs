@@ -1,7 +1,7 @@
 //! Writes and reads the checksummed frames of a segment.
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{FORMAT, Record, SegmentError, SegmentHeader};
+use super::{FORMAT_MAX, Record, SegmentError, SegmentHeader};
 use crate::msgpack;
 
 const LENGTH_BYTES: usize = 4;
@@ -54,11 +54,11 @@ pub struct SegmentReader<'a> {
 }
 
 impl<'a> SegmentReader<'a> {
-    /// Reads the header. Fails if it is missing, or if the format is newer than [`FORMAT`].
+    /// Reads the header. Fails if it is missing, or if the format is newer than [`FORMAT_MAX`].
     pub fn open(bytes: &'a [u8]) -> Result<Self, SegmentError> {
         let (record, position) = read_record(bytes, 0).map_err(|_| SegmentError::MissingHeader)?;
         match record {
-            Record::Header(header) if header.format <= FORMAT => {
+            Record::Header(header) if header.format <= FORMAT_MAX => {
                 Ok(Self { bytes, offset: position, header })
             }
             Record::Header(header) => Err(SegmentError::UnsupportedFormat(header.format)),

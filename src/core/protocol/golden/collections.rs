@@ -4,12 +4,13 @@ use std::ops::Bound;
 use super::*;
 use crate::backup::{Cursor, ExportQuery};
 use crate::collection::*;
+use crate::value::Layout;
 use crate::value::*;
 
 const A: Bytes = Bytes::from_static(b"a");
 
 fn key() -> ValueKey {
-    KeyGroups::new(&[]).key(0, b"queues:a").expect("a short name")
+    Layout::default().all_sharded().key(0, b"queues:a").expect("a short name")
 }
 
 fn score() -> Score {

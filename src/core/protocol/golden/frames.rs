@@ -162,8 +162,15 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         delivered_after: 8,
         revoked_snapshot: None,
     };
-    let follow_request =
-        FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: false };
+    let follow_request = FollowRequest {
+        slot,
+        term: 7,
+        number: 2,
+        digest: 99,
+        committed: true,
+        urgent: false,
+        is_large: false,
+    };
     vec![
         PeerFrame::Replicated { slots: vec![TailAck { revoked_snapshot: Some(2), ..ack }] },
         PeerFrame::Owned { slots: vec![range], is_preferred_owner: true },
@@ -185,7 +192,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Pull {
             claim: 4,
             pull: 6,
-            slots: vec![SlotPositions { slot, streams: vec![last] }],
+            slots: vec![SlotPositions { slot, streams: vec![last], table: None }],
         },
         PeerFrame::Pulled {
             claim: 4,

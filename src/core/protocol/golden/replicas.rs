@@ -115,8 +115,15 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         is_from_owner: true,
         lease_remaining_ms: 400,
     };
-    let follow_request =
-        FollowRequest { slot, term: 7, number: 2, digest: 99, committed: true, urgent: true };
+    let follow_request = FollowRequest {
+        slot,
+        term: 7,
+        number: 2,
+        digest: 99,
+        committed: true,
+        urgent: true,
+        is_large: false,
+    };
     let registration = Registration { set: set(), slots: vec![RangeTerm { slots, term: 7 }] };
     let frames = vec![
         table(TablePart::More, RecordsPart::More),

@@ -117,4 +117,6 @@ pub(super) fn assert_covered(encoded: &[Vec<u8>]) {
     assert_all_covered::<ValueEdit>(encoded);
     assert_all_covered::<Ttl>(encoded);
     assert_all_covered::<StepStatus>(encoded);
+    assert_all_covered::<TablePart>(encoded);
+    assert_all_covered::<TableChange>(encoded);
 }

@@ -59,7 +59,7 @@ pub struct TailAck {
 }
 
 /// Asks a node to keep a full replica of a slot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 pub struct FollowRequest {
     /// A slot that the sender owns.
     pub slot: Slot,
@@ -72,8 +72,23 @@ pub struct FollowRequest {
     /// Whether all of that data is committed.
     pub committed: bool,
     /// Whether requests are waiting for this replica, so that its transfer has priority (version 5).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub urgent: bool,
+    /// Whether the slot is large, so that no other transfer should wait behind it (version 6).
+    #[serde(default)]
+    pub is_large: bool,
+}
+
+/// Earlier versions read fewer fields, so those at the end are omitted while they are false.
+impl Serialize for FollowRequest {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { slot, term, number, digest, committed, urgent, is_large } = *self;
+        match (urgent, is_large) {
+            (false, false) => (slot, term, number, digest, committed).serialize(serializer),
+            (true, false) => (slot, term, number, digest, committed, urgent).serialize(serializer),
+            _ => (slot, term, number, digest, committed, urgent, is_large).serialize(serializer),
+        }
+    }
 }
 
 /// One change of a slot's data. The owner assigns an index to each.
@@ -203,5 +218,18 @@ pub enum Change {
     ForgetRequesters {
         /// The incarnations that send no more operations.
         requesters: Vec<Incarnation>,
+    },
+
+    // Version 6.
+    /// One part of a change of values that is too large for a frame. It has no effect of its own. The parts are followed
+    /// by a `Values` with the replies, whose link refers to the last part: a node that lacks one can't apply it.
+    ValuesPart {
+        /// One of the results of [`ValuesSnapshot::split`].
+        #[serde(deserialize_with = "crate::deserialize::arc")]
+        change: Arc<ValuesSnapshot>,
+        /// The link of the whole change.
+        link: ChangeLink,
+        /// The number of the part, from 0.
+        number: u32,
     },
 }

@@ -1,6 +1,8 @@
 //! Parts of frames that describe slots. Each is encoded as an array of its fields, in declaration order.
 use serde::{Deserialize, Serialize};
 
+use super::KnownTable;
+
 use crate::channel::Channel;
 use crate::ids::{Epoch, Position, Slot};
 
@@ -106,6 +108,9 @@ pub struct SlotPositions {
     /// The streams that the node has already, so that it needs only what follows. A stream's last position may
     /// follow the ends of its earlier epochs.
     pub streams: Vec<LastPosition>,
+    /// The values that the node has already, if they are large (version 6).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table: Option<Box<KnownTable>>,
 }
 
 /// The last position that a node has of a stream.

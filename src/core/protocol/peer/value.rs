@@ -1,6 +1,7 @@
 //! Values as replicas exchange them, in an owner's changes and in snapshots. The owner logs the result of a request,
 //! not the request, so no other node decides anything.
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -111,6 +112,31 @@ impl ValueDelta {
         };
         self.key().name().len() + content + STEP_OVERHEAD_BYTES
     }
+
+    /// Divides the changes of members into deltas of about this size.
+    fn split(&self, part_bytes: usize) -> Vec<Self> {
+        let Self::Members { key, kind, base, changes, ttl_ms } = self else {
+            return vec![self.clone()];
+        };
+        if changes.is_empty() {
+            return vec![self.clone()];
+        }
+        let mut bytes = 0;
+        let fits = move |previous: &MemberChange, _: &MemberChange| {
+            bytes += previous.payload_bytes() + STEP_OVERHEAD_BYTES;
+            let fits = bytes < part_bytes;
+            bytes = if fits { bytes } else { 0 };
+            fits
+        };
+        let to_delta = |changes: &[MemberChange]| Self::Members {
+            key: key.clone(),
+            kind: *kind,
+            base: base.clone(),
+            changes: changes.to_vec(),
+            ttl_ms: *ttl_ms,
+        };
+        changes.chunk_by(fits).map(to_delta).collect()
+    }
 }
 
 /// An operation on values that was applied, with its reply.
@@ -156,6 +182,42 @@ impl ValuesSnapshot {
         let replies = self.replies.iter().map(ReplySnapshot::size_bytes);
         let deltas = self.deltas.iter().map(ValueDelta::size_bytes);
         self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).chain(deltas).sum()
+    }
+
+    /// Divides the values and deltas into parts of about this size. The replies are in no part.
+    pub fn split(&self, part_bytes: usize) -> Vec<Self> {
+        let (mut parts, mut bytes) = (vec![Self::new(self.epoch)], 0);
+        let mut index_for = |parts: &mut Vec<Self>, size: usize| {
+            if bytes > 0 && bytes + size > part_bytes {
+                parts.push(Self::new(self.epoch));
+                bytes = 0;
+            }
+            bytes += size;
+            parts.len() - 1
+        };
+        for value in &self.values {
+            let index = index_for(&mut parts, value.size_bytes());
+            parts[index].values.push(value.clone());
+        }
+        for delta in self.deltas.iter().flat_map(|delta| delta.split(part_bytes)) {
+            let index = index_for(&mut parts, delta.size_bytes());
+            parts[index].deltas.push(delta);
+        }
+        parts
+    }
+
+    /// Adds the next of the parts that [`Self::split`] made.
+    pub fn append(&mut self, part: &Self) {
+        self.values.extend(part.values.iter().cloned());
+        for delta in &part.deltas {
+            match (self.deltas.last_mut(), delta) {
+                (
+                    Some(ValueDelta::Members { key, changes, .. }),
+                    ValueDelta::Members { key: next_key, changes: more, .. },
+                ) if key == next_key => changes.extend_from_slice(more),
+                _ => self.deltas.push(delta.clone()),
+            }
+        }
     }
 }
 
@@ -223,10 +285,53 @@ pub struct TableVersion {
 }
 
 /// Marks the values in a snapshot as one part of a table with a history. All parts are merged together.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum TablePart {
     /// More parts follow.
     More,
     /// This is the last part.
     Last(TableVersion),
+
+    // Version 6. These parts have no values, because the receiver has most of them.
+    /// Changes that continue the receiver's [`KnownTable`]. More parts follow.
+    Changes(Vec<RecentChange>),
+    /// This is the last part. The receiver's table should now include the sender's, which has this version.
+    Omitted(TableVersion),
+}
+
+/// The value table that a node has when it pulls a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KnownTable {
+    /// See [`ValuesSnapshot::epoch`].
+    pub epoch: Epoch,
+    /// The changes that it includes.
+    pub version: TableVersion,
+}
+
+/// A change of a value table that continues the one before it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum TableChange {
+    /// The fields of [`Change::TakeOverValues`](super::Change::TakeOverValues).
+    TakeOver(Epoch, u64),
+    /// The fields of [`Change::Values`](super::Change::Values).
+    Values(#[serde(deserialize_with = "crate::deserialize::arc")] Arc<ValuesSnapshot>, u64, ChangeLink),
+}
+
+impl TableChange {
+    /// The approximate size in memory.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::TakeOver(..) => size_of::<Self>(),
+            Self::Values(change, ..) => size_of::<(Self, ValuesSnapshot)>() + change.size_bytes(),
+        }
+    }
+}
+
+/// A change that the sender of a snapshot has applied recently.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RecentChange {
+    /// The change as its owner has made it.
+    pub change: TableChange,
+    /// Milliseconds since then. Its TTLs count from that time.
+    pub age_ms: u64,
 }

@@ -31,6 +31,8 @@ pub struct ValueSettings {
     pub caches: Vec<CacheRule>,
     /// Whether an owner reports the keys that expire to its node.
     pub reports_expiry: bool,
+    /// The size from which the values of a slot count as large; `None` = the default. Simulations lower it.
+    pub large_slot_bytes: Option<usize>,
 }
 
 /// The memory that values use on a node, and how many keys the node has removed as their owner.

@@ -6,31 +6,40 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::key::has_hash_tag;
-use super::{KeySpace, ValueKey, ValueLimitError};
 
 /// The patterns that every cluster has: for the queues of Laravel and ThinkPHP, Horizon, BullMQ, Celery, RQ, and Django
 /// Channels. They determine where stored keys are, so a change needs a migration.
 pub const BUILT_IN_GROUPS: [&str; 6] =
     ["*queues:*", "*horizon:*", "bull:*", "unacked*", "rq:*", "asgi*"];
 
-/// Identifies a group by a hash of its pattern. A key carries it, so its slot doesn't depend on any node's settings.
+/// Identifies a group by a hash of its pattern, or by its database. A key carries it, so its slot doesn't depend on any node's settings.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct GroupId(NonZeroU16);
 
 impl GroupId {
+    /// The group of a whole database. Its number is even, and that of a pattern is odd.
+    pub fn of_database(database: u8) -> Self {
+        Self(NonZeroU16::MIN.saturating_add(2 * u16::from(database) + 1))
+    }
+
+    /// Whether it is the group of a whole database.
+    pub fn is_database(self) -> bool {
+        self.0.get().is_multiple_of(2)
+    }
+
     /// The bytes that determine the group's slot.
     pub fn to_bytes(self) -> [u8; 2] {
         self.0.get().to_be_bytes()
     }
 }
 
-/// The patterns of a node. The first one that matches a key determines its group.
+/// The patterns of a layout. The first one that matches a key determines its group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyGroups(Vec<(String, GroupId)>);
 
 impl KeyGroups {
     /// No key is in a group.
-    pub const NONE: &'static Self = &Self(Vec::new());
+    pub const NONE: Self = Self(Vec::new());
 
     /// The patterns of the operator, followed by the built-in ones. `*` matches any bytes.
     pub fn new(patterns: &[String]) -> Self {
@@ -39,22 +48,16 @@ impl KeyGroups {
         Self(all.map(|pattern| (pattern.to_owned(), id(pattern))).collect())
     }
 
-    /// The groups of the operator's patterns, in order.
-    pub fn configured(&self) -> impl DoubleEndedIterator<Item = GroupId> {
-        self.0[..self.0.len().saturating_sub(BUILT_IN_GROUPS.len())].iter().map(|(_, id)| *id)
+    /// The operator's patterns, in order.
+    pub fn configured(&self) -> impl Iterator<Item = &str> {
+        let configured = &self.0[..self.0.len().saturating_sub(BUILT_IN_GROUPS.len())];
+        configured.iter().map(|(pattern, _)| &**pattern)
     }
 
-    /// The key of a name in a database.
-    pub fn key(&self, database: u8, name: &[u8]) -> Result<ValueKey, ValueLimitError> {
-        ValueKey::new(KeySpace::Database(database), name).map(|key| self.place(key))
-    }
-
-    /// Puts a key of a database into the group of its name, or into none.
-    pub fn place(&self, key: ValueKey) -> ValueKey {
-        let found = self.0.iter().find(|(pattern, _)| matches(pattern.as_bytes(), key.name()));
-        let is_eligible = || key.space().is_database() && !has_hash_tag(key.name());
-        let group = found.filter(|_| is_eligible()).map(|(_, id)| *id);
-        key.in_group(group)
+    /// The group of a name, unless it has a hash tag.
+    pub(super) fn group_of(&self, name: &[u8]) -> Option<GroupId> {
+        let found = self.0.iter().find(|(pattern, _)| matches(pattern.as_bytes(), name));
+        found.filter(|_| !has_hash_tag(name)).map(|(_, id)| *id)
     }
 
     /// The patterns of a group. Several may have the same hash.

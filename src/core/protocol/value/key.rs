@@ -52,10 +52,19 @@ impl KeySpace {
     /// The number of databases that clients can select. Frontends keep their own data in higher ones.
     pub const DATABASES: u8 = 16;
 
+    /// The [layout](super::ClusterLayout) in each slot, and the state of a conversion. Backups omit them.
+    pub const LAYOUT: Self = Self::Database(250);
+    /// Members on their way to a collection in another slot. Backups omit them.
+    pub const MOVES: Self = Self::Database(251);
     /// Large collections on their way to another key, and the progress of restores. Backups omit them.
     pub const UPLOADS: Self = Self::Database(252);
     /// A marker for each key group whose keys are all in its slot. Backups omit them.
     pub const GROUP_MARKERS: Self = Self::Database(253);
+
+    /// Whether its keys only coordinate the nodes, so that backups omit them.
+    pub fn is_internal(self) -> bool {
+        [Self::LAYOUT, Self::MOVES, Self::UPLOADS, Self::GROUP_MARKERS].contains(&self)
+    }
 
     /// Whether it is a database that clients can select.
     pub fn is_database(self) -> bool {
@@ -64,7 +73,7 @@ impl KeySpace {
 }
 
 /// The key of a value: arbitrary bytes. If they contain a hash tag, `{tag}`, only the tag determines the slot. So keys
-/// with the same tag can be changed in one transaction, and so can the keys of one [group](super::KeyGroups).
+/// with the same tag can be changed in one transaction, and so can the keys of one group: see [`Layout`](super::Layout).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ValueKey {
     space: KeySpace,
@@ -132,6 +141,11 @@ impl ValueKey {
     /// What determines the slot, unless this is the key of a job: the group, or else a part of the name.
     pub fn tag(&self) -> (Option<GroupId>, &[u8]) {
         (self.group, if self.group.is_some() { &[] } else { hash_tag(&self.name) })
+    }
+
+    /// Whether it is the key under which its slot stores the layout: a hash tag alone.
+    pub fn is_layout(&self) -> bool {
+        self.space == KeySpace::LAYOUT && self.name.ends_with(b"}")
     }
 
     /// The queue, if this is the key of a job.

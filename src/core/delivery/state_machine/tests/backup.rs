@@ -115,15 +115,19 @@ fn a_large_slot_is_exported_in_bounded_pages_even_if_its_owner_dies() {
 }
 
 #[test]
-fn a_page_reports_whether_the_values_have_changed_since_the_previous_one() {
+fn a_backup_gets_the_values_of_one_moment_or_learns_that_they_have_changed() {
     let mut mesh = Mesh::new();
     let [.., node] = mesh.roles();
     for name in ["a", "b"] {
         mesh.request(node, set(name, PAGE_BYTES));
     }
     let from = mesh.page(node, Cursor::Start, false).next.expect("a second page");
-    assert!(!mesh.page(node, from.clone(), false).values_changed);
-    mesh.request(node, set("c", 1));
+    let before = mesh.page(node, from.clone(), false);
+    for name in ["a", "b", "c"] {
+        mesh.request(node, set(name, 1));
+    }
+    assert!(!before.values_changed && mesh.page(node, from.clone(), false) == before);
+    mesh.run(70_000);
     assert!(mesh.page(node, from, false).values_changed);
 }
 

@@ -62,7 +62,7 @@ impl Disks {
     }
 
     /// Checks that each journal matches its node's data in memory.
-    fn check(&self, mesh: &Mesh) {
+    pub(super) fn check(&self, mesh: &Mesh) {
         for (node, machine) in &mesh.machines {
             let recovered = self.read(*node);
             let on_disk: BTreeMap<Slot, u64> = recovered

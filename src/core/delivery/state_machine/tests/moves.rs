@@ -5,7 +5,7 @@ use super::transit::set_large_value;
 use super::*;
 
 /// Four nodes, in the order of the preference list of alice's slot.
-fn four_nodes(mesh: &mut Mesh) -> [Incarnation; 4] {
+pub(super) fn four_nodes(mesh: &mut Mesh) -> [Incarnation; 4] {
     let all = [1, 2, 3, 4].map(Incarnation);
     mesh.machines.insert(all[3], StateMachine::new(all[3], SETTINGS, 4));
     mesh.set_view(&all);

@@ -31,6 +31,11 @@ pub(super) fn set_large_value() -> RequestKind {
 fn a_large_write_crosses_each_link_once() {
     for write in [set_large_value(), large_publication(SIZE)] {
         let mut links = links(Mesh::new(), 1_500);
+        // A large slot would also get a spare replica.
+        let settings = ValueSettings { large_slot_bytes: Some(2 * SIZE), ..Default::default() };
+        for machine in links.mesh.machines.values_mut() {
+            machine.set_value_settings(settings.clone());
+        }
         let [.., requester] = links.mesh.roles();
         let reply = links.request(requester, alice(), write);
         assert!(matches!(reply, Reply::Values(_) | Reply::Published { .. }), "{reply:?}");

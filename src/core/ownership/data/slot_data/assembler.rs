@@ -1,8 +1,10 @@
 //! Reassembles streams, records and value tables that are too large for one snapshot part. The node that pulls a
 //! snapshot does this, and feeds in the parts in the order in which `SlotData::snapshot_parts` produced them.
 use orbweb_protocol::peer::{
-    RecordsPart, SlotSnapshot, StreamSnapshot, TablePart, UserSnapshot, ValuesSnapshot,
+    RecordsPart, SlotSnapshot, StreamSnapshot, TablePart, UserSnapshot, 
 };
+use crate::data::values::{ValueTable};
+use orbweb_protocol::time::{Millis};
 
 /// Buffers chunks until the rest arrives. Chunks can't be merged one by one: the beginning of a diverged branch carries
 /// too little information, and half a table could contain half a transaction.
@@ -10,15 +12,43 @@ use orbweb_protocol::peer::{
 pub struct SnapshotAssembler {
     stream: Option<StreamSnapshot>,
     users: Vec<UserSnapshot>,
-    values: Option<ValuesSnapshot>,
+    /// The values so far. Each part is added when it arrives, so that the last one takes no longer.
+    table: Option<Box<ValueTable>>,
+}
+
+/// A part of a snapshot, with what it completes.
+#[derive(Debug)]
+pub struct AssembledPart {
+    /// It has a table only if that was in one part.
+    pub snapshot: SlotSnapshot,
+    /// The table that was in several parts.
+    pub table: Option<Box<ValueTable>>,
+}
+
+impl From<SlotSnapshot> for AssembledPart {
+    fn from(snapshot: SlotSnapshot) -> Self {
+        Self { snapshot, table: None }
+    }
+}
+
+impl AssembledPart {
+    /// Takes the complete table with a history, if there is one.
+    pub(crate) fn take_table(&mut self, now: Millis) -> Option<Box<ValueTable>> {
+        self.table.take().or_else(|| {
+            let extensions = self.snapshot.extensions.as_deref_mut()?;
+            let last = extensions.table_part.take_if(|it| matches!(it, TablePart::Last(_)));
+            let Some(TablePart::Last(version)) = last else { return None };
+            Some(ValueTable::default().decoded(&extensions.values.take()?, version, now).into())
+        })
+    }
 }
 
 impl SnapshotAssembler {
     /// Takes the next snapshot part, and returns it with the streams and the table that are complete. Returns `None` if
     /// it doesn't continue the previous part.
-    pub fn push(&mut self, mut part: SlotSnapshot) -> Option<SlotSnapshot> {
+    pub fn push(&mut self, mut part: SlotSnapshot, now: Millis) -> Option<AssembledPart> {
         self.assemble_records(&mut part)?;
-        self.assemble_values(&mut part)?;
+        let table = self.assemble_values(&mut part, now)?;
         if self.stream.is_some() && part.streams.is_empty() {
             return None;
         }
@@ -37,7 +67,7 @@ impl SnapshotAssembler {
                 false => streams.push(snapshot),
             }
         }
-        Some(SlotSnapshot { streams, ..part })
+        Some(AssembledPart { snapshot: SlotSnapshot { streams, ..part }, table })
     }
 
     fn assemble_records(&mut self, part: &mut SlotSnapshot) -> Option<()> {
@@ -53,22 +83,21 @@ impl SnapshotAssembler {
         Some(())
     }
 
-    fn assemble_values(&mut self, part: &mut SlotSnapshot) -> Option<()> {
-        let Some(extensions) =
-            part.extensions.as_deref_mut().filter(|extensions| extensions.table_part.is_some())
-        else {
-            return self.values.is_none().then_some(());
+    /// Returns the table that the part completes, if there is one.
+    fn assemble_values(&mut self, part: &mut SlotSnapshot, now: Millis) -> Option<Option<Box<ValueTable>>> {
+        let has_earlier_parts = self.table.is_some();
+        let is_assembled = |it: &mut TablePart| match it {
+            TablePart::More => true,
+            TablePart::Last(_) => has_earlier_parts,
+            TablePart::Changes(_) | TablePart::Omitted(_) => false,
         };
-        let mut values = extensions.values.take()?;
-        if let Some(mut pending) = self.values.take() {
-            pending.values.append(&mut values.values);
-            pending.replies.append(&mut values.replies);
-            values = pending;
+        let extensions = part.extensions.as_deref_mut();
+        let taken = extensions.and_then(|it| Some((it.table_part.take_if(is_assembled)?, it.values.take())));
+        let Some((table_part, values)) = taken else { return (!has_earlier_parts).then_some(None) };
+        if let TablePart::Last(version) = table_part {
+            return Some(Some(self.table.take()?.decoded(&values?, version, now).into()));
         }
-        match extensions.table_part.take_if(|part| *part == TablePart::More) {
-            Some(_) => self.values = Some(values),
-            None => extensions.values = Some(values),
-        }
-        Some(())
+        self.table.get_or_insert_default().decode_part(&values?, now);
+        Some(None)
     }
 }

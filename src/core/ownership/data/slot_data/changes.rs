@@ -180,6 +180,8 @@ impl SlotData {
             Change::ForgetRequesters { requesters } => {
                 self.applied.retain(|requester| !requesters.contains(&requester));
             }
+            // A follower joins the parts before it applies their change.
+            Change::ValuesPart { .. } => {}
             Change::TakeOverValues { epoch, base } => self.values.take_over(*epoch, *base, now),
             Change::Values { change, lowest_pending, link } => {
                 self.values.apply(change, *lowest_pending, *link, now);

@@ -1,8 +1,7 @@
 //! Reads a slot's data as the entries of a backup, one page at a time. The cost of a page doesn't depend on the size of
 //! the slot.
 //!
-//! Uncommitted changes are included: a follower may have acknowledged them already. Values come first, so those of most
-//! slots fit into one page, which shows each transaction completely or not at all.
+//! Uncommitted changes are included: a follower may have acknowledged them already.
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::{ENTRY_OVERHEAD_BYTES, SlotData};
@@ -13,15 +12,16 @@ use orbweb_protocol::collection::{Collection, Member};
 use orbweb_protocol::peer::FieldSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{TokenRevocation, UserChange, is_reserved};
-use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
+use orbweb_protocol::value::{ StoredValue, ValueKey};
+use crate::data::values::{ValueTable};
 
 impl SlotData {
-    /// The page that starts at a cursor.
-    pub(crate) fn export(&self, from: &Cursor, now: Millis) -> ExportPage {
-        let mut page = PageBuilder { data: self, now, entries: Vec::new(), bytes: 0 };
+    /// The page that starts at a cursor, with the values of `table`.
+    pub(crate) fn export(&self, table: &ValueTable, from: &Cursor, now: Millis) -> ExportPage {
+        let mut page = PageBuilder { data: self, table, now, entries: Vec::new(), bytes: 0 };
         let next = page.fill(from).break_value();
         let values_changed = matches!(from, Cursor::AfterValue { fingerprint, .. } | Cursor::AfterMember { fingerprint, .. }
-            if *fingerprint != self.values.fingerprint());
+            if *fingerprint != table.fingerprint());
         ExportPage { entries: page.entries, next, values_changed }
     }
 }
@@ -29,6 +29,7 @@ impl SlotData {
 /// Collects entries. Each method breaks with the next cursor once the page is full.
 struct PageBuilder<'a> {
     data: &'a SlotData,
+    table: &'a ValueTable,
     now: Millis,
     entries: Vec<Entry>,
     bytes: usize,
@@ -54,9 +55,9 @@ impl PageBuilder<'_> {
     }
 
     fn add_from_values(&mut self, after: Option<&ValueKey>) -> ControlFlow<Cursor> {
-        let table = &self.data.values;
+        let table = self.table;
         let is_data =
-            |key: &&ValueKey| ![KeySpace::UPLOADS, KeySpace::GROUP_MARKERS].contains(&key.space());
+            |key: &&ValueKey| !key.space().is_internal();
         for key in table.keys_after(after).filter(is_data) {
             self.add_members(key, None)?;
             let string = table.value(key, self.now).filter(|value| value.kind().is_none());
@@ -71,7 +72,7 @@ impl PageBuilder<'_> {
 
     /// Adds the members of a key's collection that follow a name.
     fn add_members(&mut self, key: &ValueKey, after: Option<&[u8]>) -> ControlFlow<Cursor> {
-        let table = &self.data.values;
+        let table = self.table;
         let value = table.collection(key).and_then(|_| table.value(key, self.now));
         let Some(StoredValue { collection: Some(collection), ttl_ms, .. }) = value else {
             return Continue(());

@@ -2,20 +2,16 @@
 //! parts. They are ordered so that a node never counts an operation as applied before it has the operation's effects.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::SlotData;
+use super::{SlotData, AssembledPart};
 use super::detached::{Appended, DetachedEntry};
 use super::idempotency::KeyUse;
 use crate::data::stream::{Entry, MergeOutcome, Stream};
-use crate::data::values::ValueTable;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{
-    ChangeRange, DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
-    LastPosition, RecordsPart, ReplySnapshot, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
-    TablePart, ValuesSnapshot,
-};
+use orbweb_protocol::peer::{ DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot, LastPosition,   SlotSnapshot, SnapshotExtensions, StreamSnapshot, TablePart, ValuesSnapshot, RecentChange};
 use orbweb_protocol::time::Millis;
+use super::parts::{SnapshotBuilder, SnapshotParts};
 
 /// Payload size of one snapshot part. Parts are small, so that other traffic can interleave with them.
 pub const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
@@ -33,6 +29,19 @@ impl SlotData {
         known_positions: &[LastPosition],
         now: Millis,
     ) -> Vec<SlotSnapshot> {
+        let mut parts = self.start_snapshot(slot, known_positions, None, now);
+        std::iter::from_fn(|| parts.next(now)).collect()
+    }
+
+    /// Like [`Self::snapshot_parts`], but the parts with values are built when they are needed. If the node lacks only
+    /// some `changes` of the values, it gets these instead.
+    pub(crate) fn start_snapshot(
+        &self,
+        slot: Slot,
+        known_positions: &[LastPosition],
+        changes: Option<Vec<RecentChange>>,
+        now: Millis,
+    ) -> SnapshotParts {
         let epoch_ends: BTreeMap<_, u64> = known_positions
             .iter()
             .map(|known| ((&known.channel, known.position.epoch), known.position.offset))
@@ -97,15 +106,14 @@ impl SlotData {
                 builder.part_for(size).detached.push(snapshot);
             }
         }
-        builder.add_values(&self.values, now);
-        // Operation numbers go last: a node that knows an operation's number must have its publication.
-        builder.part_for(0).applied = self.applied.to_snapshot();
-        builder.parts
+        builder.finish(&self.values, changes, self.applied.to_snapshot(), now)
     }
 
     /// Merges a snapshot part into this data. `from_owner` is set if it comes from the slot's owner. Returns false if
     /// data that precedes the part is missing here.
-    pub fn merge_from(&mut self, snapshot: SlotSnapshot, from_owner: bool, now: Millis) -> bool {
+    pub fn merge_from(&mut self, part: impl Into<AssembledPart>, from_owner: bool, now: Millis) -> bool {
+        let mut part = part.into();
+        let (table, snapshot) = (part.take_table(now), part.snapshot);
         self.invalidate_digest();
         let mut is_complete = true;
         let SnapshotExtensions { removed, events, values, table_part, records_part } =
@@ -149,13 +157,11 @@ impl SlotData {
             self.reattach(&channel, Appended::Any, now);
             self.drop_removed(&channel, true);
         }
-        match (values, table_part) {
-            (Some(values), Some(TablePart::Last(version))) => {
-                self.values.merge_table(&values, version, now);
-            }
-            (Some(values), None) => self.values.merge_part(&values, now),
-            // `SnapshotAssembler` reassembles the parts of a table.
-            (Some(_), Some(TablePart::More)) | (None, _) => {}
+        match (table, values, table_part) {
+            (Some(table), ..) => self.values.merge_table(*table, now),
+            (None, Some(values), None) => self.values.merge_part(&values, now),
+            // `SnapshotAssembler` reassembles the parts of a table, and a replica applies changes itself.
+            _ => {}
         }
         // If data is missing, a number may refer to a publication that isn't here.
         if is_complete {
@@ -199,86 +205,6 @@ impl SlotData {
     }
 }
 
-/// Collects the parts of a snapshot.
-struct SnapshotBuilder {
-    slot: Slot,
-    parts: Vec<SlotSnapshot>,
-    bytes: usize,
-}
-
-impl SnapshotBuilder {
-    fn new(slot: Slot) -> Self {
-        Self { slot, parts: vec![Self::empty(slot)], bytes: 0 }
-    }
-
-    fn empty(slot: Slot) -> SlotSnapshot {
-        let (applied, streams, detached, keys, users) = (vec![], vec![], vec![], vec![], vec![]);
-        SlotSnapshot { slot, applied, streams, detached, keys, users, extensions: None }
-    }
-
-    /// Marks the parts so far as containing all records and idempotency keys of a replica with these change ranges.
-    fn finish_records(&mut self, ranges: &[ChangeRange]) {
-        if let Some((last, earlier)) = self.parts.split_last_mut().filter(|_| !ranges.is_empty()) {
-            for it in earlier {
-                it.extensions_mut().records_part = Some(RecordsPart::More);
-            }
-            last.extensions_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
-        }
-    }
-
-    /// Adds the values, and then the replies that depend on them.
-    fn add_values(&mut self, table: &ValueTable, now: Millis) {
-        let (epoch, version) = (table.epoch(), table.version());
-        let first = self.parts.len() - 1;
-        if version.is_none() {
-            // These parts are merged one by one, and no node may rerun an operation on values that already include its
-            // result.
-            for snapshot in table
-                .replies()
-                .snapshot_entries(now)
-                .map(|snapshot| ReplySnapshot { reply: None, ..snapshot })
-            {
-                self.part_for(snapshot.size_bytes())
-                    .extensions_mut()
-                    .values_mut(epoch)
-                    .replies
-                    .push(snapshot);
-            }
-        }
-        for snapshot in table.snapshot_entries(now) {
-            self.part_for(snapshot.size_bytes())
-                .extensions_mut()
-                .values_mut(epoch)
-                .values
-                .push(snapshot);
-        }
-        for snapshot in table.replies().snapshot_entries(now) {
-            self.part_for(snapshot.size_bytes())
-                .extensions_mut()
-                .values_mut(epoch)
-                .replies
-                .push(snapshot);
-        }
-        let Some(version) = version else { return };
-        for part in &mut self.parts[first..] {
-            part.extensions_mut().values_mut(epoch);
-            part.extensions_mut().table_part = Some(TablePart::More);
-        }
-        self.part_for(0).extensions_mut().table_part = Some(TablePart::Last(version));
-    }
-
-    /// Returns a part with capacity for `bytes` more bytes.
-    fn part_for(&mut self, bytes: usize) -> &mut SlotSnapshot {
-        if self.bytes > 0 && self.bytes + bytes > SNAPSHOT_PART_BYTES {
-            self.parts.push(Self::empty(self.slot));
-            self.bytes = 0;
-        }
-        self.bytes += bytes;
-        let last = self.parts.len() - 1;
-        &mut self.parts[last]
-    }
-}
-
 /// Approximate size of a snapshot part in bytes.
 pub(crate) fn snapshot_bytes(snapshot: &SlotSnapshot) -> usize {
     let SlotSnapshot { applied, streams, detached, keys, users, extensions, .. } = snapshot;
@@ -291,8 +217,16 @@ pub(crate) fn snapshot_bytes(snapshot: &SlotSnapshot) -> usize {
     streams.iter().map(stream_snapshot_bytes).sum::<usize>()
         + records
         + values.map_or(0, ValuesSnapshot::size_bytes)
+        + recent_bytes(snapshot)
         + detached.sum::<usize>()
         + others * ENTRY_OVERHEAD_BYTES
+}
+
+fn recent_bytes(snapshot: &SlotSnapshot) -> usize {
+    match snapshot.extensions.as_ref().and_then(|extensions| extensions.table_part.as_ref()) {
+        Some(TablePart::Changes(changes)) => changes.iter().map(|it| it.change.size_bytes()).sum(),
+        _ => 0,
+    }
 }
 
 fn stream_snapshot_bytes(snapshot: &StreamSnapshot) -> usize {

@@ -45,7 +45,7 @@ impl SlotData {
     }
 
     /// Merges a snapshot that doesn't come from the slot's owner.
-    fn merge(&mut self, snapshot: SlotSnapshot, now: Millis) -> bool {
+    fn merge(&mut self, snapshot: impl Into<super::AssembledPart>, now: Millis) -> bool {
         self.merge_from(snapshot, false, now)
     }
 }
@@ -74,7 +74,7 @@ fn a_multipart_snapshot_yields_equal_slot_data() {
     assert!(parts.len() > 5, "{} parts", parts.len());
     let (mut theirs, mut assembler) = (SlotData::default(), SnapshotAssembler::default());
     for part in parts {
-        let part = assembler.push(part).expect("consecutive parts");
+        let part = assembler.push(part, NOW).expect("consecutive parts");
         assert!(theirs.merge(part, NOW));
     }
     assert_eq!(theirs, ours);
@@ -114,9 +114,9 @@ fn an_empty_stream_is_superseded_by_that_of_a_later_owner() {
 fn a_part_that_does_not_continue_the_pending_chunk_is_rejected() {
     let mut parts = with_publications(1_000, 1_000).snapshot_parts(Slot(1), &[], NOW);
     let mut assembler = SnapshotAssembler::default();
-    assert!(assembler.push(parts.remove(0)).is_some());
+    assert!(assembler.push(parts.remove(0), NOW).is_some());
     let other = SlotSnapshot { streams: vec![], ..parts[0].clone() };
-    assert!(assembler.push(other).is_none(), "the next part doesn't continue the stream");
+    assert!(assembler.push(other, NOW).is_none(), "the next part doesn't continue the stream");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn long_diverged_branches_converge_on_both_replicas() {
     let merged = |mut one: SlotData, other: &SlotData| {
         let mut assembler = SnapshotAssembler::default();
         for part in other.snapshot_parts(Slot(1), &one.last_positions(), NOW) {
-            let part = assembler.push(part).expect("consecutive parts");
+            let part = assembler.push(part, NOW).expect("consecutive parts");
             assert!(one.merge(part, NOW));
         }
         one

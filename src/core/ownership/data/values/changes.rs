@@ -7,34 +7,43 @@ use smallvec::SmallVec;
 
 use super::ValueTable;
 use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot};
+use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot, TableChange};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
-/// Maximum size of the changes buffered while waiting for a snapshot. Above it, the oldest are dropped: the snapshot
-/// most likely includes them.
-const BUFFERED_BYTES_MAX: usize = 32 << 20;
-
-/// Changes that arrived before the table that they apply to.
+/// Changes in order, each with the time at which it arrived.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BufferedChanges {
-    changes: VecDeque<(Arc<ValuesSnapshot>, u64, ChangeLink)>,
+pub(super) struct ChangeQueue {
+    changes: VecDeque<(TableChange, Millis)>,
     bytes: usize,
 }
 
-impl BufferedChanges {
+impl ChangeQueue {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    fn push(&mut self, change: &Arc<ValuesSnapshot>, lowest_pending: u64, link: ChangeLink) {
-        if self.changes.back().is_some_and(|(last, ..)| last.epoch != change.epoch) {
-            *self = Self::default();
-        }
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(TableChange, Millis)> {
+        self.changes.iter()
+    }
+
+    pub(super) fn front(&self) -> Option<&(TableChange, Millis)> {
+        self.changes.front()
+    }
+
+    pub(super) fn push(&mut self, change: TableChange, at: Millis) {
         self.bytes += change.size_bytes();
-        self.changes.push_back((change.clone(), lowest_pending, link));
-        while self.bytes > BUFFERED_BYTES_MAX && self.changes.len() > 1 {
-            self.bytes -= self.changes.pop_front().map_or(0, |(oldest, ..)| oldest.size_bytes());
+        self.changes.push_back((change, at));
+    }
+
+    pub(super) fn pop(&mut self) -> Option<(TableChange, Millis)> {
+        self.changes.pop_front().inspect(|(change, _)| self.bytes -= change.size_bytes())
+    }
+
+    /// Drops the oldest changes above a size, but never the last one.
+    pub(super) fn trim(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max && self.changes.len() > 1 {
+            self.pop();
         }
     }
 }
@@ -42,15 +51,9 @@ impl BufferedChanges {
 impl ValueTable {
     /// Lets the owner of `epoch` take over the table, if it matches the owner's table, whose fingerprint is `base`.
     pub fn take_over(&mut self, epoch: Epoch, base: u64, now: Millis) {
-        let is_taken_over = self.history.is_some() && epoch <= self.epoch;
-        if is_taken_over || base != self.fingerprint() {
-            return;
+        if self.try_apply(&TableChange::TakeOver(epoch, base), now) {
+            (self.touched_at, self.buffered) = (now, None);
         }
-        match &mut self.history {
-            Some(history) => history.merge_id = None,
-            None => self.history.insert(Default::default()).add_origin(HistoryOrigin::of(epoch)),
-        }
-        (self.epoch, self.touched_at, self.buffered) = (epoch.max(self.epoch), now, None);
     }
 
     /// Whether the owner of an epoch has taken the table over.
@@ -74,37 +77,101 @@ impl ValueTable {
         now: Millis,
     ) {
         let Some(link) = link else { return self.apply_unlinked(change, lowest_pending, now) };
-        let last = self.history.as_ref().map(|history| history.last(change.epoch));
-        let continues = last.is_some_and(|last| (link.previous..link.index).contains(&last))
-            && change.deltas.iter().all(|delta| self.can_apply(delta));
-        match &mut self.history {
-            Some(history)
-                if (change.epoch, link.merge_id) == (self.epoch, history.merge_id) && continues =>
-            {
+        let (epoch, change) = (change.epoch, TableChange::Values(change.clone(), lowest_pending, link));
+        if !self.try_apply(&change, now) && !self.is_past(&change) {
+            self.touched_at = now;
+            if self.buffered_epoch() != Some(epoch) {
+                self.buffered = None;
+            }
+            self.buffered.get_or_insert_default().push(change, now);
+        }
+    }
+
+    /// Applies a change that was made at the time `at`, if it continues the table.
+    pub(crate) fn try_apply(&mut self, change: &TableChange, at: Millis) -> bool {
+        match change {
+            _ if !self.is_next(change) => return false,
+            TableChange::TakeOver(epoch, _) => {
+                match &mut self.history {
+                    Some(history) => history.merge_id = None,
+                    None => {
+                        self.history.insert(Default::default()).add_origin(HistoryOrigin::of(*epoch));
+                    }
+                }
+                self.epoch = self.epoch.max(*epoch);
+            }
+            TableChange::Values(change, lowest_pending, link) => {
+                if !change.deltas.iter().all(|delta| self.can_apply(delta)) {
+                    return false;
+                }
                 let stamp = Stamp { epoch: change.epoch, index: link.index };
-                history.add(stamp);
+                self.history.get_or_insert_default().add(stamp);
                 let sources: SmallVec<[_; 4]> =
                     change.deltas.iter().map(|it| self.source_of(it)).collect();
-                self.merge_by_stamps(change, lowest_pending, now);
+                self.merge_by_stamps(change, *lowest_pending, at);
                 for (delta, source) in change.deltas.iter().zip(sources) {
-                    self.apply_delta(delta, source, stamp, now);
+                    self.apply_delta(delta, source, stamp, at);
                 }
             }
-            Some(_) if change.epoch < self.epoch || last >= Some(link.index) => {}
-            _ => {
-                self.touched_at = now;
-                self.buffered.get_or_insert_default().push(change, lowest_pending, link);
+        }
+        self.record_recent(|| change.clone(), at);
+        true
+    }
+
+    /// Whether the history ends where a change begins.
+    pub(super) fn is_next(&self, change: &TableChange) -> bool {
+        match change {
+            TableChange::TakeOver(epoch, base) => {
+                (self.history.is_none() || self.epoch < *epoch) && *base == self.fingerprint()
+            }
+            TableChange::Values(change, _, link) => self.history.as_ref().is_some_and(|history| {
+                (change.epoch, link.merge_id) == (self.epoch, history.merge_id)
+                    && (link.previous..link.index).contains(&history.last(change.epoch))
+            }),
+        }
+    }
+
+    /// Whether the table has a change already, or is from a later epoch.
+    fn is_past(&self, change: &TableChange) -> bool {
+        let (epoch, index) = match change {
+            TableChange::TakeOver(epoch, _) => (*epoch, 0),
+            TableChange::Values(change, _, link) => (change.epoch, link.index),
+        };
+        self.history.as_ref().is_some_and(|it| epoch < self.epoch || it.last(epoch) >= index)
+    }
+
+    /// Applies the buffered changes that continue the table, up to about `bytes` of them, and passes each to `applied`.
+    pub(crate) fn apply_buffered(&mut self, bytes: usize, mut applied: impl FnMut(TableChange)) {
+        let Some(mut buffered) = self.buffered.take() else { return };
+        let bytes_left = buffered.bytes().saturating_sub(bytes);
+        while let Some((change, at)) = buffered.front() {
+            let is_due = buffered.bytes() > bytes_left;
+            let is_applied = is_due && self.try_apply(change, *at);
+            if !is_applied && !self.is_past(change) {
+                self.buffered = Some(buffered);
+                return;
+            }
+            if let Some((change, _)) = buffered.pop().filter(|_| is_applied) {
+                applied(change);
             }
         }
     }
 
-    /// Applies the buffered changes that continue the table, after a snapshot was merged.
-    pub(super) fn apply_buffered(&mut self, now: Millis) {
-        self.touched_at = now;
-        for (change, lowest_pending, link) in
-            self.buffered.take().into_iter().flat_map(|buffered| buffered.changes)
-        {
-            self.apply(&change, lowest_pending, Some(link), now);
+    /// Whether the first buffered change continues the table.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        let first = self.buffered.as_deref().and_then(ChangeQueue::front);
+        first.is_some_and(|(change, _)| match change {
+            TableChange::Values(values, ..) => {
+                self.is_next(change) && values.deltas.iter().all(|delta| self.can_apply(delta))
+            }
+            TableChange::TakeOver(..) => false,
+        })
+    }
+
+    /// Drops the oldest buffered changes above a size: the awaited snapshot most likely includes them.
+    pub(crate) fn trim_buffer(&mut self, bytes_max: usize) {
+        if let Some(buffered) = &mut self.buffered {
+            buffered.trim(bytes_max);
         }
     }
 
@@ -126,7 +193,10 @@ impl ValueTable {
 
     /// The epoch of the buffered changes.
     pub fn buffered_epoch(&self) -> Option<Epoch> {
-        self.buffered.as_ref()?.changes.back().map(|(change, ..)| change.epoch)
+        match self.buffered.as_ref()?.front()? {
+            (TableChange::Values(change, ..), _) => Some(change.epoch),
+            (TableChange::TakeOver(epoch, _), _) => Some(*epoch),
+        }
     }
 
     /// Marks the changes up to a stamp as committed, if the table has them.

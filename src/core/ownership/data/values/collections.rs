@@ -8,7 +8,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{MemberBase, ValueDelta, VersionVector};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{ValueCounts, ValueKey};
+use orbweb_protocol::value::{ValueCounts, ValueKey, KeySpace};
 
 impl ValueTable {
     /// The collection of a key, even if it has expired.
@@ -23,7 +23,8 @@ impl ValueTable {
 
     /// Adds this table's values to a node's totals.
     pub(crate) fn add_counts_to(&self, total: &mut ValueCounts) {
-        total.all += self.live.len() as u64;
+        let layout_keys = self.counts.get(&KeySpace::LAYOUT).map_or(0, |count| count.keys);
+        total.all += self.live.len() as u64 - layout_keys;
         for (kind, count) in &self.collection_counts {
             total.collections[*kind as usize].keys += count.keys;
             total.collections[*kind as usize].members += count.members;

@@ -14,9 +14,10 @@ pub const TOMBSTONE_TTL_MS: u64 = 2 * STALE_VALUES_MS;
 const DETECTION_MS: u64 = 5_000;
 
 impl ValueTable {
-    /// Drops old replies.
+    /// Drops old replies and recent changes.
     pub fn expire_replies(&mut self, now: Millis) {
         self.replies.expire(now);
+        self.expire_recent(now);
     }
 
     /// The keys whose values have expired, oldest first.

@@ -6,7 +6,7 @@
 //!
 //! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
 //! couldn't reproduce it: it installs the owner's table instead.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use super::{LastChange, ValueTable};
@@ -18,31 +18,22 @@ use orbweb_protocol::value::ValueKey;
 
 impl ValueTable {
     /// Merges the complete table of another node, as an owner or a claimant does.
-    pub fn merge_table(&mut self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) {
-        let other = self.decode(snapshot, version, now);
+    pub fn merge_table(&mut self, other: Self, now: Millis) {
         if self.supersedes(&other) {
             self.adopt_commits(&other);
         } else if other.supersedes(self) {
             self.replace_with(other);
         } else {
-            self.merge_by_key(other, now);
+            self.merge_differences(other, now);
         }
-        self.apply_buffered(now);
+        self.continue_after_merge(now);
     }
 
     /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
     /// of its own: the owner must then merge the follower's table first.
-    pub fn install_table(
-        &mut self,
-        snapshot: &ValuesSnapshot,
-        version: TableVersion,
-        now: Millis,
-    ) -> bool {
-        let owners = self.decode(snapshot, version, now);
+    pub fn install_table(&mut self, owners: Self, now: Millis) -> bool {
         let has_same_keys = [0, owners.keys_fingerprint].contains(&self.keys_fingerprint);
-        let is_absorbed = (owners.history.as_ref().zip(self.history.as_ref()))
-            .is_some_and(|(theirs, ours)| owners.epoch >= self.epoch && theirs.absorbs(ours));
-        if (is_absorbed || owners.supersedes(self)) && self.fingerprint() != owners.fingerprint() {
+        if self.is_replaced_by(&owners) {
             self.replace_with(owners);
         } else if self.supersedes(&owners) {
             self.adopt_commits(&owners);
@@ -56,8 +47,21 @@ impl ValueTable {
             }
             return false;
         }
-        self.apply_buffered(now);
+        self.continue_after_merge(now);
         true
+    }
+
+    /// Whether a follower with this table needs that of its owner instead.
+    pub(super) fn is_replaced_by(&self, owners: &Self) -> bool {
+        let is_absorbed = (owners.history.as_ref().zip(self.history.as_ref()))
+            .is_some_and(|(theirs, ours)| owners.epoch >= self.epoch && theirs.absorbs(ours));
+        (is_absorbed || owners.supersedes(self)) && self.fingerprint() != owners.fingerprint()
+    }
+
+    /// Applies the first buffered changes. A follower applies the others in later steps.
+    fn continue_after_merge(&mut self, now: Millis) {
+        self.apply_buffered(self.step_bytes(), drop);
+        self.touched_at = now;
     }
 
     /// Records that the owner of `epoch` continues without having heard from a registered replica.
@@ -72,21 +76,29 @@ impl ValueTable {
         self.history.as_ref()?.merge_id
     }
 
-    fn decode(&self, snapshot: &ValuesSnapshot, version: TableVersion, now: Millis) -> Self {
-        let TableVersion { history, committed } = version;
-        let mut table = Self { history: Some(history), ..Self::default() };
-        table.merge_by_stamps(snapshot, 0, now);
-        table.last_forgotten = table.last_stamp();
-        Self { committed, keep_tombstones_until: self.keep_tombstones_until, ..table }
+    /// Adds the next part of a snapshot to a new table.
+    pub fn decode_part(&mut self, part: &ValuesSnapshot, now: Millis) {
+        self.history.get_or_insert_default();
+        self.merge_by_stamps(part, 0, now);
+    }
+
+    /// Completes a new table with the last part of its snapshot.
+    #[must_use]
+    pub fn decoded(mut self, part: &ValuesSnapshot, version: TableVersion, now: Millis) -> Self {
+        self.decode_part(part, now);
+        (self.history, self.committed) = (Some(version.history), version.committed);
+        self.last_forgotten = self.last_stamp();
+        self
     }
 
     fn replace_with(&mut self, mut other: Self) {
         other.adopt_commits(self);
-        *self = Self { buffered: self.buffered.take(), ..other };
+        let Self { keep_tombstones_until, large_bytes, .. } = *self;
+        *self = Self { buffered: self.buffered.take(), keep_tombstones_until, large_bytes, ..other };
     }
 
     /// Whether this table makes all of `other` obsolete.
-    fn supersedes(&self, other: &Self) -> bool {
+    pub(super) fn supersedes(&self, other: &Self) -> bool {
         let Some(history) = &self.history else { return false };
         let Some(theirs) = &other.history else { return other.is_empty() };
         // The owner of a later epoch has heard from a registered replica, so the changes that it didn't find were never
@@ -99,8 +111,51 @@ impl ValueTable {
     }
 
     /// Adopts the commit point of a table that this one supersedes.
-    fn adopt_commits(&mut self, other: &Self) {
+    pub(super) fn adopt_commits(&mut self, other: &Self) {
         self.committed = self.committed.max(other.committed);
+    }
+
+    /// Like [`Self::merge_by_key`], but only the keys that differ are copied. In a large table, those are few.
+    fn merge_differences(&mut self, other: Self, now: Millis) {
+        if !self.is_large() {
+            return self.merge_by_key(other, now);
+        }
+        let mut keys = BTreeSet::new();
+        for (ours, theirs) in [(&self.live, &other.live), (&self.tombstones, &other.tombstones)] {
+            let mut theirs = theirs.iter().peekable();
+            for (key, last) in ours {
+                keys.extend(std::iter::from_fn(|| theirs.next_if(|it| it.0 < key)).map(|it| it.0.clone()));
+                let is_equal = theirs.next_if(|it| it.0 == key).is_some_and(|(_, their_last)| {
+                    (last.stamp, last.collection()) == (their_last.stamp, their_last.collection())
+                });
+                keys.extend((!is_equal).then(|| key.clone()));
+            }
+            keys.extend(theirs.map(|(key, _)| key.clone()));
+        }
+        let mut merged = self.with_only(&keys);
+        merged.merge_by_key(other.with_only(&keys), now);
+        for key in &keys {
+            self.remove(key);
+        }
+        self.insert_from(&merged, &keys);
+        let Self { epoch, history, committed, replies, last_forgotten, .. } = merged;
+        (self.epoch, self.history, self.committed) = (epoch, history, committed);
+        (self.replies, self.last_forgotten) = (replies, last_forgotten);
+    }
+
+    /// A table with the same history and replies, and only these keys.
+    fn with_only(&self, keys: &BTreeSet<ValueKey>) -> Self {
+        let Self { epoch, committed, last_forgotten, .. } = *self;
+        let (history, replies) = (self.history.clone(), self.replies.clone());
+        let mut table = Self { epoch, history, committed, replies, last_forgotten, ..Self::default() };
+        table.insert_from(self, keys);
+        table
+    }
+
+    fn insert_from(&mut self, other: &Self, keys: &BTreeSet<ValueKey>) {
+        for (key, last) in keys.iter().filter_map(|key| Some((key, other.last(key)?))) {
+            self.insert(key.clone(), last.clone(), other.live.get(key).is_some());
+        }
     }
 
     /// Merges key by key. The later change of each key wins, except between two collections of one type.

@@ -2,8 +2,8 @@
 //! them.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, PartId, PullId, has_expired};
-use crate::data::slot_data::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, snapshot_bytes};
+use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, PartId, PullId, has_expired, rank_of};
+use crate::data::slot_data::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, snapshot_bytes, SnapshotParts};
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
@@ -28,7 +28,9 @@ struct ServedPull {
     lane: Lane,
     all_slots: Vec<Slot>,
     remaining_slots: VecDeque<SlotPositions>,
+    /// The parts that are built, and the rest of the last one's snapshot.
     parts: VecDeque<SlotSnapshot>,
+    snapshot: Option<SnapshotParts>,
     sent: u64,
     acknowledged: u64,
     /// Whether the last part was sent.
@@ -42,20 +44,27 @@ impl ServedPull {
         self.sent - self.acknowledged
     }
 
-    /// Takes the snapshot of the next slot. Returns the size of its parts, or `None` if no slot is left.
-    fn load_next_slot(&mut self, slot_table: &Slots, now: Millis) -> Option<usize> {
-        let SlotPositions { slot, streams } = self.remaining_slots.pop_front()?;
-        let parts = slot_table.data(slot).map(|data| data.snapshot_parts(slot, &streams, now));
-        let bytes = parts.iter().flatten().map(snapshot_bytes).sum();
-        self.parts.extend(parts.into_iter().flatten());
+    /// Builds the next part for the node `to`. Returns its size, or `None` if no slot is left.
+    fn load_next_part(&mut self, to: Incarnation, slot_table: &Slots, now: Millis) -> Option<usize> {
+        if self.snapshot.is_none() {
+            let SlotPositions { slot, streams, table } = self.remaining_slots.pop_front()?;
+            self.snapshot = slot_table.data(slot).map(|data| {
+                let changes = table.and_then(|known| data.values.changes_after(&known, to, now));
+                data.start_snapshot(slot, &streams, changes, now)
+            });
+        }
+        let part = self.snapshot.as_mut().and_then(|snapshot| snapshot.next(now));
+        self.snapshot.take_if(|snapshot| snapshot.is_empty());
+        let bytes = part.as_ref().map_or(0, snapshot_bytes);
+        self.parts.extend(part);
         Some(bytes)
     }
 
-    /// Whether all its snapshots together are smaller than a full part. Takes them until that is known.
-    fn fits_one_part(&mut self, slot_table: &Slots, now: Millis) -> bool {
+    /// Whether all its snapshots together are smaller than a full part. Builds them until that is known.
+    fn fits_one_part(&mut self, to: Incarnation, slot_table: &Slots, now: Millis) -> bool {
         let mut total = 0;
         while total < SNAPSHOT_PART_BYTES {
-            let Some(bytes) = self.load_next_slot(slot_table, now) else { return true };
+            let Some(bytes) = self.load_next_part(to, slot_table, now) else { return true };
             total += bytes + ENTRY_OVERHEAD_BYTES;
         }
         false
@@ -72,11 +81,11 @@ impl ServedPull {
     ) -> u64 {
         let before = self.sent;
         while self.sent < before + limit && !self.all_sent {
-            while self.parts.is_empty() && self.load_next_slot(slot_table, now).is_some() {}
+            while self.parts.is_empty() && self.load_next_part(to, slot_table, now).is_some() {}
             // There is no snapshot if this node has no data left for the last requested slots.
             let snapshots: Vec<SlotSnapshot> = self.parts.pop_front().into_iter().collect();
             self.sent += 1;
-            self.all_sent = self.parts.is_empty() && self.remaining_slots.is_empty();
+            self.all_sent = self.parts.is_empty() && self.snapshot.is_none() && self.remaining_slots.is_empty();
             let (PullId { claim, pull }, number, last) = (self.id, self.sent, self.all_sent);
             out.send(to, self.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
             self.timer = ResponseTimer::start(now);
@@ -116,13 +125,14 @@ impl ServedPulls {
             all_slots,
             remaining_slots: slots,
             parts,
+            snapshot: None,
             sent,
             acknowledged,
             all_sent,
             timer: ResponseTimer::start(now),
         };
         // A claim often lacks only the last few changes. They must not wait behind the copies of other slots.
-        if id.claim != NO_CLAIM && new.fits_one_part(slot_table, now) {
+        if id.claim != NO_CLAIM && new.fits_one_part(to, slot_table, now) {
             new.lane = Lane::Data;
         }
         self.0.insert((to, id.pull), new);
@@ -160,12 +170,11 @@ impl ServedPulls {
         self.0.range_mut((node, 0)..=(node, u64::MAX)).map(|(_, served)| served)
     }
 
-    /// Sends a node the next parts of its pulls, as far as the budget allows. Pulls for its claims go first,
-    /// then the older ones.
+    /// Sends a node the next parts of its pulls, as far as the budget allows.
     fn send_parts(&mut self, to: Incarnation, slot_table: &Slots, now: Millis, out: &mut Output) {
         let mut in_flight: u64 = self.pulls_of(to).map(|served| served.in_flight()).sum();
         let mut pulls: Vec<_> = self.pulls_of(to).filter(|served| !served.all_sent).collect();
-        pulls.sort_by_key(|served| served.id.claim == NO_CLAIM);
+        pulls.sort_by_key(|it| rank_of(it.id.claim == NO_CLAIM, it.sent, it.id.pull));
         for served in pulls {
             let is_background = served.id.claim == NO_CLAIM;
             let limit = if is_background { BACKGROUND_PARTS_IN_FLIGHT } else { PARTS_IN_FLIGHT };

@@ -2,6 +2,7 @@
 use proptest::prelude::*;
 
 use crate::procedures::replay::RecoveredState;
+use orbweb_protocol::disk::FORMAT_MAX;
 use orbweb_protocol::disk::*;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
@@ -130,9 +131,9 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
 #[test]
 fn a_file_of_a_newer_version_is_reported_as_unsupported() {
     let Record::Header(mut newer) = header() else { unreachable!("it is a header") };
-    newer.format = FORMAT + 1;
+    newer.format = FORMAT_MAX + 1;
     let (_, error) = read(&segment(&[Record::Header(newer)]));
-    assert_eq!(error, Some(SegmentError::UnsupportedFormat(FORMAT + 1)));
+    assert_eq!(error, Some(SegmentError::UnsupportedFormat(FORMAT_MAX + 1)));
     assert_eq!(read(b"something else").1, Some(SegmentError::MissingHeader));
     assert_eq!(read(&segment(&[Record::CleanShutdown])).1, Some(SegmentError::MissingHeader));
 }

@@ -3,7 +3,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::Log;
+use super::{Log, change_bytes};
 use crate::slot::backoff::Backoff;
 use crate::slot::transit::ResponseTimer;
 use orbweb_protocol::ids::Incarnation;
@@ -14,6 +14,8 @@ use orbweb_protocol::time::Millis;
 pub(crate) const FOLLOWER_TIMEOUT_MS: u64 = 250;
 /// The maximum number of unacknowledged changes in flight to a follower.
 const WINDOW: u64 = 1_024;
+/// The same for their size, so that they fit into the queue of a link.
+const WINDOW_BYTES: usize = 16 << 20;
 /// The window for retransmissions to an unresponsive follower. The link may have lost the changes. But if the follower
 /// is only slow, more traffic doesn't help it.
 const RETRY_WINDOW: u64 = 64;
@@ -197,6 +199,16 @@ impl Log {
         let (committed, allows_early_delivery) = (self.committed(), self.allows_early_delivery());
         let (first, last) = (self.first, self.last());
         for (&node, follower) in &mut self.followers {
+            let mut last = last;
+            if self.bytes > WINDOW_BYTES {
+                let (unacked, mut bytes) = (first.max(follower.acked + 1), 0);
+                let fitting = self.changes.range((unacked - first) as usize..).take(WINDOW as usize).take_while(|it| {
+                    let fits = bytes < WINDOW_BYTES;
+                    bytes += change_bytes(it);
+                    fits
+                });
+                last = unacked - 1 + fitting.count() as u64;
+            }
             let Range { start, end } = follower.send_next(last, now);
             if start == end {
                 continue;

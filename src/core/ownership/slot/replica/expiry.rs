@@ -37,11 +37,13 @@ impl SlotState {
         }
         if let Some(owned) = self.owner_mut() {
             owned.workers.take_if(|workers| workers.expire(cx.now));
+            owned.exports.expire(cx.now);
         }
         let is_replica =
             is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
         let (handoff, promised) = (self.handoff(), self.promised());
         self.schedule_value_removal(cx);
+        self.classify_size(cx.now, cx.node);
         let awaits_unreachable_replicas =
             self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
         let may_keep_tombstones =
@@ -114,6 +116,7 @@ impl SlotState {
     pub(crate) fn drop_data(&mut self, node: &mut NodeState) {
         if let Some(stored) = self.replica.0.take() {
             node.slots_with_data.remove(&self.id);
+            node.large_slots.remove(&self.id);
             node.memory.usage.record_resize(stored.size, DataSize::default());
             node.journal.mark_for_rewrite(self.id);
             self.reset_report();

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replica;
 use crate::data::lazy_box::LazyBox;
-use crate::data::slot_data::{NewPublication, SlotData};
+use crate::data::slot_data::{NewPublication, SlotData, AssembledPart};
 use crate::data::values::ValueTable;
 use crate::slot::follower::FollowerState;
 use crate::slot::handoff::ReportedReplica;
@@ -15,9 +15,9 @@ use crate::slot::owned::OwnedSlot;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::{SlotSnapshot, TablePart};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use super::catch_up::{CatchUp};
 
 /// The result of merging a snapshot.
 pub(crate) struct MergeResult {
@@ -25,6 +25,8 @@ pub(crate) struct MergeResult {
     pub(crate) changed: bool,
     /// Whether all of the snapshot could be applied to the local data.
     pub(crate) is_complete: bool,
+    /// Whether the sender has omitted values that this node doesn't have.
+    pub(crate) lacks_values: bool,
     /// Whether this node, which neither owns nor claims the slot, has refused the snapshot's values.
     pub(crate) is_refused: bool,
     /// The highest epoch in the streams and records that the snapshot contains.
@@ -35,11 +37,13 @@ impl SlotState {
     /// Merges a snapshot from a node into the local data.
     pub(crate) fn merge(
         &mut self,
-        mut snapshot: SlotSnapshot,
+        AssembledPart { mut snapshot, table: assembled }: AssembledPart,
         from: Incarnation,
         now: Millis,
         node: &mut NodeState,
     ) -> MergeResult {
+        let before = self.replica.open(self.id, node).data.digest();
+        let catch_up = self.catch_up(&mut snapshot, from, now, node);
         if let Some(log) = self.log() {
             log.limit_committed(&mut snapshot);
         }
@@ -57,7 +61,7 @@ impl SlotState {
         // A replay would also merge the values that a follower refuses.
         let has_values =
             snapshot.extensions.as_ref().is_some_and(|extensions| extensions.values.is_some());
-        if table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
+        if assembled.is_some() || table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
             || has_values && !is_owner && !from_owner
         {
             node.journal.mark_for_rewrite(self.id);
@@ -65,19 +69,23 @@ impl SlotState {
         node.journal.append_snapshot(&snapshot, from_owner);
         let stored = self.replica.open(self.id, node);
         let last_merge = stored.data.values.merge_id();
+        let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);
+        let mut part = AssembledPart { snapshot, table: assembled };
         let result = stored.update(&mut node.memory.usage, |data| {
-            let before = data.digest();
-            let is_refused =
-                !is_owner && !install_values(&mut data.values, &mut snapshot, from_owner, now);
-            let is_applied = data.merge_from(snapshot, from_owner, now);
+            let is_refused = catch_up == Some(CatchUp::Refused)
+                || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);
+            let is_applied = data.merge_from(part, from_owner, now);
             // The owner's changes must continue its table.
             let has_gap = !is_refused
                 && from_owner
-                && has_table
-                && data.values.buffered_epoch() == Some(promised);
+                && ends_table
+                && data.values.buffered_epoch() == Some(promised)
+                && !data.values.is_catching_up();
+            let lacks_values = catch_up == Some(CatchUp::Incomplete);
             MergeResult {
                 changed: data.digest() != before,
-                is_complete: is_applied && !has_gap,
+                is_complete: is_applied && !has_gap && !lacks_values,
+                lacks_values,
                 is_refused,
                 epoch: data.max_epoch_of(&channels),
             }
@@ -92,6 +100,9 @@ impl SlotState {
             let digest = xxh3_64_with_seed(&epoch.term.to_le_bytes(), data.digest() ^ index);
             self.handoff_mut().reported = Some(ReportedReplica { digest, owner_has_data: false });
             node.pending.orphan_report.schedule_soon(now);
+        }
+        if ends_table && !is_owner {
+            self.classify_size(now, node);
         }
         result
     }
@@ -180,16 +191,16 @@ impl Replica {
 /// owner, or the owner must merge this table first.
 fn install_values(
     table: &mut LazyBox<ValueTable>,
-    snapshot: &mut SlotSnapshot,
+    part: &mut AssembledPart,
     from_owner: bool,
     now: Millis,
 ) -> bool {
-    let Some(extensions) = snapshot.extensions.as_deref_mut() else { return true };
-    let Some(values) = extensions.values.take() else { return true };
-    let is_installed = match extensions.table_part.take() {
+    let (whole, snapshot) = (part.take_table(now), &mut part.snapshot);
+    let is_installed = match (whole, snapshot.extensions.as_mut().and_then(|it| it.values.take())) {
+        (None, None) => true,
         _ if !from_owner => false,
-        Some(TablePart::Last(version)) => table.install_table(&values, version, now),
-        _ => {
+        (Some(owners), _) => table.install_table(*owners, now),
+        (None, Some(values)) => {
             table.merge_part(&values, now);
             true
         }

@@ -1,6 +1,6 @@
 //! Writes the replication log of an owned slot: opens it when the slot is won, and appends each change.
 use crate::data::slot_data::NewPublication;
-use crate::slot::log::{Log, Waiters};
+use crate::slot::log::{Log, Waiters, UncommittedChange};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
@@ -27,16 +27,21 @@ impl OwnedSlot<'_> {
         change: Change,
         cx: &mut SlotContext<'_>,
     ) -> &mut Waiters {
-        let (slot, epoch) = (self.id, self.epoch);
-        debug_assert_eq!(epoch.owner, cx.node.me, "the owner of {slot:?}");
-        let log = self.log_or_open(cx);
-        cx.node.uncommitted_queues.provide(&mut log.uncommitted);
-        let (committed, logged) = (log.committed(), log.push(change));
+        let (slot, epoch, committed) = (self.id, self.epoch, self.log_or_open(cx).committed());
+        let logged = self.push_to_log(change, cx);
         let stamp = Stamp { epoch, index: logged.index };
         cx.node.journal.append_change(slot, stamp, committed, &logged.change);
-        cx.node.pending.unsent.insert(slot);
-        cx.node.pending.unacked.insert(slot);
         &mut logged.waiters
+    }
+
+    /// Logs a change and schedules its replication, but doesn't journal it.
+    pub(in crate::slot) fn push_to_log(&mut self, change: Change, cx: &mut SlotContext<'_>) -> &mut UncommittedChange {
+        debug_assert_eq!(self.epoch.owner, cx.node.me, "the owner of {:?}", self.id);
+        cx.node.pending.unsent.insert(self.id);
+        cx.node.pending.unacked.insert(self.id);
+        let log = self.log_or_open(cx);
+        cx.node.uncommitted_queues.provide(&mut log.uncommitted);
+        log.push(change)
     }
 
     /// Returns the log. Opens it first if the slot never had data.

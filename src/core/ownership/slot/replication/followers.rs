@@ -8,6 +8,7 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::peer::{Changes, FollowAck, FollowRequest, Lane, SlotTail, SlotTerm, TailAck};
 use orbweb_protocol::time::Millis;
 
@@ -115,7 +116,7 @@ impl OwnedSlot<'_> {
         &mut self,
         is_sending: impl Fn(Incarnation) -> bool,
         backlog: usize,
-        now: Millis,
+        cx: &SlotContext<'_>,
         requests: &mut BTreeMap<Incarnation, Vec<FollowRequest>>,
     ) -> bool {
         let (SlotTerm { slot, term }, takeover_index) =
@@ -123,7 +124,9 @@ impl OwnedSlot<'_> {
         let Some((log, data)) = self.state.log.as_deref_mut().zip(self.replica.data()) else {
             return true;
         };
-        let committed = log.uncommitted_len() == 0;
+        let (committed, now) = (log.uncommitted_len() == 0, cx.now);
+        let is_large =
+            data.values.is_large() && cx.node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS;
         let mut all_complete = true;
         for (node, follower) in &mut log.followers {
             let is_responsive = follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;
@@ -133,14 +136,22 @@ impl OwnedSlot<'_> {
                 continue;
             };
             all_complete = false;
-            let backlog_ms = if urgent { 0 } else { backlog as u64 * SNAPSHOT_RETRY_MS_PER_SLOT };
+            let backlog_ms =
+                if urgent || is_large { 0 } else { backlog as u64 * SNAPSHOT_RETRY_MS_PER_SLOT };
             let is_due = retry.is_due(now - backlog_ms);
             // A follower that has not received `Change::TakeOverValues` yet might pull a snapshot that it doesn't need.
             let is_early = follower.acked < takeover_index && is_responsive;
             if is_due && !is_early && !is_sending(*node) {
                 *retry = Backoff::start(now, SNAPSHOT_RETRY_MS);
-                let request =
-                    FollowRequest { slot, term, number, digest: data.digest(), committed, urgent };
+                let request = FollowRequest {
+                    slot,
+                    term,
+                    number,
+                    digest: data.digest(),
+                    committed,
+                    urgent,
+                    is_large,
+                };
                 requests.entry(*node).or_default().push(request);
             }
         }
@@ -168,8 +179,8 @@ impl OwnedSlot<'_> {
 impl Log {
     /// Assigns the followers of the slot. Also call this when the cluster state has changed.
     pub(crate) fn assign_followers(&mut self, slot: Slot, now: Millis, node: &mut NodeState) {
+        let mut targets = node.replication_targets(slot);
         let NodeState { me, cluster, pending, registry, .. } = node;
-        let mut targets = cluster.replication_targets(*me, slot);
         if targets.is_empty() && !cluster.view.contains(*me) {
             // Even with a replication factor of 1, the next owner gets a replica before the slot moves.
             targets.extend(cluster.placement.preferred_owner(slot));
@@ -267,7 +278,7 @@ impl Log {
         }
     }
 
-    /// Whether all nodes that must replicate the slot have it up to this change.
+    /// Whether all nodes that must replicate the slot have it up to this change. Nothing waits for a spare replica.
     pub(crate) fn is_replicated(&self, slot: Slot, index: u64, node: &NodeState) -> bool {
         let targets = node.cluster.replication_targets(node.me, slot);
         let is_caught_up = |node: &Incarnation| {

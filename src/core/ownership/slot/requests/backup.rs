@@ -21,16 +21,16 @@ const UNDECIDED: ErrorCode = ErrorCode::TooManyRequests;
 
 impl OwnedSlot<'_> {
     /// Responds with one page of the slot's entries.
-    pub(super) fn export(&self, query: &ExportQuery, now: Millis) -> Response {
+    pub(super) fn export(&mut self, query: &ExportQuery, now: Millis) -> Response {
         let may_miss_data = self.state.may_miss_values(now) || self.state.may_miss_data(now);
         if may_miss_data && !is_disabled(Rule::ExportNeedsReplica) {
             return Response::Failed(ErrorCode::NoReplica);
         }
-        let page = match self.data() {
+        let page = match self.replica.data() {
             Some(data) if query.only_if_small && data.bytes() > SMALL_SLOT_BYTES => {
                 ExportPage { next: Some(query.from.clone()), ..ExportPage::default() }
             }
-            Some(data) => data.export(&query.from, now),
+            Some(data) => self.state.exports.page(data, &query.from, now),
             None => ExportPage::default(),
         };
         Response::Export(Box::new(page))

@@ -40,6 +40,8 @@ pub(super) struct WriteMode {
     pub(super) needs_tombstones: bool,
     /// Whether the node is notified of expired keys.
     pub(super) reports_expiry: bool,
+    /// Whether keys that belong to another slot are refused.
+    pub(super) checks_placement: bool,
 }
 
 /// The execution of one request.
@@ -79,7 +81,7 @@ impl<'a> Execution<'a> {
     /// Returns `None` if the reply would be too large.
     pub(super) fn execute(&mut self, request: &ValueRequest) -> Option<ValueReply> {
         Some(match request {
-            ValueRequest::Run(transaction) => return self.run(transaction),
+            ValueRequest::Run(transaction) => return self.run(transaction, TRANSACTION_BYTES_MAX),
             // Without a result, the sender must run it again.
             ValueRequest::Script(_) => ValueReply::Conflict,
             ValueRequest::Enqueue { queue, job } => {
@@ -93,11 +95,16 @@ impl<'a> Execution<'a> {
         })
     }
 
-    /// Runs a transaction. Returns `None` if the reply would be too large.
-    pub(super) fn run(
-        &mut self,
-        Transaction { guards, steps }: &Transaction,
-    ) -> Option<ValueReply> {
+    /// Runs a transaction. Returns `None` if its steps would return more than `bytes_max`.
+    pub(super) fn run(&mut self, transaction: &Transaction, bytes_max: usize) -> Option<ValueReply> {
+        let Transaction { guards, steps } = transaction;
+        // A transaction that moves keys depends on one version of the layout instead.
+        if self.mode.checks_placement
+            && transaction.keys().any(|key| self.table.is_misplaced(key))
+            && !guards.iter().any(|guard| guard.key.is_layout())
+        {
+            return Some(ValueReply::Misplaced);
+        }
         let has_changed = |it: &ValueGuard| {
             self.table.state(&it.key, self.now).version.has_changed_since(&it.version)
         };
@@ -108,12 +115,11 @@ impl<'a> Execution<'a> {
             self.remove_if_expired(&guard.key);
         }
         self.may_grow = steps.iter().any(|step| step.edit.may_grow());
-        self.execute_steps(steps).map(ValueReply::Executed)
+        self.execute_steps(steps, bytes_max).map(ValueReply::Executed)
     }
 
     /// Stops as soon as the steps have returned or copied too many bytes, so that the work is bounded.
-    fn execute_steps(&mut self, steps: &[ValueStep]) -> Option<SmallVec<[StepOutcome; 1]>> {
-        let mut budget = TRANSACTION_BYTES_MAX;
+    fn execute_steps(&mut self, steps: &[ValueStep], mut budget: usize) -> Option<SmallVec<[StepOutcome; 1]>> {
         let outcomes = steps.iter().map(|step| {
             let outcome = self.execute_step(step, budget)?;
             budget = budget.checked_sub(outcome.returned_bytes() + STEP_OVERHEAD_BYTES)?;
@@ -208,7 +214,9 @@ impl<'a> Execution<'a> {
     /// The change for the replication log, without the reply, and the expired keys that the node is notified of.
     pub(super) fn into_change(self) -> (ValuesSnapshot, Vec<ValueKey>) {
         let Self { stamp, mode, .. } = self;
-        let in_transaction = self.written.len() > 1 || self.continues_transaction;
+        // Keys that move to this slot together are otherwise unrelated.
+        let is_move = || self.written.keys().any(|key| key.space() == KeySpace::LAYOUT);
+        let in_transaction = self.written.len() > 1 && !is_move() || self.continues_transaction;
         let snapshot = |key, value| ValueSnapshot {
             key,
             stamp,

@@ -13,7 +13,8 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{StepOutcome, ValueKey, ValueQuery, ValueResponse, ValueState};
+use orbweb_protocol::value::{StepOutcome, ValueKey, ValueQuery, ValueResponse, ValueState, STEP_OVERHEAD_BYTES, TRANSACTION_BYTES_MAX};
+use orbweb_protocol::link::{PROTOCOL_OF_LAYOUTS};
 
 impl SlotState {
     /// The state of a key of an owned slot, if the owner may serve it at once.
@@ -26,6 +27,9 @@ impl SlotState {
         let owned = self.owner()?;
         let table = self.data().map_or(ValueTable::EMPTY, |data| &data.values);
         let state = table.committed_state(key, now)?;
+        if state.value.is_none() && table.is_misplaced(key) {
+            return None;
+        }
         let is_ready = owned.value_phase(node, now) == ValuePhase::Serving;
         let has_lease = match owned.lease_state_for_values(self.id, node, now) {
             LeaseState::Missing => false,
@@ -73,15 +77,19 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
-        if let ValueQuery::Read(key) | ValueQuery::Metadata(key) | ValueQuery::Members(key, _) =
-            query
-            && !self.log_expiry(key, cx)
-        {
+        if !query.is_wait() && !query.keys().iter().all(|key| self.log_expiry(key, cx)) {
             // The requester retries.
             return cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None });
         }
         let table = self.table();
+        // Until a key has moved, its value here is the current one.
+        let has_moved = |key: &ValueKey| table.is_misplaced(key) && !table.state(key, cx.now).version.exists;
+        let checks_placement =
+            cx.node.cluster.protocol_version >= PROTOCOL_OF_LAYOUTS && !self.0.state.may_miss_values(cx.now);
         let (response, is_committed) = match query {
+            _ if checks_placement && query.keys().iter().any(has_moved) => {
+                (Response::Value(ValueResponse::Misplaced), false)
+            }
             ValueQuery::Reserve(queue) => {
                 return self.reserve(&Awaited::Job(queue.clone()), to, number, cx);
             }
@@ -103,6 +111,10 @@ impl OwnedValues<'_, '_> {
                 let outcome = StepOutcome::of_page(op, table.value(key, cx.now).as_ref());
                 (Response::Value(ValueResponse::Outcome(outcome)), table.is_committed(key))
             }
+            ValueQuery::Many { keys, needs_bytes } => (
+                read_many(table, keys, *needs_bytes, cx.now),
+                keys.iter().all(|key| table.is_committed(key)),
+            ),
             ValueQuery::List { space, from, .. } => {
                 (Response::Value(table.list(*space, *from, cx.now)), false)
             }
@@ -120,4 +132,17 @@ impl OwnedValues<'_, '_> {
             Some(_) => cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None }),
         }
     }
+}
+
+fn read_many(table: &ValueTable, keys: &[ValueKey], needs_bytes: bool, now: Millis) -> Response {
+    let mut budget = TRANSACTION_BYTES_MAX;
+    let read = |key| {
+        let state = table.state(key, now);
+        let is_string = state.value.as_ref().is_some_and(|value| value.kind().is_none());
+        let state = if needs_bytes && is_string { state } else { state.without_bytes() };
+        budget = budget.checked_sub(state.value.as_ref().map_or(0, |it| it.bytes.len()) + STEP_OVERHEAD_BYTES)?;
+        Some(state)
+    };
+    let states = keys.iter().map(read).collect::<Option<_>>().map(ValueResponse::States);
+    states.map_or(Response::Failed(ErrorCode::LimitExceeded), Response::Value)
 }

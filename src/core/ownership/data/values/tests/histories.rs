@@ -40,13 +40,13 @@ fn snapshot(table: &ValueTable) -> (ValuesSnapshot, TableVersion) {
 
 fn merge(table: &mut ValueTable, other: &ValueTable) {
     let (snapshot, version) = snapshot(other);
-    table.merge_table(&snapshot, version, NOW);
+    table.merge_table(ValueTable::default().decoded(&snapshot, version, NOW), NOW);
 }
 
 /// Whether the follower accepts the owner's table.
 fn install(follower: &mut ValueTable, owner: &ValueTable) -> bool {
     let (snapshot, version) = snapshot(owner);
-    follower.install_table(&snapshot, version, NOW)
+    follower.install_table(ValueTable::default().decoded(&snapshot, version, NOW), NOW)
 }
 
 /// The keys that exist after two tables are merged. The result must not depend on which one pulls the other.
@@ -127,6 +127,24 @@ fn changes_are_buffered_until_their_base_table_arrives() {
     assert!(follower.is_empty() && follower.has_buffered_changes());
     merge(&mut follower, &snapshot);
     assert!(follower == owner && follower.state(&key(3), NOW).value.is_some());
+}
+
+#[test]
+fn a_replica_has_caught_up_only_once_it_has_all_recent_changes() {
+    let (mut owner, mut replica) = (initial_table(), initial_table());
+    for table in [&mut owner, &mut replica] {
+        table.set_large_bytes(1);
+    }
+    write(&mut owner, &[(1, false), (3, true)], true);
+    let known = |table: &ValueTable| table.known().expect("a large table");
+    let changes =
+        owner.changes_after(&known(&replica), Incarnation(9), NOW).expect("recent changes");
+    assert_eq!(changes.len(), 2);
+    for recent in changes {
+        assert!(!replica.includes(known(&owner), true));
+        assert!(replica.try_apply(&recent.change, NOW));
+    }
+    assert!(replica.includes(known(&owner), true) && replica == owner);
 }
 
 #[test]

@@ -1,0 +1,167 @@
+//! Writes to a large slot wait for no copy of it: not in a join, not in a drain, not after a kill, and not for the disk.
+use super::journal::Disks;
+use super::moves::four_nodes;
+use super::slow_links::SlowLinks;
+use super::*;
+use orbweb_protocol::value::{
+    KeySpace, StepStatus, Transaction, Ttl, ValueEdit, ValueReply, ValueRequest, ValueStep,
+};
+
+const VALUE_BYTES: usize = 10_000;
+/// The sizes of the slot, in values. A copy takes 4 s and 16 s.
+const SIZES: [usize; 2] = [400, 1_600];
+const LINK_BYTES_PER_MS: usize = 1_000;
+/// The longest wait of a write.
+const WAIT_MS_MAX: u64 = 1_000;
+
+/// A key in the slot of alice.
+fn key(name: impl std::fmt::Display) -> ValueKey {
+    ValueKey::new(KeySpace::Database(0), format!("{{alice}}{name}").as_bytes())
+        .expect("a short key")
+}
+
+fn run(steps: impl IntoIterator<Item = ValueStep>) -> RequestKind {
+    let transaction = Transaction { guards: Vec::new(), steps: steps.into_iter().collect() };
+    RequestKind::Operation(OperationBody::Values(ValueRequest::Run(transaction).into()))
+}
+
+fn set(name: usize) -> ValueStep {
+    ValueStep::new(key(name), ValueEdit::Set(vec![b'v'; VALUE_BYTES].into(), Ttl::Infinite))
+}
+
+impl Mesh {
+    /// Stores values in alice's slot, and waits for its spare replica.
+    fn fill_slot(&mut self, node: Incarnation, values: usize) {
+        for first in (0..values).step_by(100) {
+            let reply = self.request(node, run((first..first + 100).map(set)));
+            assert!(matches!(reply, Reply::Values(_)), "{reply:?}");
+        }
+        self.run(3_000);
+    }
+
+    fn owns_alice(&self, node: Incarnation) -> bool {
+        self.machines[&node].ownership().owns(alice().slot(SLOTS))
+    }
+
+    fn values_on(&self, node: Incarnation) -> usize {
+        let data = self.machines[&node].ownership().slot_data(alice().slot(SLOTS));
+        let count = data.and_then(|data| data.values.counts().get(&KeySpace::Database(0)));
+        count.map_or(0, |count| count.keys as usize)
+    }
+}
+
+/// A client that overwrites values at a quarter of a link's bandwidth, and counts its writes.
+struct Writer {
+    links: SlowLinks,
+    node: Incarnation,
+    count: i64,
+}
+
+impl Writer {
+    fn new(mesh: Mesh, node: Incarnation) -> Self {
+        Self { links: SlowLinks::new(mesh, LINK_BYTES_PER_MS, 10), node, count: 0 }
+    }
+
+    fn set_cluster_state(&mut self, members: &[Incarnation], leaving: &[Incarnation]) {
+        let mut state = self.links.mesh.cluster_state(members, &[]);
+        state.live.extend(leaving);
+        for node in members.iter().chain(leaving) {
+            self.links.inject(*node, Event::ClusterState(state.clone().into()));
+        }
+    }
+
+    /// Writes until the cluster is in a state, and for two more seconds. No write may be lost or wait long.
+    fn write_until(&mut self, is_done: impl Fn(&Mesh) -> bool) {
+        let (deadline, mut end) = (self.links.mesh.now + 120_000, None);
+        while end.is_none_or(|end| self.links.mesh.now < end) {
+            let started = self.links.mesh.now;
+            assert!(started < deadline, "the change of the cluster never ends");
+            let steps =
+                [set(self.count as usize % 100), ValueStep::new(key("count"), ValueEdit::Add(1))];
+            let reply = self.links.request(self.node, alice(), run(steps));
+            self.count += 1;
+            let Reply::Values(ValueReply::Executed(outcomes)) = reply else {
+                panic!("write {}: {reply:?}", self.count)
+            };
+            assert_eq!(outcomes[1].status, StepStatus::Done(self.count));
+            let waited = self.links.mesh.now - started;
+            assert!(waited <= WAIT_MS_MAX, "write {} has waited for {waited} ms", self.count);
+            self.links.run(40_u64.saturating_sub(waited));
+            end = end.or(is_done(&self.links.mesh).then_some(self.links.mesh.now + 2_000));
+        }
+    }
+}
+
+#[test]
+fn writes_go_on_after_the_failure_of_any_replica() {
+    for (values, failed) in SIZES.into_iter().flat_map(|values| [(values, 0), (values, 1)]) {
+        let mut mesh = Mesh::new();
+        let mut nodes = mesh.roles().to_vec();
+        mesh.fill_slot(nodes[0], values);
+        mesh.machines.remove(&nodes.remove(failed));
+        let mut writer = Writer::new(mesh, nodes[1]);
+        writer.set_cluster_state(&nodes, &[]);
+        writer.write_until(|mesh| mesh.owns_alice(nodes[0]));
+        assert!(nodes.iter().all(|node| writer.links.mesh.values_on(*node) == values + 1));
+    }
+}
+
+#[test]
+fn writes_go_on_while_the_owner_drains_and_it_waits_for_no_new_spare() {
+    for values in SIZES {
+        let mut mesh = Mesh::new();
+        let [owner, follower, spare, other] = four_nodes(&mut mesh);
+        mesh.fill_slot(owner, values);
+        let mut writer = Writer::new(mesh, other);
+        writer.links.inject(owner, Event::Leave);
+        writer.set_cluster_state(&[follower, spare, other], &[owner]);
+        writer.write_until(|mesh| mesh.drained == [owner]);
+        assert!(writer.count < 100, "the drain has taken {} writes", writer.count);
+        writer.write_until(|mesh| mesh.values_on(other) == values + 1);
+        assert_eq!([follower, spare].map(|it| writer.links.mesh.values_on(it)), [values + 1; 2]);
+    }
+}
+
+#[test]
+fn writes_go_on_while_the_next_owner_joins() {
+    for values in SIZES {
+        let mut mesh = Mesh::new();
+        let [joiner, owner, follower] = mesh.roles();
+        mesh.kill(joiner);
+        mesh.fill_slot(owner, values);
+        let joiner = Incarnation(joiner.0 + RESTART_OFFSET);
+        mesh.machines.insert(joiner, StateMachine::new(joiner, SETTINGS, 4));
+        let joining = mesh.cluster_state(&[owner, follower], &[joiner]);
+        let mut writer = Writer::new(mesh, follower);
+        for node in [joiner, owner, follower] {
+            writer.links.inject(node, Event::ClusterState(joining.clone().into()));
+        }
+        writer.write_until(|mesh| !mesh.machines[&joiner].status().is_catching_up);
+        writer.set_cluster_state(&[joiner, owner, follower], &[]);
+        writer.write_until(|mesh| mesh.owns_alice(joiner));
+        assert_eq!(writer.links.mesh.values_on(joiner), values + 1);
+        let copies = writer.links.sent_bytes / VALUE_BYTES - 3 * writer.count as usize;
+        assert!(copies < values * 3 / 2, "{copies} values were copied instead of {values}");
+    }
+}
+
+#[test]
+fn the_disk_has_the_writes_that_are_made_during_a_compaction() {
+    let mut mesh = Mesh::new();
+    let ([owner, ..], mut disks) = (mesh.roles(), Disks::attach(&mut mesh));
+    mesh.fill_slot(owner, SIZES[1]);
+    disks.sync(&mut mesh);
+    for machine in mesh.machines.values_mut() {
+        machine.disk().compact([alice().slot(SLOTS)]);
+    }
+    let mut batches = Vec::new();
+    for name in SIZES[1].. {
+        mesh.request(owner, run([set(name)]));
+        batches.push(disks.sync(&mut mesh) / mesh.machines.len());
+        disks.check(&mesh);
+        if batches.last().is_some_and(|bytes| *bytes < 2 * VALUE_BYTES) {
+            break;
+        }
+    }
+    assert!(batches.len() > 4 && batches.iter().all(|bytes| *bytes < 3 << 20), "{batches:?}");
+}

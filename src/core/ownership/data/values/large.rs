@@ -1,0 +1,52 @@
+//! Large tables. Copying one takes so long that nothing may wait for it. So it is copied and written to the disk in
+//! steps, its slot has a spare replica, and replicas catch up from its recent changes. All sizes for that follow from
+//! one, so that simulations can scale them down together.
+use super::ValueTable;
+
+/// The memory from which a table counts as large. A link of 50 Mbit/s copies it in a sixth of a second.
+pub const LARGE_SLOT_BYTES: usize = 1 << 20;
+
+impl ValueTable {
+    /// Overrides [`LARGE_SLOT_BYTES`].
+    pub(crate) fn set_large_bytes(&mut self, bytes: usize) {
+        self.large_bytes = bytes.max(1);
+    }
+
+    /// Whether the table is large, and has a history that can describe what another replica lacks.
+    pub(crate) fn is_large(&self) -> bool {
+        self.bytes >= self.large_bytes && self.has_history()
+    }
+
+    /// Whether a table that was large no longer needs a spare replica.
+    pub(crate) fn has_shrunk(&self) -> bool {
+        self.bytes < self.large_bytes / 4
+    }
+
+    /// The size of its parts in a snapshot.
+    pub(crate) fn part_bytes(&self) -> usize {
+        self.large_bytes / 4
+    }
+
+    /// The size of the values or changes that one step handles. Other work runs between two steps.
+    pub(crate) fn step_bytes(&self) -> usize {
+        2 * self.large_bytes
+    }
+
+    /// A snapshot of the keys and the replies that takes constant time. It has no indexes, so it is only for reading.
+    pub(crate) fn frozen(&self) -> Self {
+        Self {
+            history: self.history.clone(),
+            buffered: None,
+            recent: None,
+            layout: None,
+            live: self.live.clone(),
+            tombstones: self.tombstones.clone(),
+            replies: self.replies.clone(),
+            expiry_index: Default::default(),
+            tombstone_index: Default::default(),
+            counts: Default::default(),
+            collection_counts: Default::default(),
+            ..*self
+        }
+    }
+}
