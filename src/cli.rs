@@ -23,6 +23,7 @@ mod flags;
 mod forget;
 mod give_up_values;
 mod help;
+mod layout;
 mod man_and_completions;
 mod members;
 mod owner;
@@ -90,6 +91,8 @@ enum CliCommand {
     Recover(recover::RecoverFlags),
     /// Let slots that wait for missing replicas resume without their latest values
     GiveUpValues(give_up_values::GiveUpFlags),
+    /// Show or change which Redis keys are sharded
+    Layout(layout::LayoutFlags),
     /// Write the streams, users, values and jobs of a running cluster into a file or a pipe
     Backup(backup::BackupFlags),
     /// Load a backup into a running cluster, or verify the file
@@ -162,6 +165,7 @@ fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
         Some(CliCommand::Forget(flags)) => forget::forget(&flags, env, out),
         Some(CliCommand::Members(flags)) => members::members(&flags, env, out),
         Some(CliCommand::Recover(flags)) => recover::recover(&flags, env, out),
+        Some(CliCommand::Layout(flags)) => layout::layout(&flags, env, out),
         Some(CliCommand::GiveUpValues(flags)) => give_up_values::give_up_values(&flags, env, out),
         Some(CliCommand::Backup(flags)) => backup::backup(&flags, env, out),
         Some(CliCommand::Restore(flags)) => restore::restore(&flags, env, out),

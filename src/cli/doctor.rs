@@ -32,6 +32,7 @@ const TOPICS: &[(&str, &str, &[&str])] = &[
         &["no_quorum", "bootstrap_expect"],
     ),
     ("values", "no slot is missing its replicas", &["missing_values"]),
+    ("layout", "it suits the databases and their scripts", &["large_database", "cross_slot"]),
     ("links", "every node reaches every other", &["missing_links", "dial_failures"]),
     ("liveness connections", "TCP also works between all nodes", &["liveness_connections"]),
     ("path MTU", "the network carries packets of the usual size", &["path_mtu"]),

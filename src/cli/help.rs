@@ -12,7 +12,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ("Test an application", &["token", "publish", "tail"]),
     ("Remove nodes and recover", &["drain", "forget", "recover", "give-up-values"]),
     ("Back up", &["backup", "restore"]),
-    ("Move from Redis", &["redis-check", "redis-copy"]),
+    ("Replace Redis", &["redis-check", "redis-copy", "layout"]),
     ("Set up your shell", &["completions", "man"]),
 ];
 

@@ -21,7 +21,7 @@ const EXIT_UNSUPPORTED: u8 = 3;
 /// The uses of Redis that its statistics don't show.
 const UNSEEN: &str = "\
 unseen   commands that haven't run since this Redis started or reset its statistics
-         whether transactions and scripts need atomicity for keys without a common {tag} or group
+         whether each database fits into the memory of one node
          whether keys, values and scripts are within Orbweb's limits";
 
 /// The commands of operators, monitoring and replicas. Applications don't need them.

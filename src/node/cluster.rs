@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, watch};
 use super::Node;
 use super::credentials::load_credentials;
 use super::environment::MeshSockets;
+use super::maintenance::layout_gossip;
 use super::settings::degraded_policy;
 use super::shared::SharedHandles;
 use super::task_set::TaskSet;
@@ -104,12 +105,6 @@ pub(super) fn join(
     membership.partition = config.partition;
     membership.bootstrap_expect = config.bootstrap_expect.map(usize::from);
     membership.stored = local_member.stored;
-    membership.key_groups = config
-        .values
-        .key_groups()
-        .configured()
-        .map(|id| u16::from_be_bytes(id.to_bytes()))
-        .collect();
     membership.gatewayworker = local_member.gatewayworker;
     membership.redis = local_member.redis;
     membership.starts_recovering = local_member.is_recovering;
@@ -168,11 +163,14 @@ pub(super) async fn start_serving<L: Listener>(
     }
     let SharedHandles { config, status, .. } = shared;
     let builder = ClusterStateBuilder::new(config.slots, ServingGate::new(degraded_policy(config)));
-    let task = ClusterStateTask::new(builder, peers, shared);
+    let task = ClusterStateTask::new(builder, peers.clone(), shared);
     node.tasks.spawn_critical(
         "cluster state",
         task.run(membership.snapshots(), shared.conditions.clone()),
     );
+    let (conditions, commands) = (shared.conditions.clone(), membership.commands());
+    let layouts = layout_gossip::run(conditions, membership.snapshots(), commands, peers);
+    node.tasks.spawn_background("layout", layouts);
     let (stats, client_rebalancer) = (node.gateway.stats(), node.gateway.rebalancer());
     let rebalancer =
         RebalanceTask::new(node_context.clone(), stats, client_rebalancer, membership.snapshots());
@@ -202,6 +200,7 @@ async fn serve_standalone<L: Listener>(
     }
     let cluster_state = Arc::new(standalone_cluster_state(&shared.id, &shared.config));
     log_serving(cluster_state.serving);
+    shared.conditions.observe(shared.id.incarnation, &cluster_state, (shared.clocks.monotonic)());
     shared.cluster_state.store(cluster_state.clone());
     shared
         .engine

@@ -22,6 +22,7 @@ use orbweb_api::{
     DrainState, KeyPlacement, MissingSlots, NodeContext, NodeRef, NodeReport, NodeState,
     QuorumReport,
 };
+use orbweb_client::store::ClusterConditions;
 use orbweb_client::traces::Tracer;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::GatewayStats;
@@ -67,6 +68,7 @@ pub(super) struct LocalNodeContext {
     /// The health of the disk, if this node has a data directory.
     disk_health: Option<Arc<DiskHealth>>,
     self_check: Arc<SelfCheck>,
+    conditions: Arc<ClusterConditions>,
     tracer: Tracer,
     query_handler: OnceLock<Arc<QueryHandler>>,
 }
@@ -104,6 +106,7 @@ impl LocalNodeContext {
             cluster_clock: shared.cluster_clock.clone(),
             disk_health: disk,
             self_check,
+            conditions: shared.conditions.clone(),
             tracer: shared.tracer.clone(),
             query_handler: OnceLock::new(),
         }
@@ -309,12 +312,6 @@ impl NodeContext for LocalNodeContext {
             reasons.extend(self.snapshot().and_then(|it| it.lowest_version.problem()));
             reasons.extend(self.unreachable_nodes_reason());
         }
-        if self.snapshot().is_some_and(|snapshot| snapshot.pending_key_groups().is_none()) {
-            reasons.push(
-                "its `values.groups` doesn't begin with the patterns that the cluster uses"
-                    .to_owned(),
-            );
-        }
         if !self.was_ready.load(Ordering::Relaxed) {
             reasons.extend(self.disk_health.as_ref().and_then(|disk| disk.blocking_error()));
             reasons.extend(readiness::startup_reasons(&status, &cluster_state));
@@ -395,6 +392,8 @@ impl NodeContext for LocalNodeContext {
                 self.peers.as_ref(),
                 &links,
                 &self.dial_failures(),
+                self.conditions.cross_slot_in_layout(),
+                status.largest_database,
             ))),
         }
     }

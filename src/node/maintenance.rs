@@ -4,6 +4,7 @@ pub mod cluster_state_task;
 pub(crate) mod engine_load;
 pub mod event_log;
 pub mod join;
+pub(super) mod layout_gossip;
 pub(crate) mod local_health;
 mod lost_replicas;
 pub mod memory_monitor;

@@ -67,6 +67,8 @@ impl SelfCheck {
         peers: Option<&Peers>,
         links: &[LinkStatus],
         unreachable: &[DialFailure],
+        cross_slot: u64,
+        largest_database: Option<(u8, u64)>,
     ) -> Diagnostics {
         let with_setting = |setting: &'static str| {
             move |(certificate, seconds_left): (&str, i64)| {
@@ -81,6 +83,8 @@ impl SelfCheck {
         Diagnostics {
             clock_ms: self.now_ms(),
             heard_ms: None,
+            cross_slot,
+            largest_database,
             clients_max: self.clients_max,
             clients_reachable: self.clients_effective_max,
             certificates: link_certificates

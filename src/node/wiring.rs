@@ -259,7 +259,7 @@ fn start_store(
         conditions.clone(),
         shard.id,
         config.slots,
-        config.values.key_groups(),
+        config.values.layout(),
     );
     tasks.spawn_critical("store replies", store.clone().read_replies(shard.mailbox));
     store
@@ -300,7 +300,8 @@ fn spawn_engine(
     let (progress, progress_rx) = watch::channel(Progress::default());
     let (webhook_sender, events) = mpsc::channel(BATCHES_MAX);
     let (scripts, script_jobs) = mpsc::channel(2 * usize::from(config.slots));
-    let runner = RemoteRunner::new(store.clone(), shared.bus.clone(), shared.clocks.wall);
+    let runner =
+        RemoteRunner::new(store.clone(), shared.bus.clone(), shared.clocks.wall, &shared.memory);
     tasks.spawn_critical("scripts", runner.run(script_jobs));
     let (expired_keys, expired) = mpsc::channel(EXPIRED_BATCHES_MAX);
     tasks.spawn_critical("expired keys", publish_expired_keys(expired, shared.bus.clone()));
@@ -353,6 +354,7 @@ fn create_context(
     {
         let mut registry = context.registry_mut()?;
         register(&mut registry, shared.bus.clone());
+        register(&mut registry, shared.conditions.stats.clone());
         register(&mut registry, shared.engine_busy_time.clone());
         register(&mut registry, shared.gatewayworker_stats.clone());
         register(&mut registry, certificate.clone());

@@ -18,7 +18,7 @@ from harness.redis import Arg, redis_cluster, redis_server
 from harness.workerman import PORTS, address, php_frame
 
 SEED = int(os.environ.get("ORBWEB_FUZZ_SEED", "1"))
-# As in docs/recipes/without-redis.md and docs/reference/clients.md. The test checks that the store refuses one byte
+# As in docs/reference/redis.md and docs/reference/clients.md. The test checks that the store refuses one byte
 # more.
 VALUE_MAX, KEY_MAX, SCORE_BYTES = 10 << 20, 16 << 10, 8
 PUBLICATION_MAX, ATTRIBUTE_MAX, ATTRIBUTES_MAX = 64 << 10, 4 << 10, 48

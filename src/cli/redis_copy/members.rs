@@ -10,7 +10,7 @@ use super::server::{Command, Server, command};
 use super::source::Features;
 use orbweb_protocol::collection::CollectionKind::{self, Hash, List, Set, SortedSet};
 use orbweb_protocol::collection::Score;
-use orbweb_protocol::value::{KeyGroups, KeySpace, STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, ValueKey};
+use orbweb_protocol::value::{KeySpace, Layout, STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, ValueKey};
 use orbweb_redis::resp::Resp;
 
 /// Why a key is left out.
@@ -143,7 +143,7 @@ pub(super) fn expire(key: &Bytes, ttl: Duration) -> Command {
 /// A new name in the slot of a key, if there is one. The target then copies the collection without moving it.
 pub(super) fn temporary_key(key: &[u8]) -> Bytes {
     let (groups, marker) =
-        (KeyGroups::new(&[]), format!("orbweb-copy-{:x}", rand::random::<u64>()));
+        (Layout::default().all_sharded(), format!("orbweb-copy-{:x}", rand::random::<u64>()));
     let tag_of = |name: &[u8]| {
         let key = groups.place(ValueKey::new(KeySpace::Database(0), name).ok()?);
         Some((key.group(), key.tag().1.to_vec()))

@@ -5,14 +5,19 @@
 //! order. There is no other ordering guarantee: a read may overtake a write, and vice versa.
 mod collections;
 mod conditions;
+mod conversion;
+mod deferral;
 mod groups;
 mod keys;
+mod layout;
+mod migration;
+mod owned;
 mod queues;
 #[cfg(test)]
 mod tests;
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -24,9 +29,12 @@ use tokio::task::coop;
 use crate::mailbox::{
     EngineSender, SHARD_MAILBOX_LEN, ShardMessage, ShardReceiver, SharedStateMachine,
 };
-pub use conditions::ClusterConditions;
-use groups::{Groups, WaitingRequest};
+pub use conditions::{ClusterConditions, StoreStats};
+pub use conversion::{ConversionProgress, LayoutChangeError};
+use deferral::Deferral;
+use groups::Groups;
 pub use keys::{ClearError, KeyPage};
+use layout::LayoutState;
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
@@ -34,15 +42,18 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
-    KeyGroups, ScriptJob, ScriptRequest, ScriptResult, StepOutcome, TRANSACTION_BYTES_MAX,
-    Transaction, ValueEdit, ValueKey, ValueLimitError, ValueQuery, ValueReply, ValueRequest,
-    ValueResponse, ValueState, ValueStep, ValueUsage,
+    Layout, ScriptRequest, StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueEdit, ValueKey,
+    ValueLimitError, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep,
 };
+use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::pending_calls::PendingCalls;
+use orbweb_runtime::tasks::lock;
 
 /// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
 const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "all replies fit in the mailbox");
+/// How often a request is sent again because the layout has changed.
+const RETRIES_MAX: u8 = 4;
 /// How many replies are received from the mailbox at once.
 const REPLY_BATCH_SIZE: usize = 256;
 
@@ -80,9 +91,14 @@ pub enum StoreError {
     /// This node has been unable to serve for a while.
     #[error("this node sees too few nodes to serve; try again, or use another node")]
     NotServing,
-    /// This node has a key group that others lack, or lacks one that they use.
-    #[error("the nodes have different values of `values.groups`; try again when they are equal")]
-    GroupsDiffer,
+    /// The keys belong to other slots by now, so the caller must place them again.
+    #[error("the layout of the keys has changed; try again")]
+    LayoutChanged,
+    /// The keys of a database can't be listed while they move between slots.
+    #[error(
+        "the database is being converted to another layout; try again, and see `orbweb layout`"
+    )]
+    Converting,
     /// No owner responded to a read within a few seconds.
     #[error("the read timed out; try again")]
     ReadTimeout,
@@ -128,8 +144,9 @@ pub type StepOutcomes = Option<SmallVec<[StepOutcome; 1]>>;
 #[derive(Clone, Debug)]
 pub struct Store {
     inner: Arc<Inner>,
-    /// Whether requests wait until the groups of their keys are ready. Only those that prepare a group don't.
-    awaits_groups: bool,
+    /// Whether requests go straight to the slots of their keys. Only those that move keys do: all others wait until their
+    /// keys are where the layout places them.
+    is_direct: bool,
 }
 
 #[derive(Debug)]
@@ -137,12 +154,55 @@ struct Inner {
     engine: EngineSender,
     local: Option<LocalReader>,
     conditions: Arc<ClusterConditions>,
+    layout: LayoutState,
+    deferral: Deferral,
     groups: Groups,
+    log_throttle: Mutex<LogThrottle<String>>,
     shard: ShardId,
     slots: u16,
     /// Every request must name a channel, but requests about values ignore it.
     placeholder_channel: Channel,
-    pending: PendingCalls<oneshot::Sender<Reply>>,
+    pending: PendingCalls<Call>,
+}
+
+/// A request, and who waits for its reply.
+#[derive(Debug)]
+struct Call {
+    kind: RequestKind,
+    caller: oneshot::Sender<Reply>,
+    /// How often it may still be sent again, if an owner finds one of its keys misplaced.
+    retries: u8,
+}
+
+impl Call {
+    fn complete(self, reply: Reply) {
+        let _ignored = self.caller.send(reply);
+    }
+
+    /// Fails a request that no owner has run.
+    fn fail(self, cause: StoreError) {
+        self.complete(match cause {
+            StoreError::LayoutChanged => Reply::Values(ValueReply::Misplaced),
+            StoreError::NoMemory => Reply::Failed(ErrorCode::NoMemory),
+            StoreError::NoDisk => Reply::Failed(ErrorCode::NoDisk),
+            StoreError::NoReplica => Reply::Failed(ErrorCode::NoReplica),
+            _ => Reply::Failed(ErrorCode::TooManyRequests),
+        });
+    }
+
+    /// The keys that the request names.
+    fn keys(&self) -> impl Iterator<Item = &ValueKey> {
+        let (request, query) = match &self.kind {
+            RequestKind::Operation(OperationBody::Values(it)) => (Some(&it.request), &[][..]),
+            RequestKind::Read(Query::Values(query)) => (None, query.keys()),
+            _ => (None, &[][..]),
+        };
+        request.into_iter().flat_map(|request| request.keys()).chain(query)
+    }
+}
+
+fn is_misplaced(reply: &Reply) -> bool {
+    matches!(reply, Reply::Values(ValueReply::Misplaced) | Reply::Value(ValueResponse::Misplaced))
 }
 
 /// Reads the values that this node owns directly from the state machine. Most of these reads need no request.
@@ -162,21 +222,46 @@ impl LocalReader {
 
 impl Store {
     /// Creates the store for a cluster with this many `slots`. It sends requests under the id `shard`, whose mailbox
-    /// must be passed to [`Store::read_replies`].
+    /// must be passed to [`Store::read_replies`]. The `configured` layout is used if the cluster has none yet.
     pub fn new(
         engine: EngineSender,
         local: Option<LocalReader>,
         conditions: Arc<ClusterConditions>,
         shard: ShardId,
         slots: u16,
-        groups: KeyGroups,
+        configured: Layout,
     ) -> Self {
         let placeholder_channel = Channel::anonymous();
         let pending = PendingCalls::with_sequential_ids(PENDING_MAX);
-        let groups = Groups::new(groups);
-        let inner =
-            Inner { engine, local, conditions, groups, shard, slots, placeholder_channel, pending };
-        Self { inner: Arc::new(inner), awaits_groups: true }
+        let inner = Inner {
+            engine,
+            local,
+            conditions,
+            layout: LayoutState::new(configured),
+            deferral: Deferral::default(),
+            groups: Groups::default(),
+            log_throttle: Mutex::default(),
+            shard,
+            slots,
+            placeholder_channel,
+            pending,
+        };
+        Self { inner: Arc::new(inner), is_direct: false }
+    }
+
+    /// A handle whose requests wait for no key to move.
+    fn direct(&self) -> Self {
+        Self { inner: self.inner.clone(), is_direct: true }
+    }
+
+    /// Counts an event that a frontend logs. If a line is due, returns the number of events since the last one.
+    pub fn throttle_log(&self, event: &str) -> Option<u64> {
+        lock(&self.inner.log_throttle).record(event)
+    }
+
+    /// The metrics that frontends count.
+    pub fn stats(&self) -> &StoreStats {
+        &self.inner.conditions.stats
     }
 
     /// Whether this node accepts requests. It doesn't during a long outage.
@@ -212,6 +297,26 @@ impl Store {
         })
     }
 
+    /// Reads keys of one slot at one moment, without the members of collections. Unless the caller `needs_bytes`, those
+    /// of strings are omitted, too.
+    pub fn read_many(
+        &self,
+        keys: Vec<ValueKey>,
+        needs_bytes: bool,
+    ) -> StoreFuture<Vec<ValueState>> {
+        let query = ValueQuery::Many { keys, needs_bytes };
+        let sent = match query.size_bytes() {
+            _ if !self.is_upgraded() => Err(StoreError::NeedsUpgrade),
+            bytes if bytes > TRANSACTION_BYTES_MAX => Err(StoreError::TooLarge),
+            _ => self.send(RequestKind::Read(Query::Values(query))),
+        };
+        let extract = |reply| match reply {
+            Reply::Value(ValueResponse::States(states)) => Some(states),
+            _ => None,
+        };
+        StoreFuture::new(sent, extract, StoreError::ReadTimeout)
+    }
+
     /// Runs a step that only reads, without overtaking the `previous` one. Its outcome may have only the first page of
     /// the members: see [`Self::continue_step`].
     pub fn read_step(
@@ -245,8 +350,10 @@ impl Store {
         self.inner
             .local
             .as_ref()
-            .filter(|_| !must_queue && self.inner.groups.is_ready(key))
-            .filter(|_| self.inner.conditions.pending_groups() == Some(0))?
+            .filter(|_| {
+                !must_queue
+                    && (self.is_direct || !self.is_deferred(key) && self.is_group_ready(key))
+            })?
             .read(key)
     }
 
@@ -257,23 +364,6 @@ impl Store {
             Reply::Values(ValueReply::Conflict) => Some(None),
             _ => None,
         })
-    }
-
-    /// Reads a key for a script that this node runs as the owner of its slot. It waits for the state machine's lock.
-    pub fn value_for_script(&self, key: &ValueKey) -> Option<ValueState> {
-        let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
-        Some(state_machine.read().value_for_script(key, clock()))
-    }
-
-    /// Passes the result of a script to the state machine, which then commits it.
-    pub async fn finish_script(&self, job: ScriptJob, result: ScriptResult) {
-        // This fails only when the node stops.
-        let _ignored = self.inner.engine.push(Event::ScriptFinished((job, result).into())).await;
-    }
-
-    /// The memory that values use on this node.
-    pub fn local_usage(&self) -> Option<ValueUsage> {
-        Some(self.inner.local.as_ref()?.state_machine.read().ownership().value_usage())
     }
 
     /// Runs a transaction. It completes once enough nodes store its changes.
@@ -299,18 +389,27 @@ impl Store {
             biased;
             () = self.complete_requests(mailbox) => {}
             () = self.prepare_groups() => {}
+            () = self.send_deferred() => {}
+            () = self.run_conversions() => {}
         }
     }
 
     async fn complete_requests(&self, mut mailbox: ShardReceiver) {
         let mut messages = Vec::with_capacity(REPLY_BATCH_SIZE);
         while mailbox.recv_many(&mut messages, REPLY_BATCH_SIZE).await > 0 {
-            let mut callers = self.inner.pending.callers();
+            let (mut callers, mut refused) = (self.inner.pending.callers(), Vec::new());
             for message in messages.drain(..) {
-                if let ShardMessage::Reply { number, reply } = message {
-                    callers.complete(number, reply);
+                if let ShardMessage::Reply { number, reply } = message
+                    && let Some(call) = callers.take(number)
+                {
+                    match call.retries > 0 && is_misplaced(&reply) {
+                        true => refused.push(call),
+                        false => call.complete(reply),
+                    }
                 }
             }
+            drop(callers);
+            self.inner.deferral.retry(refused);
         }
         self.inner.pending.callers().fail_all();
     }
@@ -336,27 +435,26 @@ impl Store {
         if !self.is_serving() {
             return Err(StoreError::NotServing);
         }
-        self.check_groups(&kind)?;
         let (caller, reply) = oneshot::channel();
-        let request = WaitingRequest { kind, caller };
-        let request =
-            if self.awaits_groups { self.inner.groups.defer(request)? } else { Some(request) };
-        if let Some(WaitingRequest { kind, caller }) = request {
-            self.submit(kind, caller);
+        if self.is_direct {
+            self.submit(Call { kind, caller, retries: 0 });
+        } else if let Some(call) = self.defer(Call { kind, caller, retries: RETRIES_MAX }) {
+            self.submit_when_grouped(call);
         }
         Ok(reply)
     }
 
     /// Passes a request to the engine, or refuses it if the node is busy.
-    fn submit(&self, kind: RequestKind, caller: oneshot::Sender<Reply>) {
+    fn submit(&self, call: Call) {
         let Inner { engine, shard, placeholder_channel, pending, .. } = &*self.inner;
-        let (channel, options) = (placeholder_channel.clone(), ChannelOptions::default());
+        let (channel, options, kind) =
+            (placeholder_channel.clone(), ChannelOptions::default(), call.kind.clone());
         let try_send = |number| {
             let id = RequestId { shard: *shard, number };
             engine.try_push(Event::Request(Request { id, channel, options, kind })).is_ok()
         };
-        if let Err(caller) = pending.send_detached(caller, try_send) {
-            let _ignored = caller.send(Reply::Failed(ErrorCode::TooManyRequests));
+        if let Err(call) = pending.send_detached(call, try_send) {
+            call.fail(StoreError::Busy);
         }
     }
 }
@@ -407,6 +505,7 @@ impl<T> Future for StoreFuture<T> {
             FutureState::Pending(reply, extract, fallback_error) => {
                 match ready!(Pin::new(reply).poll(context)) {
                     Ok(Reply::Failed(code)) => Err(StoreError::from_code(code, *fallback_error)),
+                    Ok(reply) if is_misplaced(&reply) => Err(StoreError::LayoutChanged),
                     Ok(reply) => extract(reply).ok_or(*fallback_error),
                     Err(_) => Err(*fallback_error),
                 }

@@ -7,7 +7,6 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::key_groups::KeyGroupState;
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
 use orbweb_config::{Partition, ZONE_BYTES_MAX};
@@ -57,8 +56,6 @@ pub struct MembershipConfig {
     pub bootstrap_expect: Option<usize>,
     /// What this node has read from its disk, if it has one.
     pub stored: Option<StoredMembers>,
-    /// The hashes of the patterns in `values.groups`.
-    pub key_groups: Vec<u16>,
     /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
     pub gatewayworker: Option<SocketAddrV4>,
     /// The `HOST:PORT` at which Redis clients reach this node, if it serves them.
@@ -134,7 +131,6 @@ impl MembershipConfig {
             partition: Partition::default(),
             bootstrap_expect: None,
             stored: None,
-            key_groups: Vec::new(),
             gatewayworker: None,
             redis: None,
             starts_recovering: false,
@@ -190,7 +186,7 @@ impl MembershipConfig {
             member_digest: None,
             distrusted: Vec::new(),
             quorum: QuorumState::default(),
-            key_groups: Some(KeyGroupState { configured: self.key_groups.clone(), active: None }),
+            layout: None,
             protocol: self.protocol,
             copies: self.copies,
             slots: self.slots,

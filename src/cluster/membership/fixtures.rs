@@ -29,7 +29,7 @@ pub fn live_member(name: &str, incarnation: u128) -> LiveMember {
             member_digest: None,
             distrusted: Vec::new(),
             quorum: QuorumState::default(),
-            key_groups: None,
+            layout: None,
             protocol: 1,
             copies: 2,
             slots: 16384,

@@ -302,8 +302,8 @@ impl GossipTask {
                         state.set(key, value);
                     }
                 }
-                if let Some(groups) = &metadata.key_groups {
-                    state.set(metadata::KEY_GROUPS, groups.encode());
+                if let Some(layout) = &metadata.layout {
+                    state.set(metadata::LAYOUT, layout);
                 }
             })
             .await;
@@ -392,9 +392,6 @@ fn log_changes(before: &Snapshot, after: &Snapshot) {
             }
             _ => {}
         }
-    }
-    if before.pending_key_groups().is_some() && after.pending_key_groups().is_none() {
-        tracing::error!("values.groups_differ");
     }
     let LowestVersion { version, member, .. } = &after.lowest_version;
     if *version != before.lowest_version.version {

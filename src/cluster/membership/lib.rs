@@ -11,9 +11,8 @@
 //!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
 //!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others),
-//!   [`versions`] (the lowest protocol version), [`absent`] (members that have failed or left), [`key_groups`] (which
-//!   key groups are active). It asks [`orbweb_ownership::quorum`] whether this
-//!   side of a partition may serve.
+//!   [`versions`] (the lowest protocol version), [`absent`] (members that have failed or left). It asks
+//!   [`orbweb_ownership::quorum`] whether this side of a partition may serve.
 //! - [`seeds`]: resolves the seed addresses; [`discovery`]: which addresses to try next; [`transport`]: chitchat's socket;
 //!   `live_nodes`: the nodes that chitchat reports as live; `gossip`: the task.
 //! - [`cluster_state_builder`]: turns a snapshot into the cluster state for the state machines.
@@ -41,7 +40,6 @@ pub mod confirmed_deaths;
 pub mod discovery;
 pub mod fixtures;
 mod gossip;
-pub mod key_groups;
 pub mod links;
 mod live_nodes;
 pub mod liveness;
@@ -100,6 +98,8 @@ pub enum Command {
     Saved(orbweb_protocol::membership::Membership),
     /// All missing members are gone for good, so the live ones are the whole cluster.
     Recover,
+    /// Gossips this text as [`MemberMetadata::layout`].
+    AnnounceLayout(String),
 }
 
 /// A handle to the running membership task. Dropping it stops the task.

@@ -89,6 +89,8 @@ pub struct MemberTracker {
     versions: VersionTracker,
     /// `Some` only if `partition` is `majority`.
     quorum: Option<Quorum>,
+    /// The layout that this node gossips.
+    layout: Option<String>,
     /// Whether only the seeds indicate the size of a new cluster.
     counts_seeds: bool,
     absent: AbsentMembers,
@@ -129,6 +131,7 @@ impl MemberTracker {
             view_tracker: ViewTracker::new(config.id.incarnation),
             versions: VersionTracker::new(config.protocol_min),
             counts_seeds: quorum.is_some() && config.bootstrap_expect.is_none(),
+            layout: None,
             quorum,
             absent: AbsentMembers::new(config.stored_addresses()),
             address_lookup: config.address_lookup.clone(),
@@ -162,8 +165,13 @@ impl MemberTracker {
         if let Command::Recover = command {
             self.lost.clear();
         }
+        if let Command::AnnounceLayout(layout) = command {
+            self.layout = Some(layout);
+            return;
+        }
         let Some(quorum) = &mut self.quorum else { return };
         match command {
+            Command::AnnounceLayout(_) => {}
             Command::Forget(name) => quorum.forget(NameHash::of(&name)),
             Command::Saved(membership) => quorum.record_saved(membership),
             Command::Recover => quorum.recover(&peers(live)),
@@ -287,14 +295,7 @@ impl MemberTracker {
         let links = if others.len() >= FULL_LINK_LIST_NODES_MAX { vec![] } else { linked };
         let mut metadata = self.me.metadata.clone();
         (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
-        if let Some(groups) = &mut metadata.key_groups {
-            let is_running =
-                inputs.state > MemberState::Joining || others.iter().any(|it| it.has_joined());
-            groups.observe(
-                others.iter().filter_map(|it| it.metadata.key_groups.as_ref()),
-                is_running,
-            );
-        }
+        metadata.layout.clone_from(&self.layout);
         // A node that is joining or leaving gets no slots anyway.
         metadata.impairment = match inputs.state {
             MemberState::Up => {

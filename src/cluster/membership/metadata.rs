@@ -7,7 +7,6 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::watch;
 
-use super::key_groups::KeyGroupState;
 use super::standby::Impairment;
 use orbweb_config::ZONE_BYTES_MAX;
 use orbweb_ownership::quorum::QuorumState;
@@ -82,8 +81,8 @@ pub struct MemberMetadata {
     pub distrusted: Vec<IncarnationHash>,
     /// The membership on which it bases its quorum. Empty unless its `partition` is `majority`.
     pub quorum: QuorumState,
-    /// Its key groups. Release 0.4 doesn't gossip them.
-    pub key_groups: Option<KeyGroupState>,
+    /// The layout of the cluster's keys, once it knows one. Membership doesn't interpret the text.
+    pub layout: Option<String>,
     /// The newest peer protocol version that it supports.
     pub protocol: u32,
     /// Its configured replication factor. The smallest value among the members applies.
@@ -165,8 +164,8 @@ const WEIGHT: &str = "weight";
 const ZONE: &str = "zone";
 /// Gossip key of the impairment.
 pub(super) const IMPAIRMENT: &str = "impaired";
-/// Gossip key of the key groups.
-pub(super) const KEY_GROUPS: &str = "groups";
+/// Gossip key of the layout.
+pub(super) const LAYOUT: &str = "layout";
 /// Gossip key of the headroom.
 pub(super) const HEADROOM: &str = "room";
 /// Gossip key of the headroom for values. It is separate because release 0.3 treats an unknown headroom as exhausted.
@@ -194,8 +193,8 @@ impl MemberMetadata {
             // Gossip delivers keys in this order, so no peer sees the member without its zone.
             pairs.insert(0, (ZONE, zone.to_string()));
         }
-        if let Some(groups) = &self.key_groups {
-            pairs.insert(0, (KEY_GROUPS, groups.encode()));
+        if let Some(layout) = &self.layout {
+            pairs.push((LAYOUT, layout.clone()));
         }
         if self.quorum != QuorumState::default() {
             pairs.splice(0..0, quorum::encode(&self.quorum));
@@ -300,7 +299,7 @@ impl MemberMetadata {
                 IncarnationHash,
             )?,
             quorum: quorum::parse(&value_of)?,
-            key_groups: value_of(KEY_GROUPS).and_then(KeyGroupState::parse),
+            layout: value_of(LAYOUT).map(str::to_owned),
             protocol: parse_number(PROTOCOL, required(PROTOCOL)?)?,
             copies,
             slots: parse_number(SLOTS, required(SLOTS)?)?,

@@ -149,13 +149,6 @@ impl Snapshot {
             .collect()
     }
 
-    /// How many of this node's key groups aren't active yet. `None` if it lacks one that is.
-    pub fn pending_key_groups(&self) -> Option<usize> {
-        self.me()
-            .and_then(|me| me.metadata.key_groups.as_ref())
-            .map_or(Some(0), |groups| groups.pending())
-    }
-
     /// The live member of this incarnation.
     pub fn member(&self, node: Incarnation) -> Option<&LiveMember> {
         self.members.iter().find(|member| member.id.incarnation == node).map(AsRef::as_ref)

@@ -151,8 +151,10 @@ impl SegmentIndex {
 
     /// The estimated bytes to write before the oldest file can be deleted.
     fn compaction_cost(&self) -> u64 {
-        let unstarted = self.slots_in_oldest().filter(|slot| self.rewrite.is_none_or(|it| it.0 != *slot));
-        self.cost_of_small_slots() + unstarted.filter_map(|it| self.large_slots.get(&it)).sum::<u64>()
+        let unstarted =
+            self.slots_in_oldest().filter(|slot| self.rewrite.is_none_or(|it| it.0 != *slot));
+        self.cost_of_small_slots()
+            + unstarted.filter_map(|it| self.large_slots.get(&it)).sum::<u64>()
     }
 
     /// The part of that cost that can be divided.

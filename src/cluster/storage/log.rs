@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use super::LogFiles;
-use super::compaction::{Written, SegmentFile, SegmentIndex};
+use super::compaction::{SegmentFile, SegmentIndex, Written};
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, append, FORMAT_MAX};
+use orbweb_protocol::disk::{FORMAT, FORMAT_MAX, Members, Record, SegmentHeader, append};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::membership::Votes;
 use orbweb_protocol::mutant::{Rule, is_disabled};
@@ -181,7 +181,9 @@ impl<F: LogFiles> DiskLog<F> {
                 format!("the volume is full: {} MB more are needed", shortfall.div_ceil(1_000_000));
             return Err(io::Error::new(ErrorKind::StorageFull, cause));
         }
-        if self.header.format < FORMAT_MAX && records.iter().any(|it| matches!(it, Record::SlotPart { .. })) {
+        if self.header.format < FORMAT_MAX
+            && records.iter().any(|it| matches!(it, Record::SlotPart { .. }))
+        {
             (self.header.format, self.appendable) = (FORMAT_MAX, false);
         }
         let mut bytes = Vec::new();
@@ -197,10 +199,7 @@ impl<F: LogFiles> DiskLog<F> {
             (self.appendable, self.next_number) = (true, self.next_number + 1);
             add(
                 &mut bytes,
-                &Record::Header(SegmentHeader {
-                    cluster_time_ms,
-                    ..self.header.clone()
-                }),
+                &Record::Header(SegmentHeader { cluster_time_ms, ..self.header.clone() }),
             )?;
             if let Some(votes) = &self.votes {
                 add(&mut bytes, &Record::Votes(votes.clone()))?;
@@ -288,15 +287,18 @@ fn is_disk_full(cause: &io::Error) -> bool {
 /// Returns the slot of a record, and what it means for the slot's earlier files.
 fn slot_of(record: &Record) -> Option<(Slot, Written)> {
     match record {
-        Record::Slot { part: 0, snapshot, .. } | Record::SlotPart { part: 0, is_last: true, snapshot, .. } => {
+        Record::Slot { part: 0, snapshot, .. }
+        | Record::SlotPart { part: 0, is_last: true, snapshot, .. } => {
             Some((snapshot.slot, Written::Snapshot))
         }
         Record::SlotPart { part: 0, snapshot, .. } => Some((snapshot.slot, Written::FirstPart)),
-        Record::SlotPart { is_last: true, snapshot, .. } => Some((snapshot.slot, Written::LastPart)),
-        Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, Written::Other)),
-        Record::Slot { snapshot, .. } | Record::SlotPart { snapshot, .. } | Record::MergedSnapshot { snapshot, .. } => {
-            Some((snapshot.slot, Written::Other))
+        Record::SlotPart { is_last: true, snapshot, .. } => {
+            Some((snapshot.slot, Written::LastPart))
         }
+        Record::Changes { slot, .. } | Record::Committed { slot } => Some((*slot, Written::Other)),
+        Record::Slot { snapshot, .. }
+        | Record::SlotPart { snapshot, .. }
+        | Record::MergedSnapshot { snapshot, .. } => Some((snapshot.slot, Written::Other)),
         Record::Header(_)
         | Record::Members { .. }
         | Record::Membership { .. }

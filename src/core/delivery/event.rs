@@ -340,6 +340,8 @@ pub struct StateMachineStatus {
     pub value_counts: ValueCounts,
     /// The limit for the bytes of values.
     pub values_max_bytes: u64,
+    /// The largest whole database here that has no cache, and its share of that limit in percent.
+    pub largest_database: Option<(u8, u64)>,
     /// Counters since the node started.
     pub counters: SlotCounters,
 }

@@ -289,6 +289,8 @@ impl StateMachine {
             stored_bytes: usage.breakdown,
             value_counts: usage.value_counts,
             values_max_bytes: usage.values_max_bytes,
+            largest_database: (usage.largest_database)
+                .map(|(database, bytes)| (database, bytes * 100 / usage.values_max_bytes.max(1))),
             counters: self.ownership.counters(),
         }
     }

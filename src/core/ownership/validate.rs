@@ -95,7 +95,10 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
                 }
                 Query::Values(query) => {
                     ensure(query.slot(slots) == *slot && slot.0 < slots, InvalidFrame::Slot)?;
-                    ensure(query.keys().iter().all(|key| key.slot(slots) == *slot), InvalidFrame::Slot)?;
+                    ensure(
+                        query.keys().iter().all(|key| key.slot(slots) == *slot),
+                        InvalidFrame::Slot,
+                    )?;
                 }
                 _ => check_slot(*slot, channel)?,
             }
@@ -292,7 +295,9 @@ fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFr
         Change::TakeOverValues { epoch, .. } => {
             return ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange);
         }
-        Change::Values { change, .. } | Change::ValuesPart { change, .. } => return values::check_snapshot(change, slot, slots),
+        Change::Values { change, .. } | Change::ValuesPart { change, .. } => {
+            return values::check_snapshot(change, slot, slots);
+        }
         Change::PurgeValueTombstones { keys } => {
             return ensure(keys.iter().all(|it| it.key.slot(slots) == slot), InvalidFrame::Slot);
         }

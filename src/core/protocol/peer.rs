@@ -47,8 +47,9 @@ pub use snapshot::{
     UserSnapshot,
 };
 pub use value::{
-    ChangeLink, EpochChanges, HistoryOrigin, KnownTable, RecentChange, TableChange, MemberBase, PurgedKey, ReplySnapshot, TablePart,
-    TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot, VersionVector,
+    ChangeLink, EpochChanges, HistoryOrigin, KnownTable, MemberBase, PurgedKey, RecentChange,
+    ReplySnapshot, TableChange, TablePart, TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
+    VersionVector,
 };
 pub use version_vector::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 

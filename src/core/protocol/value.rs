@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use super::collection::{Collection, CollectionKind, CollectionOp};
-use super::ids::{Slot, Epoch};
+use super::ids::{Epoch, Slot};
 use super::user::Stamp;
 pub use cache::{CacheRule, ValueSettings, ValueUsage};
 pub use group::{BUILT_IN_GROUPS, GroupId, KeyGroups};

@@ -34,6 +34,11 @@ pub struct Diagnostics {
     /// separate field, because an entry of `settings` that only some nodes have counts as a difference.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_keys_fingerprint: Option<String>,
+    /// How many scripts and moves of its clients have used keys of several slots.
+    pub cross_slot: u64,
+    /// The largest whole database on the node that has no cache, and its share of `values.memory_max` in percent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub largest_database: Option<(u8, u64)>,
 }
 
 /// One link, as seen by the reporting node.

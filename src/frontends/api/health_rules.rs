@@ -1,4 +1,5 @@
 //! The health rules of a cluster: each condition on the node reports, with its threshold, severity and messages.
+mod layout;
 mod members;
 mod placement;
 
@@ -33,6 +34,7 @@ pub(super) const RULES: &[Rule] = &[
     ("disk_lag", Critical, EachNode(disk_lag)),
     ("impaired", Warning, EachNode(placement::impaired)),
     ("low_memory", Warning, EachNode(low_memory)),
+    ("large_database", Warning, Cluster(layout::large_database)),
     ("degraded", Warning, EachNode(|node| fewer_replicas(node, ServingState::Degraded))),
     ("standalone", Warning, EachNode(|node| fewer_replicas(node, ServingState::Standalone))),
     ("under_replicated", Warning, EachNode(under_replicated)),
@@ -43,6 +45,7 @@ pub(super) const RULES: &[Rule] = &[
     ("settings_mismatch", Warning, Cluster(settings_mismatch)),
     ("view_mismatch", Warning, Cluster(view_mismatch)),
     ("joining_or_leaving", Info, EachNode(joining_or_leaving)),
+    ("cross_slot", Advice, Cluster(layout::cross_slot)),
     ("uneven_zones", Advice, Cluster(placement::uneven_zones)),
     ("missing_zones", Advice, Cluster(placement::missing_zones)),
     ("missing_links", Advice, Cluster(missing_links)),

@@ -60,6 +60,7 @@ pub use methods::channels::{BROADCAST_CHANNELS_MAX, HISTORY_MAX};
 pub use methods::closed_ports::{BlockedPath, ClosedPorts};
 pub use methods::cluster::ClusterStatus;
 pub use methods::forget::ForgetResult;
+pub use methods::layout::{Conversion, LayoutResult};
 pub use methods::missing_values::GiveUpValuesResult;
 pub use methods::monitoring::{ClusterEvents, Top};
 pub use methods::recover::RecoverResult;

@@ -8,6 +8,7 @@ mod connections;
 mod drain;
 mod find;
 pub(super) mod forget;
+pub(super) mod layout;
 pub(super) mod missing_values;
 pub(super) mod monitoring;
 mod overview;
@@ -30,11 +31,12 @@ use super::schema::FieldSpec;
 use orbweb_config::ApiRight;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 18] = [
+const METHODS: [&[ApiMethod]; 19] = [
     channels::METHODS,
     users::METHODS,
     sessions::METHODS,
     values::METHODS,
+    layout::METHODS,
     subscriptions::METHODS,
     connections::METHODS,
     tokens::METHODS,

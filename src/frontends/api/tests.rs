@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
 use super::*;
 use orbweb_client::mailbox::{EngineSender, ShardMessage, ShardSender};
-use orbweb_client::store::Store;
+use orbweb_client::store::{ClusterConditions, Store};
 use orbweb_config::{Channels, Config, Namespace, SecretString};
 use orbweb_delivery::event::{Event, Reply, RequestKind, ShardId};
 use orbweb_protocol::channel::Channel;
@@ -27,6 +27,7 @@ use orbweb_protocol::peer::{self, Attribute, Query, Response};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time;
 use orbweb_protocol::user::{Status, UserState};
+use orbweb_protocol::value::ClusterLayout;
 use orbweb_protocol::version;
 use orbweb_runtime::memory::MemoryBudget;
 
@@ -203,13 +204,15 @@ fn node_with(config: &Config, reasons: Vec<String>) -> Node {
     let drain_state = DrainState::default();
     let registry = Arc::new(registry);
     let context = Arc::new(FakeContext { reasons, registry, drain_state: drain_state.clone() });
+    let conditions = Arc::<ClusterConditions>::default();
+    conditions.adopt_layout(ClusterLayout::new(config.values.layout()));
     let store = Store::new(
         engine.clone(),
         None,
-        Arc::default(),
+        conditions,
         STORE_SHARD,
         config.slots,
-        config.values.key_groups(),
+        config.values.layout(),
     );
     let (store_replies, store_mailbox) = ShardSender::channel();
     tokio::spawn(store.clone().read_replies(store_mailbox));

@@ -10,6 +10,7 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::errors::is_layout_changed;
 use super::resp::Resp;
 use super::service::RedisService;
 use super::values::{Pop, ValuePlan, take_members};
@@ -127,7 +128,15 @@ impl BlockedPop {
     /// Returns the reply, unless another client has taken the members first.
     pub(super) async fn take_from(&mut self, key: ValueKey) -> Option<Resp> {
         let context = &self.service.context;
-        take_members(&context.store, &context.memory, &self.plan, &self.pop, &[key]).await
+        let layout = context.store.known_layout()?;
+        if !self.plan.keys().all(|key| layout.current.has_placed(key)) {
+            self.plan = self.plan.placed_by(&layout.current)?;
+            self.pop = self.plan.pop()?;
+        }
+        let sources = [layout.current.place(key)];
+        let reply =
+            take_members(&context.store, &context.memory, &self.plan, &self.pop, &sources).await;
+        reply.filter(|reply| !is_layout_changed(reply))
     }
 }
 

@@ -1,17 +1,22 @@
 //! Commands that query all nodes, about the keys of a database or about subscriptions.
 use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, quoted, reply_too_large};
 use super::glob;
+use super::remote::{RemoteReply, Work, key_of_whole, run_at_owner};
 use super::resp::Resp;
-use super::values::{DATABASES, read_keys};
+use super::values::{
+    DATABASES, PartResult, PlanPart, SavedCall, ValueCall, ValueOverlay, read_keys,
+};
 use orbweb_client::bus::{Bus, BusSpace};
 use orbweb_client::store::{ClearError, Store};
 use orbweb_ports::yield_if_due;
-use orbweb_protocol::value::{KeySpace, ValueKey};
+use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
 
 /// Minimum number of keys that `SCAN` examines. Smaller pages cost the cluster just as much.
 const PAGE_KEYS_MIN: usize = 100;
 /// Approximate maximum number of keys that `SCAN` examines.
 const PAGE_KEYS_MAX: usize = 10_000;
+/// `KEYS` lists a larger database in steps: its writes would wait for too long.
+const LISTED_AT_ONCE_MAX: u64 = 1_000_000;
 /// Encoding overhead per key name in a reply.
 const NAME_OVERHEAD_BYTES: usize = 8;
 
@@ -51,6 +56,11 @@ impl ClusterWideCommand {
         }
         match self {
             Self::Scan => scan(store, space, args).await,
+            Self::Keys | Self::Flush { all: false }
+                if let Some(reply) = run_at_once(store, database, args).await? =>
+            {
+                Ok(reply)
+            }
             Self::Keys => keys(store, space, glob::check_length(args[1])?).await,
             Self::DbSize => Ok(Resp::count(store.count(space).await?)),
             Self::Flush { all: true } => flush(store, 0..DATABASES, args).await,
@@ -77,6 +87,90 @@ impl ClusterWideCommand {
             Self::NumPat => Ok(Resp::count(bus.pattern_count(BusSpace::Redis))),
         }
     }
+
+    /// Whether it reads or deletes the keys of one database.
+    pub(super) fn is_on_database(self) -> bool {
+        matches!(self, Self::Scan | Self::Keys | Self::DbSize | Self::Flush { all: false })
+    }
+
+    /// Runs the command on an overlay. `None` unless that has the whole database.
+    pub(super) fn run_on(
+        self,
+        values: &mut ValueOverlay,
+        database: u8,
+        args: &[&[u8]],
+    ) -> Option<Resp> {
+        let reply = match self {
+            Self::DbSize => Ok(Resp::count(values.count_keys(database)?)),
+            Self::Flush { all: false } => match check_flush_mode(args) {
+                Ok(()) => values.flush(database).map(|()| Ok(Resp::OK))?,
+                Err(error) => Err(error),
+            },
+            Self::Keys => {
+                values.count_keys(database).filter(|count| *count <= LISTED_AT_ONCE_MAX)?;
+                match glob::check_length(args[1]) {
+                    Ok(pattern) => {
+                        let all = ScanOptions {
+                            cursor: 0,
+                            pattern,
+                            count: usize::MAX,
+                            wanted_type: None,
+                        };
+                        scan_overlay(values, database, &all)?.map(|(_, names)| names)
+                    }
+                    Err(error) => Err(error),
+                }
+            }
+            Self::Scan => match ScanOptions::parse(args) {
+                Ok(options) => scan_overlay(values, database, &options)?
+                    .map(|(next, names)| Resp::Array(vec![Resp::bulk(next.to_string()), names])),
+                Err(error) => Err(error),
+            },
+            _ => return None,
+        };
+        Some(reply.unwrap_or_else(|error| error))
+    }
+}
+
+/// Runs a command at the owner of a whole database, so that it is atomic. `None` if it must run in steps.
+async fn run_at_once(store: &Store, database: u8, args: &[&[u8]]) -> Result<Option<Resp>, Resp> {
+    let layout = store.layout().await?;
+    let Some(key) = key_of_whole(&layout, database) else { return Ok(None) };
+    let call = SavedCall::new(&ValueCall { args, database, now_ms: 0, layout: &layout.current });
+    let work = Work::Parts(vec![PlanPart::Database(call)]);
+    Ok(match run_at_owner(store, &layout, &[key], work, Vec::new()).await? {
+        RemoteReply::Parts(mut results) => match results.pop() {
+            Some(PartResult::Command(reply, _)) => Some(reply),
+            _ => None,
+        },
+        _ => None,
+    })
+}
+
+/// Returns the next cursor and the names.
+fn scan_overlay(
+    values: &mut ValueOverlay,
+    database: u8,
+    options: &ScanOptions<'_>,
+) -> Option<Result<(u64, Resp), Resp>> {
+    let (slot, mut found, mut examined) =
+        (values.slot_cursor()?, MatchingKeys::new(options.pattern), 0);
+    let mut cursor = u32::try_from(options.cursor.saturating_sub(slot)).ok();
+    while let Some(from) = cursor.filter(|_| examined < options.count) {
+        let (keys, next) = values.list_keys(database, from)?;
+        (examined, cursor) = (examined + keys.len(), next);
+        for key in keys {
+            if options.wanted_type.is_none()
+                || values.try_load(&key) && options.accepts(values.value(&key))
+            {
+                found.add_if_matching(&key);
+            }
+        }
+        if let Err(error) = found.check_size() {
+            return Some(Err(error));
+        }
+    }
+    Some(Ok((cursor.map_or(0, |next| slot | u64::from(next)), Resp::Array(found.names))))
 }
 
 /// Collects the key names that match a pattern, for a reply.
@@ -91,45 +185,73 @@ impl<'a> MatchingKeys<'a> {
         Self { pattern, names: Vec::new(), bytes: 0 }
     }
 
+    fn add_if_matching(&mut self, key: &ValueKey) {
+        if self.pattern == b"*" || glob::matches(self.pattern, key.name()) {
+            self.bytes += key.name().len() + NAME_OVERHEAD_BYTES;
+            self.names.push(Resp::bulk(key.name()));
+        }
+    }
+
+    fn check_size(&self) -> Result<(), Resp> {
+        (self.bytes <= REPLY_BYTES_MAX).then_some(()).ok_or_else(reply_too_large)
+    }
+
     async fn add_matching(&mut self, keys: Vec<ValueKey>) -> Result<(), Resp> {
         for key in keys {
-            if self.pattern == b"*" || glob::matches(self.pattern, key.name()) {
-                self.bytes += key.name().len() + NAME_OVERHEAD_BYTES;
-                self.names.push(Resp::bulk(key.name()));
-            }
+            self.add_if_matching(&key);
             yield_if_due().await;
         }
-        (self.bytes <= REPLY_BYTES_MAX).then_some(()).ok_or_else(reply_too_large)
+        self.check_size()
+    }
+}
+
+/// The arguments of `SCAN`.
+struct ScanOptions<'a> {
+    cursor: u64,
+    pattern: &'a [u8],
+    /// How many keys are examined.
+    count: usize,
+    wanted_type: Option<&'a [u8]>,
+}
+
+impl<'a> ScanOptions<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<Self, Resp> {
+        let cursor = str::from_utf8(args[1]).ok().and_then(|text| text.parse().ok());
+        let cursor = cursor.ok_or(Resp::static_error("ERR invalid cursor"))?;
+        let mut options = Self { cursor, pattern: b"*", count: 1, wanted_type: None };
+        for option in args[2..].chunks(2) {
+            let [name, value] = option else { return Err(SYNTAX) };
+            match name.to_ascii_lowercase().as_slice() {
+                b"match" => options.pattern = glob::check_length(value)?,
+                b"count" => options.count = usize::try_from(integer_arg(value)?).unwrap_or(0),
+                b"type" => options.wanted_type = Some(value),
+                _ => return Err(SYNTAX),
+            }
+            if options.count == 0 {
+                return Err(SYNTAX);
+            }
+        }
+        Ok(Self { count: options.count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX), ..options })
+    }
+
+    /// Whether a value has the wanted type.
+    fn accepts(&self, value: Option<&StoredValue>) -> bool {
+        let types = value.map(StoredValue::type_name).zip(self.wanted_type);
+        types.is_some_and(|(name, wanted)| name.as_bytes().eq_ignore_ascii_case(wanted))
     }
 }
 
 async fn scan(store: &Store, space: KeySpace, args: &[&[u8]]) -> Result<Resp, Resp> {
-    let cursor = str::from_utf8(args[1]).ok().and_then(|text| text.parse().ok());
-    let cursor = cursor.ok_or(Resp::static_error("ERR invalid cursor"))?;
-    let (mut found, mut count, mut wanted_type) = (MatchingKeys::new(b"*"), 1, None);
-    for option in args[2..].chunks(2) {
-        let [name, value] = option else { return Err(SYNTAX) };
-        match name.to_ascii_lowercase().as_slice() {
-            b"match" => found.pattern = glob::check_length(value)?,
-            b"count" => count = usize::try_from(integer_arg(value)?).unwrap_or(0),
-            b"type" => wanted_type = Some(*value),
-            _ => return Err(SYNTAX),
-        }
-        if count == 0 {
-            return Err(SYNTAX);
-        }
-    }
-    let mut page = store.keys(space, cursor, count.clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX)).await?;
-    if let Some(wanted) = wanted_type {
+    let options = ScanOptions::parse(args)?;
+    let mut page = store.keys(space, options.cursor, options.count).await?;
+    if options.wanted_type.is_some() {
         read_keys(store, std::mem::take(&mut page.keys), false, |key, state| {
-            let has_type = state
-                .value
-                .is_some_and(|it| it.type_name().as_bytes().eq_ignore_ascii_case(wanted));
-            page.keys.extend(has_type.then_some(key));
+            page.keys.extend(options.accepts(state.value.as_ref()).then_some(key));
             Ok(())
         })
         .await?;
     }
+    let mut found = MatchingKeys::new(options.pattern);
     found.add_matching(page.keys).await?;
     Ok(Resp::Array(vec![Resp::bulk(page.next.to_string()), Resp::Array(found.names)]))
 }
@@ -147,16 +269,22 @@ async fn keys(store: &Store, space: KeySpace, pattern: &[u8]) -> Result<Resp, Re
 }
 
 /// `ASYNC` has no effect: the keys must be deleted before the reply in either mode.
+fn check_flush_mode(args: &[&[u8]]) -> Result<(), Resp> {
+    match args {
+        [_] => Ok(()),
+        [_, mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {
+            Ok(())
+        }
+        _ => Err(SYNTAX),
+    }
+}
+
 async fn flush(
     store: &Store,
     databases: std::ops::Range<u8>,
     args: &[&[u8]],
 ) -> Result<Resp, Resp> {
-    match args {
-        [_] => {}
-        [_, mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {}
-        _ => return Err(SYNTAX),
-    }
+    check_flush_mode(args)?;
     let spaces: Vec<_> = databases.map(KeySpace::Database).collect();
     store.clear(&spaces).await.map_err(|ClearError { cause, is_partial }| match is_partial {
         // `TRYAGAIN` would imply that nothing has changed.

@@ -50,6 +50,11 @@ pub(super) fn is_try_again(reply: &Resp) -> bool {
     matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "))
 }
 
+/// Whether a reply says that the command didn't run, because its keys must be placed again.
+pub(super) fn is_layout_changed(reply: &Resp) -> bool {
+    is_try_again(reply) && *reply == StoreError::LayoutChanged.into()
+}
+
 impl From<ValueLimitError> for Resp {
     fn from(limit: ValueLimitError) -> Self {
         Self::error(format!("ERR {limit}"))
@@ -63,7 +68,8 @@ impl From<StoreError> for Resp {
             StoreError::Busy
             | StoreError::NoReplica
             | StoreError::NotServing
-            | StoreError::GroupsDiffer
+            | StoreError::LayoutChanged
+            | StoreError::Converting
             | StoreError::ReadTimeout => Self::error(format!("TRYAGAIN {error}")),
             StoreError::NoDisk => Self::error(format!("MISCONF {error}")),
             // Not `TRYAGAIN`: some client libraries would retry the command automatically.

@@ -1,6 +1,7 @@
 //! Runs scripts and read-modify-write commands on the node that owns the slot of their keys. Other writes to the slot
 //! wait meanwhile, so nothing conflicts, and no collection crosses a link. This is the sender's side; `runner.rs` is the
 //! owner's. Work that turns out to need another slot is run by the sender instead.
+mod owned_slot;
 mod runner;
 
 use bytes::Bytes;
@@ -10,26 +11,35 @@ use super::resp::Resp;
 use super::script::{RemoteCall, ScriptEffects};
 use super::values::{ConflictRetry, PartResult, PlanPart};
 use orbweb_client::store::{Store, StoreError};
-use orbweb_protocol::value::{GroupId, ScriptRequest, ValueGuard, ValueKey};
+use orbweb_protocol::value::{
+    ClusterLayout, GroupId, ScriptRequest, VALUE_BYTES_MAX, ValueEdit, ValueGuard, ValueKey,
+    ValueStep,
+};
+pub(crate) use owned_slot::{OwnedSlot, key_of_whole};
 pub use runner::RemoteRunner;
 
 /// What the owner runs. It is encoded as MessagePack, and nodes of different versions exchange it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RemoteRequest {
-    pub(crate) work: Work,
+struct RemoteRequest {
+    work: Work,
     /// Nothing is written if one of these keys has changed. They must be in the slot.
-    pub(crate) watched: Vec<ValueGuard>,
+    watched: Vec<ValueGuard>,
     /// The group that the sender has prepared. Keys of other groups count as being in another slot.
-    pub(crate) group: Option<GroupId>,
+    group: Option<GroupId>,
+    /// The layout with which the sender has placed the keys. Without it, the sender or the owner may be of release 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    layout: Option<ClusterLayout>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Work {
     Script(RemoteCall),
     Parts(Vec<PlanPart>),
+    /// The request is large, so these values have its parts.
+    Uploaded(Vec<ValueKey>),
 }
 
-/// The owner's reply. Only `Script` and `Parts` have had an effect.
+/// The owner's reply. Only `Script`, `Parts` and `Stored` have had an effect.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum RemoteReply {
     Script(ScriptEffects),
@@ -40,30 +50,96 @@ pub(crate) enum RemoteReply {
     NeedsSource,
     /// The sender must run the work: it needs another slot, or is too large.
     Declined,
+    /// These keys must move to the slot first.
+    NeedsKeys(Vec<ValueKey>),
+    /// The reply is large, so these values have its parts.
+    Stored(Vec<ValueKey>),
 }
 
 fn encode(message: &impl Serialize) -> Bytes {
     rmp_serde::to_vec(message).unwrap_or_default().into()
 }
 
-/// Sends a request to the owner of a key.
+/// Sends work to the owner of `keys`: at least one key of its slot, and all that are known in advance. Nothing is written
+/// if one of the `watched` keys has changed.
 pub(crate) async fn run_at_owner(
     store: &Store,
-    key: &ValueKey,
-    request: &RemoteRequest,
+    layout: &ClusterLayout,
+    keys: &[ValueKey],
+    work: Work,
+    watched: Vec<ValueGuard>,
 ) -> Result<RemoteReply, Resp> {
-    let (code, mut retry) = (encode(request), ConflictRetry::default());
+    store.move_keys(layout, keys).await?;
+    let (key, is_upgraded) = (&keys[0], store.is_upgraded() || !layout.is_inherited());
+    let request = RemoteRequest {
+        work,
+        watched,
+        group: key.group(),
+        layout: is_upgraded.then(|| layout.clone()),
+    };
+    let (mut code, mut uploaded) = (encode(&request), Vec::new());
+    if code.len() > VALUE_BYTES_MAX && is_upgraded {
+        for step in store.steps_to_upload(store.slot(key), &code) {
+            uploaded.push(step.key.clone());
+            let stored = store.run_step(step).await;
+            stored.map_err(|error| {
+                if error == StoreError::OutcomeUnknown { StoreError::Busy } else { error }
+            })?;
+        }
+        code = encode(&RemoteRequest {
+            work: Work::Uploaded(uploaded.clone()),
+            watched: Vec::new(),
+            ..request
+        });
+    }
+    let reply = send(store, layout, ScriptRequest { key: key.clone(), code }).await;
+    delete(store, uploaded);
+    reply
+}
+
+async fn send(
+    store: &Store,
+    layout: &ClusterLayout,
+    request: ScriptRequest,
+) -> Result<RemoteReply, Resp> {
+    let decode =
+        |bytes: &[u8]| rmp_serde::from_slice(bytes).map_err(|_| StoreError::OutcomeUnknown);
+    let mut retry = ConflictRetry::default();
     loop {
-        match store.run_script(ScriptRequest { key: key.clone(), code: code.clone() }).await {
-            Ok(Some(reply)) => {
-                return rmp_serde::from_slice(&reply)
-                    .map_err(|_| StoreError::OutcomeUnknown.into());
-            }
-            Ok(None) => retry.backoff().await?,
+        match store.run_script(request.clone()).await {
+            Ok(Some(reply)) => match decode(&reply)? {
+                RemoteReply::NeedsKeys(keys) => store.move_keys(layout, &keys).await?,
+                RemoteReply::Stored(keys) => return Ok(decode(&download(store, keys).await?)?),
+                reply => return Ok(reply),
+            },
+            Ok(None) => {}
             Err(StoreError::NeedsUpgrade | StoreError::Limit(_)) => {
                 return Ok(RemoteReply::Declined);
             }
             Err(error) => return Err(error.into()),
         }
+        retry.backoff().await?;
+    }
+}
+
+/// Reads the parts of a reply, and deletes them.
+async fn download(store: &Store, keys: Vec<ValueKey>) -> Result<Vec<u8>, Resp> {
+    let mut bytes = Vec::new();
+    for key in &keys {
+        let part = store.read(key.clone()).await.ok().and_then(|state| state.value);
+        bytes.extend_from_slice(
+            &part
+                .ok_or(Resp::static_error("ERR the command has run, but its reply was lost"))?
+                .bytes,
+        );
+    }
+    delete(store, keys);
+    Ok(bytes)
+}
+
+/// Doesn't wait for the result: the values expire anyway.
+fn delete(store: &Store, keys: Vec<ValueKey>) {
+    for key in keys {
+        drop(store.run_step(ValueStep::new(key, ValueEdit::Delete)));
     }
 }

@@ -27,6 +27,7 @@ mod shared;
 mod tests;
 mod threads;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,12 +35,12 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::errors::OOM;
-use super::remote::{RemoteReply, RemoteRequest, Work, run_at_owner};
+use super::errors::is_layout_changed;
+use super::remote::{RemoteReply, Work, key_of_whole, run_at_owner};
 use super::resp::{Resp, parse_integer};
 use super::values::{ValueOverlay, WatchedKeys, is_one_slot, watched_in_same_slots};
-pub(crate) use attempt::KeyLoader;
-use attempt::{Listing, ScriptAttempt, ScriptCall};
-pub use budget::{SCRIPT_INSTRUCTIONS_MAX, SCRIPT_MEMORY_BYTES_MAX};
+use attempt::{ScriptAttempt, ScriptCall};
+pub(crate) use budget::ScriptLimits;
 pub use compile::SCRIPT_BYTES_MAX;
 use compile::{DeclaredAccess, Script, ScriptHash};
 use contention::{KeyPermit, KeyQueues};
@@ -47,18 +48,13 @@ use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_ports::PortRights;
 use orbweb_protocol::time::WallClock;
-use orbweb_protocol::value::{ValueGuard, ValueKey};
+use orbweb_protocol::value::{ClusterLayout, ValueGuard, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 use registry::ScriptRegistry;
 pub(crate) use remote::{CompiledScripts, RemoteCall, ScriptEffects};
 use shared::Retention;
 use threads::LuaThreads;
 
-/// Maximum number of keys in `KEYS`. Lua can't `unpack` more.
-pub const SCRIPT_KEYS_MAX: usize = 8000;
-/// How many times a script may access keys that aren't declared in `KEYS`. Each time, the keys are loaded and the
-/// script restarts.
-const RESTARTS_MAX: usize = 32;
 /// How long a script is retried. It is longer than the failover of a slot.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A script that holds at most this many bytes always runs, without memory accounting, because it may release a lock.
@@ -92,6 +88,7 @@ pub struct Scripts {
     registry: ScriptRegistry,
     queues: KeyQueues,
     threads: LuaThreads,
+    limits: ScriptLimits,
 }
 
 impl Scripts {
@@ -99,7 +96,8 @@ impl Scripts {
     pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: MemoryBudget) -> Self {
         let (queues, threads) = (KeyQueues::new(store.clone()), LuaThreads::default());
         let registry = ScriptRegistry::new(store.clone(), threads.clone());
-        Self { store, bus, wall_clock, memory, registry, queues, threads }
+        let limits = ScriptLimits::for_node(&memory);
+        Self { store, bus, wall_clock, memory, registry, queues, threads, limits }
     }
 
     /// The number of compiled scripts on this node, and their size in bytes.
@@ -118,7 +116,7 @@ impl Scripts {
         let name = args[0].to_ascii_lowercase();
         let outcome = match &name[..] {
             b"script" => self.script_command(&args[1..], caller).await.map(ScriptOutcome::from),
-            _ => self.evaluate(&name, &args[1..], caller, watched).await,
+            _ => self.evaluate(args, caller, watched).await,
         };
         outcome.unwrap_or_else(ScriptOutcome::from)
     }
@@ -146,25 +144,59 @@ impl Scripts {
 
     async fn evaluate(
         &self,
-        name: &[u8],
         args: &[&[u8]],
         caller: ScriptCaller,
         watched: &mut WatchedKeys,
     ) -> Result<ScriptOutcome, Resp> {
-        let (keys, argv) = args[2..].split_at(key_count(args[1], args.len() - 2)?);
+        loop {
+            let changes = self.store.layout_changes();
+            let call = self.prepare(args, caller, self.store.layout().await?).await?.0;
+            match self.execute(call.clone(), watched).await {
+                Err(error)
+                    if is_layout_changed(&error) && self.store.layout_changes() != changes => {}
+                Err(error) => return Err(self.record_failure(Some(call.script.hash), error)),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Finds the script of `EVAL`, `EVALSHA` or one of their `_RO` variants, and parses its arguments.
+    pub(crate) async fn prepare(
+        &self,
+        args: &[&[u8]],
+        caller: ScriptCaller,
+        layout: Arc<ClusterLayout>,
+    ) -> Result<PreparedScript, Resp> {
+        let name = args[0].to_ascii_lowercase();
+        let (keys, argv) = args[3..].split_at(key_count(args[2], args.len() - 3)?);
         let script = if name.starts_with(b"evalsha") {
-            let hash = ScriptHash::parse(args[0]).ok_or(NOSCRIPT)?;
+            let hash = ScriptHash::parse(args[1]).ok_or(NOSCRIPT)?;
             self.registry.find(hash).await?.ok_or(NOSCRIPT)?
         } else {
-            self.registry.add(args[0], Retention::Low).await?
+            self.registry.add(args[1], Retention::Low).await?
         };
-        let may_write = may_write(&script, name)?;
-        let groups = self.store.groups().clone();
-        let key = |name: &&[u8]| groups.key(caller.database, name);
+        let may_write = may_write(&script, &name)?;
+        let key = |name: &&[u8]| layout.current.key(caller.database, name);
         let keys = keys.iter().map(key).collect::<Result<_, _>>().map_err(StoreError::from)?;
         let argv = argv.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-        self.execute(ScriptCall { script, keys, argv, caller, may_write, groups }.into(), watched)
-            .await
+        Ok(PreparedScript(ScriptCall { script, keys, argv, caller, may_write, layout }.into()))
+    }
+
+    /// Logs and counts the error of a script if it has reached a limit. A library may run it again for ever, without
+    /// showing the error. Returns the error for the client.
+    pub(crate) fn record_failure(&self, script: Option<ScriptHash>, error: Resp) -> Resp {
+        let error = match error == StoreError::TooLarge.into() {
+            true => budget::limit_error(format_args!("changes more than one transaction may")),
+            false => error,
+        };
+        if let Some(limit) = budget::as_limit_error(&error) {
+            self.store.stats().script_limits.add(1);
+            if let Some(count) = self.store.throttle_log("script_limit") {
+                let script = script.map(|hash| hash.to_string());
+                tracing::warn!(script, limit, count, "redis.script_limit");
+            }
+        }
+        error
     }
 
     async fn execute(
@@ -172,18 +204,20 @@ impl Scripts {
         call: Arc<ScriptCall>,
         watched: &mut WatchedKeys,
     ) -> Result<ScriptOutcome, Resp> {
-        let mut key = call.keys.first().cloned().filter(|_| is_one_slot(&self.store, &call.keys));
-        if call.keys.is_empty() {
+        let mut keys = call.keys.clone();
+        if keys.is_empty() {
             // The first key that the script uses decides where it runs.
             let (mut attempt, reply) =
-                self.run_once(&call, ValueOverlay::default(), Vec::new()).await?;
-            key = attempt.missing_keys.first().cloned();
+                self.run_once(self.new_attempt(&call, ValueOverlay::default())).await?;
             if !attempt.must_restart() {
-                return self.finish(Some(attempt.take_effects(reply?)), watched).await;
+                return self.finish(Some(attempt.take_effects(reply?, false)), watched).await;
             }
+            let listed =
+                attempt.missing_listing.and_then(|it| key_of_whole(&call.layout, it.database));
+            keys.extend(attempt.missing_keys.into_iter().next().or(listed));
         }
-        if let Some(key) = key {
-            match self.run_remotely(&call, &key, watched).await? {
+        if !keys.is_empty() && is_one_slot(&self.store, &keys) {
+            match self.run_remotely(&call, &keys, watched).await? {
                 RemoteReply::Script(effects) => return self.finish(Some(effects), watched).await,
                 RemoteReply::WatchedKeyChanged => return self.finish(None, watched).await,
                 RemoteReply::Failed(error) => return Err(error),
@@ -201,29 +235,30 @@ impl Scripts {
     async fn run_remotely(
         &self,
         call: &ScriptCall,
-        key: &ValueKey,
+        keys: &[ValueKey],
         watched: &WatchedKeys,
     ) -> Result<RemoteReply, Resp> {
-        let request = |with_source| {
+        let run = |with_source| {
+            let watched = watched_in_same_slots(watched, keys[..1].iter(), &self.store).into_iter();
             let watched =
-                watched_in_same_slots(watched, [key].into_iter(), &self.store).into_iter();
-            RemoteRequest {
-                work: Work::Script(RemoteCall::new(call, with_source)),
-                watched: watched
-                    .map(|(key, &version)| ValueGuard { key: key.clone(), version })
-                    .collect(),
-                group: key.group(),
-            }
+                watched.map(|(key, &version)| ValueGuard { key: key.clone(), version }).collect();
+            run_at_owner(
+                &self.store,
+                &call.layout,
+                keys,
+                Work::Script(RemoteCall::new(call, with_source)),
+                watched,
+            )
         };
         let _memory = reserve_memory(&self.memory, call.argv.iter().map(Bytes::len).sum())?;
-        match run_at_owner(&self.store, key, &request(false)).await? {
-            RemoteReply::NeedsSource => run_at_owner(&self.store, key, &request(true)).await,
+        match run(false).await? {
+            RemoteReply::NeedsSource => run(true).await,
             reply => Ok(reply),
         }
     }
 
     /// Publishes the messages of a committed script. It has no `effects` if a watched key has changed.
-    async fn finish(
+    pub(crate) async fn finish(
         &self,
         effects: Option<ScriptEffects>,
         watched: &mut WatchedKeys,
@@ -254,7 +289,7 @@ impl Scripts {
                 tokio::join!(values.load(&self.store, &call.keys), permit.is_uncontended());
             loaded?;
             if is_uncontended {
-                let (mut attempt, reply) = self.run_attempt(call, values).await?;
+                let (mut attempt, reply) = self.run_attempt(call, values, deadline).await?;
                 // Watched keys in the slots that the script writes to must guard its commit.
                 let guards = watched_in_same_slots(watched, attempt.values.written(), &self.store);
                 let guards = guards.into_iter().map(|(key, _)| key);
@@ -263,7 +298,10 @@ impl Scripts {
                     return Ok(None);
                 }
                 let memory = reserve_memory(&self.memory, attempt.size_bytes())?;
-                let effects = attempt.take_effects(reply);
+                let effects = attempt.take_effects(reply, !watched.is_empty());
+                if !is_one_slot(&self.store, attempt.values.used_keys()) {
+                    self.store.stats().cross_slot.add(1);
+                }
                 if attempt.values.commit(&self.store).await? {
                     return Ok(Some((effects, memory)));
                 }
@@ -278,14 +316,22 @@ impl Scripts {
         &self,
         call: &Arc<ScriptCall>,
         mut values: ValueOverlay,
+        deadline: Instant,
     ) -> Result<(ScriptAttempt, Resp), Resp> {
         let mut listings = Vec::new();
-        for _ in 0..=RESTARTS_MAX {
-            let (attempt, reply) = self.run_once(call, values.clone(), listings).await?;
+        while Instant::now() < deadline {
+            let mut attempt = self.new_attempt(call, values.clone());
+            (attempt.listings, attempt.speculates) = (listings, true);
+            let (attempt, reply) = self.run_once(attempt).await?;
             if !attempt.must_restart() {
                 return Ok((attempt, reply?));
             }
-            values.load(&self.store, &attempt.missing_keys).await?;
+            values.load(&self.store, &attempt.missing_keys).await.map_err(|error| match values
+                .check_size()
+            {
+                Ok(()) => error,
+                Err(_) => budget::limit_error(format_args!("reads too much from several slots")),
+            })?;
             listings = attempt.listings;
             if let Some(listing) = attempt.missing_listing {
                 let args: Vec<_> = listing.args.iter().map(Vec::as_slice).collect();
@@ -294,27 +340,42 @@ impl Scripts {
                 listings.push((listing, reply.unwrap_or_else(|error| error)));
             }
         }
-        Err(Resp::error(format!(
-            "ERR the script uses more than {RESTARTS_MAX} keys that aren't declared; pass them in KEYS"
+        Err(budget::limit_error(format_args!(
+            "needs more than {} s to find its keys",
+            RETRY_TIMEOUT.as_secs()
         )))
+    }
+
+    fn new_attempt(&self, call: &Arc<ScriptCall>, values: ValueOverlay) -> ScriptAttempt {
+        ScriptAttempt::new(call.clone(), values, self.bus.clone(), self.wall_clock, self.limits)
     }
 
     /// Runs a script until it ends, or needs something that isn't loaded.
     async fn run_once(
         &self,
-        call: &Arc<ScriptCall>,
-        values: ValueOverlay,
-        listings: Vec<(Listing, Resp)>,
+        mut attempt: ScriptAttempt,
     ) -> Result<(ScriptAttempt, Result<Resp, Resp>), Resp> {
-        let _memory = reserve_memory(&self.memory, values.size_bytes())?;
-        let mut attempt =
-            ScriptAttempt::new(call.clone(), values, self.bus.clone(), self.wall_clock);
-        attempt.listings = listings;
+        let _memory = reserve_memory(&self.memory, attempt.size_bytes())?;
         let run = move || {
             let reply = sandbox::run(&mut attempt);
             (attempt, reply)
         };
         self.threads.run(run).await
+    }
+}
+
+/// A script with its keys and arguments.
+pub(crate) struct PreparedScript(Arc<ScriptCall>);
+
+impl PreparedScript {
+    /// The keys that it declares.
+    pub(crate) fn keys(&self) -> &[ValueKey] {
+        &self.0.keys
+    }
+
+    /// The call for the owner of its keys. Its source is included unless it is among those `sent` before it.
+    pub(crate) fn to_remote(&self, sent: &mut HashSet<ScriptHash>) -> RemoteCall {
+        RemoteCall::new(&self.0, sent.insert(self.0.script.hash))
     }
 }
 
@@ -363,9 +424,6 @@ fn key_count(arg: &[u8], remaining_args: usize) -> Result<usize, Resp> {
         Ok(count) if count > remaining_args => {
             Err(Resp::error("ERR Number of keys can't be greater than number of args"))
         }
-        Ok(count) if count > SCRIPT_KEYS_MAX => Err(Resp::error(format!(
-            "ERR the script has {count} keys; at most {SCRIPT_KEYS_MAX} are allowed"
-        ))),
         Ok(count) => Ok(count),
     }
 }

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 
 use super::blocking::BlockedPop;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
-use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH};
+use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH, is_layout_changed};
 use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalThrottle;
@@ -30,7 +30,7 @@ use activity::ActivityEntry;
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
-use orbweb_protocol::value::{ValueEdit, ValueStep};
+use orbweb_protocol::value::{ClusterLayout, Layout, ValueEdit, ValueStep};
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 use transaction::RedisTransaction;
 
@@ -46,6 +46,8 @@ pub struct RedisSession {
     entry: ConnectionEntry,
     pub(super) version: RespVersion,
     database: u8,
+    /// The layout that places the keys, and the value of `Store::layout_changes` before it was read.
+    layout: Option<(Arc<ClusterLayout>, u64)>,
     /// `None` until the client has authenticated.
     rights: Option<PortRights>,
     names: ClientNames,
@@ -58,6 +60,8 @@ pub struct RedisSession {
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) throttle: RefusalThrottle,
     pub(super) has_quit: bool,
+    /// Whether its last blocking pop had to wait, as those of an idle worker do.
+    has_blocked: bool,
     /// Commands not yet added to the counters of the connection entry.
     unreported_commands: u64,
 }
@@ -89,6 +93,7 @@ impl RedisSession {
         Self {
             version: RespVersion::Two,
             database: 0,
+            layout: None,
             rights: (!entry.needs_password()).then_some(PortRights::ALL),
             names: ClientNames::default(),
             is_read_only: false,
@@ -99,6 +104,7 @@ impl RedisSession {
             subscriptions: RedisSubscriptions::default(),
             throttle: RefusalThrottle::default(),
             has_quit: false,
+            has_blocked: false,
             unreported_commands: 0,
             service,
             entry,
@@ -138,6 +144,13 @@ impl RedisSession {
         self.last_command = Some(command.name);
         let mut reply = None;
         let outcome = self.dispatch(command, args, out, &mut reply).await;
+        let is_on_values = matches!(command.kind, CommandKind::Read(_) | CommandKind::Write(_));
+        if is_on_values
+            && reply.as_ref().is_some_and(is_layout_changed)
+            && !self.has_current_layout()
+        {
+            return Ok((RequestOutcome::WaitForBatch, None));
+        }
         if matches!(outcome, RequestOutcome::Accepted | RequestOutcome::Blocked(_)) {
             self.unreported_commands += 1;
             self.service.command_counts.increment(command);
@@ -170,6 +183,15 @@ impl RedisSession {
         out: &mut BytesMut,
         reply: &mut Option<Resp>,
     ) -> RequestOutcome {
+        let is_on_values = matches!(command.kind, CommandKind::Read(_) | CommandKind::Write(_));
+        if is_on_values && !self.has_current_layout() && !self.transaction.should_queue(command) {
+            if !self.pipeline.is_idle() {
+                return RequestOutcome::WaitForBatch;
+            } else if let Err(error) = Box::pin(self.update_layout()).await {
+                *reply = Some(error);
+                return RequestOutcome::Accepted;
+            }
+        }
         let (context, is_idle) = (&self.service.context, self.pipeline.is_idle());
         let accepted_if = |is_accepted| {
             if is_accepted { RequestOutcome::Accepted } else { RequestOutcome::WaitForBatch }
@@ -182,10 +204,11 @@ impl RedisSession {
                 if !is_idle {
                     return RequestOutcome::WaitForBatch;
                 }
-                match Box::pin(Self::plan_keys(&self.service, command, self.value_call(args))).await
-                {
+                let planned =
+                    Box::pin(Self::plan_keys(&self.service, command, self.value_call(args))).await;
+                match planned {
                     Ok((plan, memory)) => {
-                        return Box::pin(Self::run_plan(&self.service, plan, memory, reply)).await;
+                        return Box::pin(self.run_plan(plan, memory, reply)).await;
                     }
                     Err(error) => error,
                 }
@@ -202,7 +225,7 @@ impl RedisSession {
                     _ if !is_idle => return RequestOutcome::WaitForBatch,
                     Ok(plan) => {
                         let memory = context.memory.tracker(MemoryCategory::Ports);
-                        return Box::pin(Self::run_plan(&self.service, plan, memory, reply)).await;
+                        return Box::pin(self.run_plan(plan, memory, reply)).await;
                     }
                     Err(error) => error,
                 }
@@ -267,13 +290,26 @@ impl RedisSession {
         reply.unwrap_or_else(|error| error)
     }
 
+    fn has_current_layout(&self) -> bool {
+        self.layout
+            .as_ref()
+            .is_some_and(|(_, changes)| *changes == self.service.context.store.layout_changes())
+    }
+
+    async fn update_layout(&mut self) -> Result<Arc<ClusterLayout>, Resp> {
+        let store = &self.service.context.store;
+        let changes = store.layout_changes();
+        Ok(self.layout.insert((store.layout().await?, changes)).0.clone())
+    }
+
+    /// Call [`Self::update_layout`] first.
     fn value_call<'a>(&'a self, args: &'a [&'a [u8]]) -> ValueCall<'a> {
         let now_ms = (self.service.context.wall_clock)().as_millis().try_into().unwrap_or(i64::MAX);
         ValueCall {
             args,
             database: self.database,
             now_ms,
-            groups: self.service.context.store.groups(),
+            layout: self.layout.as_ref().map_or(Layout::UNGROUPED, |(layout, _)| &layout.current),
         }
     }
 
@@ -289,21 +325,28 @@ impl RedisSession {
 
     /// Runs a plan outside the pipeline, and sets the reply unless it blocks.
     async fn run_plan(
-        service: &Arc<RedisService>,
+        &mut self,
         plan: ValuePlan,
         memory: MemoryTracker,
         reply: &mut Option<Resp>,
     ) -> RequestOutcome {
-        let context = &service.context;
+        let context = &self.service.context;
         let Some(pop) = plan.pop() else {
             *reply = Some(run_alone(&context.store, &plan, memory).await);
             return RequestOutcome::Accepted;
         };
-        *reply = take_members(&context.store, &context.memory, &plan, &pop, &pop.sources).await;
-        if let (None, Some(timeout)) = (&reply, pop.timeout) {
-            return RequestOutcome::Blocked(
-                BlockedPop::new(service.clone(), plan, pop, timeout).into(),
-            );
+        // A pop that finds nothing is still a write, and waits for the replicas. A read is cheaper.
+        let expects_nothing = self.has_blocked && pop.timeout.is_some();
+        if !(expects_nothing && pop.lacks_sources(&context.store).await) {
+            *reply = take_members(&context.store, &context.memory, &plan, &pop, &pop.sources).await;
+        }
+        if let Some(timeout) = pop.timeout {
+            self.has_blocked = reply.is_none();
+            if self.has_blocked {
+                return RequestOutcome::Blocked(
+                    BlockedPop::new(self.service.clone(), plan, pop, timeout).into(),
+                );
+            }
         }
         reply.get_or_insert(pop.nothing());
         RequestOutcome::Accepted

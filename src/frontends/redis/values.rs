@@ -11,6 +11,7 @@
 //! - `many_keys.rs` bounds the memory and the time of a command with many keys.
 //! - `batch.rs` runs plans together. `commit.rs` runs steps under version guards, slot by slot.
 //!   `parts.rs` has what a batch consists of, and `procedures.rs` runs a single plan.
+//!   `moves.rs` moves a member to another slot.
 mod batch;
 pub(super) mod collections;
 mod commit;
@@ -18,6 +19,7 @@ mod decimal;
 pub(super) mod expiry;
 pub(super) mod keyspace;
 mod many_keys;
+mod moves;
 mod overlay;
 mod paged;
 mod parts;
@@ -33,18 +35,18 @@ use smallvec::{SmallVec, smallvec};
 
 use super::errors::integer_arg;
 use super::resp::Resp;
-pub(super) use batch::{PlanReplies, run_plans};
+pub(super) use batch::{PlanReplies, build_reply, parts_of, run_plans};
 use collections::OpResult;
 pub(super) use collections::pop::Pop;
-pub(super) use commit::read_keys;
+pub(super) use commit::{read_keys, record_partial_write};
 pub(super) use many_keys::{plan_in_steps, reserve_for_keys};
+pub(super) use moves::complete_interrupted_moves;
 use orbweb_protocol::value::{
-    KeyGroups, KeySpace, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
+    KeySpace, Layout, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
 };
 pub use overlay::{ValueOverlay, WatchedKeys, watched_in_same_slots};
 pub(super) use paged::read_pages;
-use parts::SavedCall;
-pub(super) use parts::{PartResult, PlanPart, run_parts};
+pub(super) use parts::{PartResult, PlanPart, SavedCall, run_parts};
 use procedures::Procedure;
 use procedures::run_op;
 pub(super) use procedures::{is_one_slot, run_alone, take_members};
@@ -68,13 +70,13 @@ pub struct ValueCall<'a> {
     pub database: u8,
     /// The current Unix time in milliseconds.
     pub now_ms: i64,
-    /// The groups that determine the slots of keys.
-    pub groups: &'a KeyGroups,
+    /// It determines the slots of keys.
+    pub layout: &'a Layout,
 }
 
 impl ValueCall<'_> {
     fn key(&self, index: usize) -> Result<ValueKey, Resp> {
-        Ok(self.groups.key(self.database, self.args[index])?)
+        Ok(self.layout.key(self.database, self.args[index])?)
     }
 
     /// Copies the argument, so that a stored value doesn't keep the input buffer alive.
@@ -153,6 +155,12 @@ impl ValuePlan {
         Ok(plan)
     }
 
+    /// The same read-modify-write plan with the keys that another layout gives it.
+    pub(super) fn placed_by(&self, layout: &Layout) -> Option<Self> {
+        let Self::ReadModifyWrite(_, it) = self else { return None };
+        it.call.with_call(layout, |command, call| Self::new(command.planner()?, call)).ok()
+    }
+
     fn with_procedure(mut self, procedure: Procedure) -> Self {
         if let Self::ReadModifyWrite(_, computation) = &mut self {
             computation.procedure = Some(procedure);
@@ -185,9 +193,6 @@ impl ValuePlan {
 
     /// Runs the plan on an overlay that contains all its keys.
     pub fn run_on(&self, values: &mut ValueOverlay) -> Resp {
-        if let Err(error) = values.check_size() {
-            return error;
-        }
         match self {
             Self::Steps(steps, reply_kind) => {
                 reply_kind.build(steps.iter().map(|step| values.run(step)))

@@ -109,7 +109,6 @@ impl ClusterStateTask {
                     StableChange::Forget(name) => self.builder.forget(&name),
                 }
             }
-            conditions.set_pending_groups(snapshot.pending_key_groups());
             if let Some(cluster_state) = self.builder.observe(&snapshot, repaired, now) {
                 self.log_replication_factor(&snapshot);
                 self.cluster_state.store(cluster_state.clone());

@@ -186,7 +186,9 @@ impl Persistence {
         for (slot, on_disk) in on_disk.into_slots() {
             let mut rest = Some(on_disk);
             while let Some(on_disk) = rest {
-                let restore = move |machine: &mut StateMachine, now| machine.disk().restore_step(slot, on_disk, now);
+                let restore = move |machine: &mut StateMachine, now| {
+                    machine.disk().restore_step(slot, on_disk, now)
+                };
                 let Some(next) = self.engine.call(restore).await else { return state };
                 rest = next;
             }

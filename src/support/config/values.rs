@@ -1,16 +1,14 @@
 //! Settings of the key-value store: `[values]`.
-use orbweb_protocol::value::{CacheRule, KeyGroups, KeySpace, ValueSettings};
+use orbweb_protocol::value::{CacheRule, KeySpace, Layout, ValueSettings};
 
 use super::declaration::declare_settings;
 use super::size::ByteSize;
 
-/// The maximum number of key groups. Each key of a request is compared with each of them.
-const GROUPS_MAX: usize = 64;
 /// The maximum number of caches. Eviction compares a key with each of them.
 const CACHES_MAX: usize = 256;
 
 declare_settings! {
-    /// The memory for values, which of them are caches, and which are in one slot.
+    /// The memory for values, which of them are caches, and the layout of a new cluster.
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct ValuesConfig in "values." {
         /// Memory limit for the values and jobs on this node, including replicas. It is a share of `memory_max`, and
@@ -26,12 +24,18 @@ declare_settings! {
             allowed("a list of up to 256 strings, each DATABASE or DATABASE:PREFIX, with a database from 0 to 15 and no `*`"),
             check(|caches| caches.len() <= CACHES_MAX && caches.iter().all(|it| parse_cache(it).is_some())),
             cluster_wide;
-        /// Patterns in which `*` matches any text. The keys that match one pattern are in one slot, so that a transaction
-        /// or a script changes them atomically. The patterns of common queue libraries are built in. Must be the same on
-        /// all nodes. Patterns can be appended; to remove one, restore a backup.
+        /// The keys that a new cluster spreads over all nodes. `"1"` is database 1, `"0:session:"` the keys of database 0
+        /// that start with `session:`, and `"*"` all keys. The other keys of a database are in one slot, so that every
+        /// script and transaction on them is atomic. `orbweb layout` changes this in a running cluster.
+        pub sharded: Vec<String> = Vec::new() =>
+            allowed("a list of `*`, DATABASE, and up to 64 DATABASE:PREFIX, with a database from 0 to 15"),
+            check(|sharded| Layout::new(sharded, &[]).is_ok()), cluster_wide;
+        /// The key groups of a new cluster: patterns in which `*` matches any text. The sharded keys that match one
+        /// pattern are in one slot. The patterns of common queue libraries are built in. `orbweb layout` changes this
+        /// in a running cluster.
         pub groups: Vec<String> = Vec::new() =>
             allowed("a list of up to 64 patterns of 1 to 256 bytes, such as \"cart:*\""),
-            check(|groups| groups.len() <= GROUPS_MAX && groups.iter().all(|it| (1..=256).contains(&it.len()))),
+            check(|groups| Layout::new(&[], groups).is_ok()),
             cluster_wide;
         /// Whether the name of each expired key is published to `__keyevent@DB__:expired`, as Redis does with
         /// `notify-keyspace-events KEx`. Must be the same on all nodes.
@@ -50,9 +54,9 @@ impl ValuesConfig {
         }
     }
 
-    /// The operator's key groups and the built-in ones.
-    pub fn key_groups(&self) -> KeyGroups {
-        KeyGroups::new(&self.groups)
+    /// The layout of a new cluster.
+    pub fn layout(&self) -> Layout {
+        Layout::new(&self.sharded, &self.groups).unwrap_or_default()
     }
 }
 

@@ -117,6 +117,13 @@ async def start_all(nodes: Cluster) -> None:
     for node in nodes:
         node.launch()
     await asyncio.gather(*(node.ready() for node in nodes))
+    if len(nodes) > 1:
+        await wait_replicated(nodes)
+    await asyncio.gather(*(wait_until_serving(node.redis_port) for node in nodes))
+
+
+async def wait_replicated(nodes: Cluster) -> None:
+    """Waits until all nodes own slots, and these have all their replicas."""
 
     async def is_healthy() -> bool:
         members = list((await nodes[0].members()).values())
@@ -126,9 +133,7 @@ async def start_all(nodes: Cluster) -> None:
             len(members) == len(nodes) and len({it["view_hash"] for it in members}) == 1 and all_serve and not is_busy
         )
 
-    if len(nodes) > 1:
-        await eventually(is_healthy)
-    await asyncio.gather(*(wait_until_serving(node.redis_port) for node in nodes))
+    await eventually(is_healthy)
 
 
 @contextlib.asynccontextmanager

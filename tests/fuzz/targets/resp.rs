@@ -68,7 +68,7 @@ fn execute(args: &[&[u8]], values: &mut ValueOverlay) -> (&'static str, u8) {
                 args,
                 database: 0,
                 now_ms: 1_800_000_000_000,
-                groups: orbweb_protocol::value::KeyGroups::NONE,
+                layout: orbweb_protocol::value::Layout::UNGROUPED,
             });
             plan.map_or_else(|error| error, |plan| plan.run_on(values))
         }

@@ -1,4 +1,5 @@
 //! Work on collections that needs several requests, because no request may be large.
+use bytes::Bytes;
 use tokio::task::coop;
 
 use super::{Store, StoreError, StoreFuture};
@@ -7,6 +8,7 @@ use orbweb_protocol::collection::{
     Collection, CollectionKind, CollectionOp, ListOp, MemberChange, MemberOp, MemberStamp,
     PAGE_BYTES, Parts, RangeRead, Returned, Selection,
 };
+use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
     KeySpace, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit, ValueKey,
     ValueQuery, ValueResponse, ValueState, ValueStep,
@@ -14,6 +16,8 @@ use orbweb_protocol::value::{
 
 /// An upload that makes no progress expires after this time.
 const UPLOAD_TTL_MS: u64 = 60_000;
+/// The size of the values in which bytes are uploaded.
+const UPLOAD_PART_BYTES: usize = 4 << 20;
 
 impl Store {
     /// Runs the operation that continues an outcome, if it has one.
@@ -127,7 +131,7 @@ impl Store {
                 collection.insertions().map(ValueEdit::from).chain([ValueEdit::SetTtl(ttl)]);
             return Ok([ValueEdit::Delete].into_iter().chain(edits).map(step).collect());
         }
-        let upload = self.upload_key(&key)?;
+        let upload = self.upload_key(self.slot(&key));
         for insertion in collection.insertions() {
             let edits = [insertion.into(), ValueEdit::SetTtl(Ttl::Ms(UPLOAD_TTL_MS))];
             let steps =
@@ -138,14 +142,19 @@ impl Store {
         Ok(vec![copy, step(ValueEdit::SetTtl(ttl)), ValueStep::new(upload, ValueEdit::Delete)])
     }
 
-    /// A new key in the slot of another.
-    fn upload_key(&self, key: &ValueKey) -> Result<ValueKey, StoreError> {
-        loop {
-            let upload = ValueKey::new(KeySpace::UPLOADS, &rand::random::<u128>().to_le_bytes())?;
-            if self.slot(&upload) == self.slot(key) {
-                return Ok(upload);
-            }
-        }
+    /// A new key in a slot, for a value that expires unless it is used soon.
+    fn upload_key(&self, slot: Slot) -> ValueKey {
+        self.key_in_slot(KeySpace::UPLOADS, slot, &format!("{:x}", rand::random::<u128>()))
+    }
+
+    /// Returns the steps that store bytes of any size in a slot for a short time, one for each part.
+    pub fn steps_to_upload(&self, slot: Slot, bytes: &Bytes) -> Vec<ValueStep> {
+        let parts = bytes.chunks(UPLOAD_PART_BYTES).map(|part| bytes.slice_ref(part));
+        parts
+            .map(|part| {
+                ValueStep::new(self.upload_key(slot), ValueEdit::Set(part, Ttl::Ms(UPLOAD_TTL_MS)))
+            })
+            .collect()
     }
 
     /// Waits until a key has a collection of this type. Another caller may remove its members first.
@@ -156,10 +165,15 @@ impl Store {
     ) -> Result<(), StoreError> {
         let extract =
             |reply| matches!(reply, Reply::Value(ValueResponse::JobAvailable)).then_some(());
+        let mut layouts = self.inner.conditions.watch_layout();
         loop {
-            match self.query(ValueQuery::AwaitMembers(key.clone(), kind), extract).await {
-                Err(StoreError::ReadTimeout) => {}
-                result => return result,
+            tokio::select! {
+                result = self.query(ValueQuery::AwaitMembers(key.clone(), kind), extract) => match result {
+                    Err(StoreError::ReadTimeout) => {}
+                    result => return result,
+                },
+                // The members may arrive in another slot.
+                _ = layouts.changed() => {}
             }
         }
     }

@@ -1,13 +1,17 @@
-//! Tracks which key groups the cluster uses, and whether this node has been unable to serve for long. The store then fails
+//! Tracks the layout of the cluster, and whether this node has been unable to serve for long. The store then fails
 //! fast, so that callers know that their requests didn't run. A request that was sent would time out with an unknown
 //! outcome.
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::watch;
 
 use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
+use orbweb_protocol::value::{ClusterLayout, KeySpace};
+use orbweb_runtime::metrics::Counter;
 use orbweb_runtime::tasks::lock;
 
 const _: () =
@@ -18,13 +22,36 @@ const _: () =
 pub struct ClusterConditions {
     unavailable_since: Mutex<Option<Millis>>,
     has_long_outage: AtomicBool,
-    /// `usize::MAX` if this node lacks an active group.
-    pending_groups: AtomicUsize,
+    protocol_version: AtomicU16,
+    /// The latest layout that this node knows.
+    layout: watch::Sender<Option<Arc<ClusterLayout>>>,
+    /// How often it has changed.
+    layout_changes: AtomicU64,
+    /// One bit for each database whose keys it is moving.
+    converting: AtomicU16,
+    /// [`StoreStats::cross_slot`] at its last change.
+    cross_slot_before: AtomicU64,
+    /// The metrics of work over several slots.
+    pub stats: Arc<StoreStats>,
+}
+
+orbweb_runtime::metrics! {
+    /// The metrics of requests that depend on the layout, or that reach a limit.
+    #[derive(Debug, Default)]
+    pub struct StoreStats {
+        /// Scripts and moves over several slots, which aren't atomic. Above 0: see orbweb doctor
+        "orbweb_redis_cross_slot" => pub cross_slot: Counter,
+        /// Writes to several slots that have failed after the first. Any: see the log event redis.partial_write
+        "orbweb_redis_partial_writes" => pub partial_writes: Counter,
+        /// Scripts that were aborted at a limit. Any: see the log event redis.script_limit
+        "orbweb_redis_script_limits" => pub script_limits: Counter,
+    }
 }
 
 impl ClusterConditions {
     /// Updates the conditions from the cluster state of the node `me`. Call this several times a second.
     pub fn observe(&self, me: Incarnation, cluster_state: &ClusterState, now: Millis) {
+        self.protocol_version.store(cluster_state.protocol_version, Ordering::Relaxed);
         // A node outside the view is joining or draining, and forwards its requests to the owners.
         let is_unavailable = !cluster_state.serving.is_allowed() && cluster_state.view.contains(me);
         let unavailable_since = &mut *lock(&self.unavailable_since);
@@ -33,14 +60,49 @@ impl ClusterConditions {
         self.has_long_outage.store(unavailable_since.is_some_and(is_long_ago), Ordering::Relaxed);
     }
 
-    /// Sets how many patterns at the end of `values.groups` other nodes still lack. `None` if this node lacks one that
-    /// the cluster uses.
-    pub fn set_pending_groups(&self, pending: Option<usize>) {
-        self.pending_groups.store(pending.unwrap_or(usize::MAX), Ordering::Relaxed);
+    /// Uses a layout from now on, unless a later one is known.
+    pub fn adopt_layout(&self, layout: ClusterLayout) {
+        self.layout.send_if_modified(|known| {
+            let is_later = known.as_ref().is_none_or(|known| layout.supersedes(known));
+            if is_later {
+                let (sharded, converting) = (layout.current.sharded(), layout.previous.is_some());
+                let groups: Vec<_> = layout.current.groups().configured().collect();
+                tracing::info!(?sharded, ?groups, converting, "values.layout");
+                let databases = (0..KeySpace::DATABASES).filter(|it| layout.is_converting(*it));
+                self.converting.store(databases.map(|it| 1 << it).sum(), Ordering::SeqCst);
+                self.layout_changes.fetch_add(1, Ordering::SeqCst);
+                self.cross_slot_before.store(self.stats.cross_slot.get(), Ordering::Relaxed);
+                *known = Some(Arc::new(layout));
+            }
+            is_later
+        });
     }
 
-    pub(super) fn pending_groups(&self) -> Option<usize> {
-        Some(self.pending_groups.load(Ordering::Relaxed)).filter(|pending| *pending != usize::MAX)
+    /// The scripts and moves over several slots since the layout has last changed.
+    pub fn cross_slot_in_layout(&self) -> u64 {
+        self.stats.cross_slot.get().saturating_sub(self.cross_slot_before.load(Ordering::Relaxed))
+    }
+
+    /// The layout that this node knows, and its changes.
+    pub fn watch_layout(&self) -> watch::Receiver<Option<Arc<ClusterLayout>>> {
+        self.layout.subscribe()
+    }
+
+    pub(super) fn layout(&self) -> Option<Arc<ClusterLayout>> {
+        self.layout.borrow().clone()
+    }
+
+    pub(super) fn layout_changes(&self) -> u64 {
+        self.layout_changes.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn converting_databases(&self) -> u16 {
+        self.converting.load(Ordering::SeqCst)
+    }
+
+    /// The lowest version of any member; 0 until this node has seen its cluster.
+    pub(super) fn protocol_version(&self) -> u16 {
+        self.protocol_version.load(Ordering::Relaxed)
     }
 
     /// Whether this node has been unable to serve for longer than the request timeout.

@@ -1,19 +1,16 @@
-//! Moves keys into their groups. A key may be stored outside its group: release 0.3 had no groups, and an operator may
-//! add a pattern. So the first request for a key of a group waits until all such keys are moved. A *marker* in the
-//! group's slot records that, for all nodes.
+//! Moves keys into their groups, in a cluster that still has the layout of release 0.4. A key may be stored outside its
+//! group there: release 0.3 had no groups, and 0.4 moved the keys of one when it was first used. So the first request for
+//! a key of a group waits until all such keys are moved. A *marker* in the group's slot records that, for all nodes.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
-use super::{Store, StoreError};
-use orbweb_delivery::event::{Reply, RequestKind};
-use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::peer::{OperationBody, Query};
+use super::{Call, Store, StoreError};
 use orbweb_protocol::value::{
-    GroupId, KeyGroups, KeySpace, Transaction, Ttl, ValueEdit, ValueGuard, ValueKey, ValueStep,
+    GroupId, KeySpace, Transaction, Ttl, ValueEdit, ValueGuard, ValueKey, ValueStep,
 };
 use orbweb_runtime::tasks::lock;
 
@@ -24,17 +21,9 @@ const MOVES_MAX: usize = 64;
 /// The maximum number of requests that wait for one group.
 const WAITING_MAX: usize = 16_384;
 
-/// A request that the engine hasn't got yet.
-#[derive(Debug)]
-pub(super) struct WaitingRequest {
-    pub(super) kind: RequestKind,
-    pub(super) caller: oneshot::Sender<Reply>,
-}
-
-/// The key groups of this node, and the requests that wait for them.
-#[derive(Debug)]
+/// The requests that wait for key groups.
+#[derive(Debug, Default)]
 pub(super) struct Groups {
-    patterns: KeyGroups,
     state: Mutex<GroupStates>,
     has_waiting: Notify,
 }
@@ -43,71 +32,46 @@ pub(super) struct Groups {
 struct GroupStates {
     /// The groups that have all their keys.
     ready: BTreeSet<GroupId>,
-    waiting: BTreeMap<GroupId, Vec<WaitingRequest>>,
-}
-
-impl Groups {
-    pub(super) fn new(patterns: KeyGroups) -> Self {
-        Self { patterns, state: Mutex::default(), has_waiting: Notify::new() }
-    }
-
-    /// Whether requests for a key can be sent at once.
-    pub(super) fn is_ready(&self, key: &ValueKey) -> bool {
-        key.group().is_none_or(|group| lock(&self.state).ready.contains(&group))
-    }
-
-    /// Keeps a request until its group is ready. Returns it if it can be sent now.
-    pub(super) fn defer(
-        &self,
-        request: WaitingRequest,
-    ) -> Result<Option<WaitingRequest>, StoreError> {
-        let group = find_group(&request.kind, |key| !self.is_ready(key));
-        let Some(group) = group else { return Ok(Some(request)) };
-        let mut state = lock(&self.state);
-        if state.ready.contains(&group) {
-            return Ok(Some(request));
-        }
-        let waiting = state.waiting.entry(group).or_default();
-        if waiting.len() >= WAITING_MAX {
-            return Err(StoreError::Busy);
-        }
-        waiting.push(request);
-        self.has_waiting.notify_one();
-        Ok(None)
-    }
-}
-
-/// The group of the first key of a request that has one and satisfies the predicate.
-fn find_group(kind: &RequestKind, is_wanted: impl Fn(&ValueKey) -> bool) -> Option<GroupId> {
-    let wanted = |key: &ValueKey| key.group().filter(|_| is_wanted(key));
-    match kind {
-        RequestKind::Operation(OperationBody::Values(it)) => it.request.keys().find_map(wanted),
-        RequestKind::Read(Query::Values(query)) => query.key().and_then(wanted),
-        _ => None,
-    }
+    waiting: BTreeMap<GroupId, Vec<Call>>,
 }
 
 impl Store {
-    /// Fails if other nodes would look for a key of this request in another slot.
-    pub(super) fn check_groups(&self, kind: &RequestKind) -> Result<(), StoreError> {
-        let pending = self.inner.conditions.pending_groups().ok_or(StoreError::GroupsDiffer)?;
-        let is_pending = |key: &ValueKey| {
-            self.groups().configured().rev().take(pending).any(|it| key.group() == Some(it))
-        };
-        match pending > 0 && find_group(kind, is_pending).is_some() {
-            true => Err(StoreError::GroupsDiffer),
-            false => Ok(()),
-        }
+    /// Whether requests for a key can be sent at once.
+    pub(super) fn is_group_ready(&self, key: &ValueKey) -> bool {
+        key.group().is_none_or(|group| {
+            group.is_database()
+                || lock(&self.inner.groups.state).ready.contains(&group)
+                || self.known_layout().is_some_and(|layout| !layout.is_inherited())
+        })
     }
 
-    /// The groups that determine the slots of keys.
-    pub fn groups(&self) -> &KeyGroups {
-        &self.inner.groups.patterns
+    /// Sends a request once its group is ready.
+    pub(super) fn submit_when_grouped(&self, call: Call) {
+        let group = call.keys().find(|key| !self.is_group_ready(key)).and_then(ValueKey::group);
+        let Some(group) = group else { return self.submit(call) };
+        let mut state = lock(&self.inner.groups.state);
+        if state.ready.contains(&group) {
+            return self.submit(call);
+        }
+        let waiting = state.waiting.entry(group).or_default();
+        if waiting.len() >= WAITING_MAX {
+            return call.fail(StoreError::Busy);
+        }
+        waiting.push(call);
+        self.inner.groups.has_waiting.notify_one();
+    }
+
+    /// Moves the keys of all groups, so that each key has one place from which a conversion takes it.
+    pub(super) async fn prepare_all_groups(&self) -> Result<(), StoreError> {
+        for group in self.released_layout().current.groups().ids() {
+            self.prepare_group(group).await?;
+        }
+        Ok(())
     }
 
     /// Prepares each group that requests wait for, and then sends them. It never returns.
     pub(super) async fn prepare_groups(&self) {
-        let (groups, direct) = (&self.inner.groups, Self { awaits_groups: false, ..self.clone() });
+        let (groups, direct) = (&self.inner.groups, self.direct());
         loop {
             let next = lock(&groups.state).waiting.keys().next().copied();
             let Some(group) = next else {
@@ -118,19 +82,11 @@ impl Store {
             // The lock keeps later requests behind those that have waited.
             let mut state = lock(&groups.state);
             state.ready.extend(result.is_ok().then_some(group));
-            for WaitingRequest { kind, caller } in state.waiting.remove(&group).unwrap_or_default()
-            {
-                let code = match result {
-                    Ok(()) => {
-                        self.submit(kind, caller);
-                        continue;
-                    }
-                    Err(StoreError::NoMemory) => ErrorCode::NoMemory,
-                    Err(StoreError::NoDisk) => ErrorCode::NoDisk,
-                    Err(StoreError::NoReplica) => ErrorCode::NoReplica,
-                    Err(_) => ErrorCode::TooManyRequests,
-                };
-                let _ignored = caller.send(Reply::Failed(code));
+            for call in state.waiting.remove(&group).unwrap_or_default() {
+                match result {
+                    Ok(()) => self.submit(call),
+                    Err(error) => call.fail(error),
+                }
             }
         }
     }
@@ -142,7 +98,7 @@ impl Store {
             let marker = ValueGuard { key: key.clone(), version: state.version };
             if state.value.is_some() {
                 return Ok(());
-            } else if self.move_keys(group, &marker).await? {
+            } else if self.move_into_group(group, &marker).await? {
                 let set = ValueStep::new(key, ValueEdit::Set(Bytes::new(), Ttl::Infinite));
                 return self.run_step(set).await.map(drop);
             }
@@ -150,10 +106,14 @@ impl Store {
     }
 
     /// Returns false if the marker may have been set meanwhile.
-    async fn move_keys(&self, group: GroupId, marker: &ValueGuard) -> Result<bool, StoreError> {
-        let patterns = &self.inner.groups.patterns;
+    async fn move_into_group(
+        &self,
+        group: GroupId,
+        marker: &ValueGuard,
+    ) -> Result<bool, StoreError> {
+        let layout = self.released_layout();
         let is_misplaced = |key: &ValueKey| {
-            key.group() != Some(group) && patterns.place(key.clone()).group() == Some(group)
+            key.group() != Some(group) && layout.current.place(key.clone()).group() == Some(group)
         };
         let counts = self.key_counts().await;
         let may_have_keys =

@@ -1,13 +1,16 @@
 //! Scans all keys of a key space, slot by slot. A key that exists throughout the scan is returned exactly once.
 //! A summary from each node shows which slots have no keys, so that a scan queries only the others.
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use tokio::time::timeout;
 
 use super::{Store, StoreError, StoreFuture};
 use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{ControlCommand, ControlResult};
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{
     KeyCount, KeySpace, KeySummary, Transaction, ValueEdit, ValueKey, ValueQuery, ValueResponse,
     ValueStep,
@@ -47,7 +50,14 @@ impl Store {
         cursor: u64,
         min_keys: usize,
     ) -> Result<KeyPage, StoreError> {
+        self.await_conversion(space).await?;
         let mut page = KeyPage { keys: Vec::new(), next: cursor };
+        if let Some(slot) = self.only_slot_of(space) {
+            let is_done = cursor >> 32 > u64::from(slot.0)
+                || !self.fill_page(&mut page, space, &[slot], min_keys).await?;
+            let is_done = is_done || page.next >> 32 > u64::from(slot.0);
+            return Ok(KeyPage { next: if is_done { 0 } else { page.next }, ..page });
+        }
         let Some(first) = u16::try_from(cursor >> 32).ok() else { return Ok(KeyPage::default()) };
         let rest = first.saturating_add(SLOT_BATCH_MIN).min(self.inner.slots);
         // In a large database, the first few slots fill the page, and no summary is needed.
@@ -64,6 +74,27 @@ impl Store {
             (rest..self.inner.slots).map(Slot).filter(may_have_keys).collect();
         let is_full = self.fill_page(&mut page, space, &other_slots, min_keys).await?;
         Ok(KeyPage { next: if is_full { page.next } else { 0 }, ..page })
+    }
+
+    /// The slot of a whole database. The store's own scans look everywhere, for the keys that have yet to move.
+    fn only_slot_of(&self, space: KeySpace) -> Option<Slot> {
+        let KeySpace::Database(database @ ..KeySpace::DATABASES) = space else { return None };
+        let layout =
+            self.known_layout().filter(|it| !self.is_direct && it.current.is_whole(database))?;
+        Some(self.slot(&layout.current.key(database, b"").ok()?))
+    }
+
+    /// Waits for a moment until the keys of a database stop moving: a scan would miss those that pass its cursor.
+    async fn await_conversion(&self, space: KeySpace) -> Result<(), StoreError> {
+        let (KeySpace::Database(database @ ..KeySpace::DATABASES), false) = (space, self.is_direct)
+        else {
+            return Ok(());
+        };
+        let mut layouts = self.inner.conditions.watch_layout();
+        let is_still =
+            layouts.wait_for(|it| it.as_ref().is_none_or(|it| !it.is_converting(database)));
+        let waited = timeout(Duration::from_millis(OWNER_TIMEOUT_MS), is_still).await;
+        waited.map(drop).map_err(|_| StoreError::Converting)
     }
 
     /// Adds the keys of these slots from the page's cursor on. Returns whether the page is full and more may follow.
@@ -105,7 +136,7 @@ impl Store {
     }
 
     /// The summary of each node. There are none if a node doesn't respond, because it may own any slot.
-    async fn summaries(&self, space: KeySpace) -> Vec<KeySummary> {
+    pub(super) async fn summaries(&self, space: KeySpace) -> Vec<KeySummary> {
         let sent = self.send(RequestKind::Control(ControlCommand::Keys(space).into()));
         let extract = |reply| match reply {
             Reply::Control { results, unresponsive } if unresponsive.is_empty() => {
@@ -134,6 +165,7 @@ impl Store {
 
     /// Counts the keys of a key space.
     pub async fn count(&self, space: KeySpace) -> Result<u64, StoreError> {
+        self.await_conversion(space).await?;
         if let Some(counts) = self.key_counts().await {
             return Ok(counts.get(&space).map_or(0, |count| count.keys));
         }

@@ -58,7 +58,7 @@ fn a_read_needs_a_request_only_while_the_state_machine_is_locked_or_after_a_pend
         Arc::default(),
         ShardId(0),
         SLOTS,
-        KeyGroups::default(),
+        Layout::default(),
     );
     let key = ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key");
     let other_reader = machine.read();
@@ -85,7 +85,7 @@ fn deletion() -> ValueStep {
 async fn only_a_write_can_have_an_unknown_outcome() {
     let ((sender, _mailbox), (replies, mailbox)) =
         (EngineSender::channel(), ShardSender::channel());
-    let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS, KeyGroups::default());
+    let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS, Layout::default());
     let (read, write) = (store.read(deletion().key), store.run_step(deletion()));
     let refused = store.run_step(deletion());
     for (number, code) in
@@ -104,8 +104,7 @@ async fn only_a_write_can_have_an_unknown_outcome() {
 fn a_member_fails_fast_after_a_prolonged_outage() {
     let ((sender, _mailbox), conditions) =
         (EngineSender::channel(), Arc::<ClusterConditions>::default());
-    let store =
-        Store::new(sender, None, conditions.clone(), ShardId(0), SLOTS, KeyGroups::default());
+    let store = Store::new(sender, None, conditions.clone(), ShardId(0), SLOTS, Layout::default());
     let serving = ClusterState::clone(sole_owner().read().ownership().cluster_state());
     let not_serving = ClusterState { serving: Serving::No, ..serving.clone() };
     let error = |me, cluster_state: &ClusterState, ms| {

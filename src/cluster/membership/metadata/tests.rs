@@ -17,7 +17,7 @@ fn sample_metadata() -> MemberMetadata {
         member_digest: None,
         distrusted: vec![IncarnationHash(7)],
         quorum: QuorumState::default(),
-        key_groups: None,
+        layout: None,
         protocol: 1,
         copies: 2,
         slots: 16384,

@@ -184,7 +184,9 @@ impl ClusterState {
             let left = || placement.preference_list(slot).filter(is_left);
             let mut next: Vec<Incarnation> = left().take(self.replication_factor()).collect();
             if self.applies_zones(placement) && !self.zones.span_two(next.iter().copied()) {
-                next.extend(left().find(|node| next.iter().any(|it| !self.zones.are_same(*it, *node))));
+                next.extend(
+                    left().find(|node| next.iter().any(|it| !self.zones.are_same(*it, *node))),
+                );
             }
             next.retain(|node| !nodes.contains(node));
             nodes.extend(next);
@@ -196,7 +198,8 @@ impl ClusterState {
     /// others have the slot, so that no write waits for a copy.
     pub(crate) fn large_slot_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
         let mut targets = self.replication_targets(owner, slot);
-        let planned = self.with_spares_in(&self.planned, slot).into_iter().filter(|it| self.is_joining(*it));
+        let planned =
+            self.with_spares_in(&self.planned, slot).into_iter().filter(|it| self.is_joining(*it));
         for node in self.with_spares_in(&self.placement, slot).into_iter().chain(planned) {
             if node != owner && self.is_live(node) && !targets.contains(&node) {
                 targets.push(node);

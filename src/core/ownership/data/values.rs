@@ -21,7 +21,7 @@ mod replies;
 mod tests;
 mod usage;
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -30,16 +30,19 @@ use changes::ChangeQueue;
 use entry::LastChange;
 use eviction::UsedAt;
 pub use expiry::{STALE_VALUES_MS, TOMBSTONE_TTL_MS};
+pub use large::LARGE_SLOT_BYTES;
 use orbweb_protocol::collection::CollectionKind;
+use orbweb_protocol::cow_map::CowMap;
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{TableVersion, ValueSnapshot, ValuesSnapshot, VersionVector};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{CollectionCount, KeyCount, KeySpace, LIST_KEYS_MAX, QueueName, StoredValue, ValueKey, ValueResponse, ValueState, ValueVersion, ClusterLayout, Layout};
-use orbweb_protocol::cow_map::{CowMap};
-pub use large::LARGE_SLOT_BYTES;
+use orbweb_protocol::value::{
+    ClusterLayout, CollectionCount, GroupId, KeyCount, KeySpace, LIST_KEYS_MAX, Layout, QueueName,
+    StoredValue, ValueKey, ValueResponse, ValueState, ValueVersion,
+};
 pub(crate) use reader::TableReader;
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 pub use usage::SpaceUsage;
@@ -92,6 +95,9 @@ pub struct ValueTable {
     last_removal: Stamp,
     /// No key without an entry was changed after this stamp.
     last_forgotten: Option<Stamp>,
+    /// The same bound for the keys of whole databases, by a part of their hash. With one bound for so many keys, the
+    /// removal of any would count as a change of each absent one.
+    forgotten_by_hash: SmallMap<u16, Stamp>,
     /// No tombstone is purged before this time.
     keep_tombstones_until: Millis,
     /// When this node was last the slot's owner or a designated replica.
@@ -117,6 +123,7 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     collection_counts: SmallMap::new(),
     last_removal: Stamp { epoch: Epoch::NONE, index: 0 },
     last_forgotten: None,
+    forgotten_by_hash: SmallMap::new(),
     keep_tombstones_until: Millis(0),
     touched_at: Millis(0),
 };
@@ -253,7 +260,9 @@ impl ValueTable {
         let value = live.and_then(|last| last.read(key, now));
         let last = live.or_else(|| self.tombstones.get(key));
         let version = ValueVersion {
-            stamp: last.map(|it| it.stamp).or(self.last_forgotten),
+            stamp: last.map(|it| it.stamp).or_else(|| {
+                self.last_forgotten.max(self.forgotten_by_hash.get(&hash_bucket(key)).copied())
+            }),
             exists: value.is_some(),
             absent_at: if value.is_none() { self.last_stamp() } else { None },
         };
@@ -317,6 +326,10 @@ impl ValueTable {
     fn last(&self, key: &ValueKey) -> Option<&LastChange> {
         self.live.get(key).or_else(|| self.tombstones.get(key))
     }
+}
+
+fn hash_bucket(key: &ValueKey) -> u16 {
+    (key.cursor() % 4_096) as u16
 }
 
 // Mutations.
@@ -427,7 +440,8 @@ impl ValueTable {
         if is_live {
             if key.is_layout() {
                 let layout = ClusterLayout::decode(&last.content(None).bytes);
-                self.layout = layout.map(|it| Arc::new(it.current));
+                // Under the layout of an earlier release, keys may still have to move into their groups.
+                self.layout = layout.filter(|it| !it.is_inherited()).map(|it| Arc::new(it.current));
             }
             self.count_collection(&last, true);
             self.counts.get_or_default(key.space()).keys += 1;
@@ -458,7 +472,18 @@ impl ValueTable {
 
     /// Removes a key without leaving a tombstone.
     fn forget(&mut self, key: &ValueKey) {
-        let stamp = self.remove(key).map(|last| last.stamp);
-        self.last_forgotten = self.last_forgotten.max(stamp);
+        if let Some(last) = self.remove(key) {
+            self.record_forgotten(key, last.stamp);
+        }
+    }
+
+    /// Records the last change of a key that has no entry any more.
+    fn record_forgotten(&mut self, key: &ValueKey, stamp: Stamp) {
+        if key.group().is_some_and(GroupId::is_database) {
+            let bound = self.forgotten_by_hash.get_or_insert_with(hash_bucket(key), || stamp);
+            *bound = stamp.max(*bound);
+        } else {
+            self.last_forgotten = self.last_forgotten.max(Some(stamp));
+        }
     }
 }

@@ -342,9 +342,14 @@ impl Ownership {
         let mut pulls = Vec::new();
         let missing = match from == self.node.me {
             true => vec![],
-            false => {
-                self.claims.slots_to_pull(from, number, &response.digests, &self.slots, &self.pulls, &self.node)
-            }
+            false => self.claims.slots_to_pull(
+                from,
+                number,
+                &response.digests,
+                &self.slots,
+                &self.pulls,
+                &self.node,
+            ),
         };
         for missing in split_into_pulls(missing) {
             let unknown =

@@ -61,7 +61,8 @@ impl DiskState<'_> {
     pub fn take_batch(&mut self, now: Millis, priority: &[Slot]) -> Batch {
         let slots = &*self.slots;
         let mut batch = self.node.journal.take_batch(priority, |slot| &slots[slot], now);
-        let large = self.node.large_slots.iter().filter_map(|slot| Some((*slot, slots.data(*slot)?)));
+        let large =
+            self.node.large_slots.iter().filter_map(|slot| Some((*slot, slots.data(*slot)?)));
         batch.large_slots = large.map(|(slot, data)| (slot, data.bytes() as u64)).collect();
         let is_last = self.node.votes.is_closed && !batch.has_more;
         if self.node.votes.start_batch(batch.number) || is_last {

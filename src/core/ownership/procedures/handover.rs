@@ -66,7 +66,8 @@ impl Ownership {
         let [list_deadline, progress_deadline] = self.handovers.deadlines();
         let held = self.handovers.owners.get(&owner);
         let is_current = held.is_some_and(|held| held.view_hash == cluster.view.hash());
-        !is_current && now < list_deadline || self.holder(slot).is_some()
+        !is_current && now < list_deadline
+            || self.holder(slot).is_some()
                 // The owner may wait for the copy of a large slot on a third node.
                 && (now < progress_deadline || self.node.large_slots.contains(&slot))
     }

@@ -77,7 +77,6 @@ impl Ownership {
             bytes_max: memory.usage.values_max_bytes,
             expired: counters.values_expired,
             evicted: counters.values_evicted,
-            has_caches: !memory.value_settings.caches.is_empty(),
         }
     }
 }

@@ -6,15 +6,15 @@ mod sender;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::slots::Slots;
-use crate::data::slot_data::{SnapshotAssembler, AssembledPart};
+use crate::data::slot_data::{AssembledPart, SnapshotAssembler};
 use crate::owner::Ownership;
+use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
-use crate::slot::node_state::{NodeState};
-use orbweb_protocol::link::{PROTOCOL_OF_LARGE_SLOTS};
 pub use sender::PARTS_IN_FLIGHT;
 pub(crate) use sender::ServedPulls;
 
@@ -109,13 +109,20 @@ enum PartResult {
 impl Pulls {
     /// The last positions of this node's streams in a slot, and the version of its values. The sender sends what
     /// follows them.
-    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot, node: &NodeState) -> SlotPositions {
+    pub(crate) fn stream_positions(
+        &self,
+        slots: &Slots,
+        slot: Slot,
+        node: &NodeState,
+    ) -> SlotPositions {
         let known = |unless: &BTreeSet<Slot>| slots.data(slot).filter(|_| !unless.contains(&slot));
         let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS;
         let table = known(&self.needs_whole_table).filter(|_| is_supported);
         SlotPositions {
             slot,
-            streams: known(&self.needs_full_pull).map(|data| data.known_positions()).unwrap_or_default(),
+            streams: known(&self.needs_full_pull)
+                .map(|data| data.known_positions())
+                .unwrap_or_default(),
             table: table.and_then(|data| data.values.known()).map(Box::new),
         }
     }
@@ -234,7 +241,9 @@ impl Pulls {
         // The sender serves pulls in this order, so the later ones are queued behind this one.
         let rank = rank_of(open.is_background, open.received, pull);
         for (number, other) in &mut self.open {
-            if other.from == from && rank_of(other.is_background, other.received + PARTS_IN_FLIGHT, *number) >= rank {
+            if other.from == from
+                && rank_of(other.is_background, other.received + PARTS_IN_FLIGHT, *number) >= rank
+            {
                 other.timer = ResponseTimer::start(now);
             }
         }

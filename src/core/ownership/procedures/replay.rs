@@ -253,14 +253,21 @@ impl RecoveredState {
         let (slot, now) = (snapshot.slot, self.now());
         if number.part == 0 {
             let ReplayedSlot { promised, follower, .. } = self.slot(slot);
-            let replica = ReplayedSlot { promised: *promised, follower: follower.clone(), ..ReplayedSlot::new(false) };
-            self.interleaved = Some(Box::new(InterleavedRewrite { slot, replica, later: Vec::new() }));
+            let replica = ReplayedSlot {
+                promised: *promised,
+                follower: follower.clone(),
+                ..ReplayedSlot::new(false)
+            };
+            self.interleaved =
+                Some(Box::new(InterleavedRewrite { slot, replica, later: Vec::new() }));
         }
         if let Some(rewrite) = self.interleaved.as_mut().filter(|it| it.slot == slot) {
             rewrite.replica.add_part(number, snapshot, file, now);
         }
         if let Some(mut rewrite) = self.interleaved.take_if(|it| it.replica.is_intact) {
-            for (record, at) in rewrite.later.into_iter().filter(|_| !is_disabled(Rule::ReplayDuringRewrite)) {
+            for (record, at) in
+                rewrite.later.into_iter().filter(|_| !is_disabled(Rule::ReplayDuringRewrite))
+            {
                 rewrite.replica.apply(record, file, at);
             }
             *self.slot(slot) = rewrite.replica;

@@ -77,7 +77,8 @@ impl ReplicationTimers {
                     true => cluster.large_slot_targets(cx.node.me, slot).contains(&node),
                     false => cluster.is_planned_replica(node, slot),
                 };
-                !is_planned || log.followers.get(&node).is_some_and(|follower| follower.is_full_replica())
+                !is_planned
+                    || log.followers.get(&node).is_some_and(|follower| follower.is_full_replica())
             };
             if !self.caught_up_sent_at.contains_key(&node) && slots.logs(cx.node).all(is_caught_up)
             {
@@ -185,9 +186,8 @@ impl Slots {
         let backlog = slots.len();
         slots.retain(|slot| {
             let is_sending = |node| served.is_sending(node, *slot, cx.now);
-            self.owned(*slot).is_some_and(|mut it| {
-                !it.request_snapshots(is_sending, backlog, cx, &mut requests)
-            })
+            self.owned(*slot)
+                .is_some_and(|mut it| !it.request_snapshots(is_sending, backlog, cx, &mut requests))
         });
         for (node, node_requests) in requests {
             for slots in node_requests.chunks(SLOTS_PER_FRAME) {

@@ -1,5 +1,7 @@
 //! Routes requests from requesters. The owner of a slot serves them. Other nodes redirect them to the owner, or park
 //! (queue) them while they claim the slot.
+use crate::data::lazy_box::HasEmpty as _;
+use crate::data::values::ValueTable;
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
@@ -10,9 +12,9 @@ use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueState, KeySpace, ValueResponse};
-use crate::data::lazy_box::{HasEmpty as _};
-use crate::data::values::{ValueTable};
+use orbweb_protocol::value::{
+    KeySpace, ScriptJob, ScriptResult, ValueKey, ValueResponse, ValueState,
+};
 
 /// Where a request can be served.
 enum Route {
@@ -58,7 +60,13 @@ impl Ownership {
     }
 
     /// Like [`Self::value_for_script`], for one page of the slot's keys.
-    pub fn keys_for_script(&self, slot: Slot, space: KeySpace, from: u32, now: Millis) -> ValueResponse {
+    pub fn keys_for_script(
+        &self,
+        slot: Slot,
+        space: KeySpace,
+        from: u32,
+        now: Millis,
+    ) -> ValueResponse {
         self.slots.data(slot).map_or(ValueTable::EMPTY, |data| &data.values).list(space, from, now)
     }
 

@@ -5,7 +5,7 @@ use crate::data::slot_data::{SlotData, SnapshotAssembler, SnapshotParts};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{ RecentChange};
+use orbweb_protocol::peer::RecentChange;
 use orbweb_protocol::time::Millis;
 
 /// How many parts of a snapshot one step restores. Gossip and links run between two steps.
@@ -47,9 +47,15 @@ impl DiskState<'_> {
     }
 
     /// Restores some parts of a slot, and returns the rest.
-    pub fn restore_step(&mut self, slot: Slot, mut stored: StoredSlot, now: Millis) -> Option<StoredSlot> {
+    pub fn restore_step(
+        &mut self,
+        slot: Slot,
+        mut stored: StoredSlot,
+        now: Millis,
+    ) -> Option<StoredSlot> {
         let state = self.slots.get_mut(slot)?;
-        let StoredSlot { promised: highest, parts, read_at, assembler, restored: data, .. } = &mut stored;
+        let StoredSlot { promised: highest, parts, read_at, assembler, restored: data, .. } =
+            &mut stored;
         let parts_of_step = std::iter::from_fn(|| parts.next(*read_at)).take(PARTS_PER_STEP);
         for mut part in parts_of_step.filter_map(|part| assembler.push(part, now)) {
             let snapshot = &mut part.snapshot;

@@ -16,6 +16,7 @@ use crate::slot::values::KEYS_PER_CHANGE;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::{CacheRule, GroupId, KeySpace};
 
 /// How often the memory usage is measured. Changes of data in between are accounted for at once.
 const MEASURE_INTERVAL_MS: u64 = 500;
@@ -313,6 +314,7 @@ impl Slots {
             });
             usage.spare_bytes =
                 spares.filter_map(|slot| self.data(*slot)).map(|it| it.values.bytes() as u64).sum();
+            usage.largest_database = self.largest_database(&node.memory.value_settings.caches);
             let is_half_free = usage.stored_bytes + usage.queued_bytes < usage.max_bytes / 2;
             if is_half_free
                 && self.skipped_measurements < node.slots_with_data.len() / SLOTS_PER_SKIP
@@ -324,6 +326,21 @@ impl Slots {
             }
         }
         node.memory.usage.update_headroom(&node.cluster, node.memory.value_settings.bytes_max);
+    }
+
+    fn largest_database(&self, caches: &[CacheRule]) -> Option<(u8, u64)> {
+        let databases =
+            (0..KeySpace::DATABASES).filter(|it| caches.iter().all(|cache| cache.database != *it));
+        let sizes = databases.filter_map(|database| {
+            let slot = Slot::for_bytes(
+                &GroupId::of_database(database).to_bytes(),
+                self.states.len() as u16,
+            );
+            let table = &self.data(slot)?.values;
+            let count = table.counts().get(&KeySpace::Database(database))?;
+            (count.keys > 0).then(|| (database, table.bytes() as u64))
+        });
+        sizes.max_by_key(|(_, bytes)| *bytes)
     }
 
     fn measure_data(&self, node: &mut NodeState) {

@@ -141,8 +141,15 @@ impl Ownership {
         out: &mut Output,
     ) {
         let mut completed = Vec::new();
-        for FollowRequest { slot, term, number: snapshot_id, digest, committed, urgent, is_large } in
-            slots.iter().copied()
+        for FollowRequest {
+            slot,
+            term,
+            number: snapshot_id,
+            digest,
+            committed,
+            urgent,
+            is_large,
+        } in slots.iter().copied()
         {
             let epoch = Epoch { term, owner };
             // From here on, the owner may rely on this replica.
@@ -203,8 +210,10 @@ impl Ownership {
     /// Pulls the pending snapshots, a few at a time.
     pub(crate) fn pull_snapshots(&mut self, now: Millis, out: &mut Output) {
         while let Some((owner, slots)) = self.pending_snapshots.next_pull(&self.pulls) {
-            let missing =
-                slots.iter().map(|slot| self.pulls.stream_positions(&self.slots, *slot, &self.node)).collect();
+            let missing = slots
+                .iter()
+                .map(|slot| self.pulls.stream_positions(&self.slots, *slot, &self.node))
+                .collect();
             let pull = self.pulls.start(owner, NO_CLAIM, missing, now, out);
             for slot in slots {
                 let (follower, _) = self.slots[slot].follow(0);
@@ -241,10 +250,20 @@ impl Ownership {
             // Only if no node has claimed the slot in the meantime: a claimant got the digest from before this
             // snapshot.
             let pending = self.pending_snapshots.0.remove(&slot);
-            if let Some(PendingSnapshot { owner, snapshot_id, owner_has_data, snapshot_index, .. }) =
+            if let Some(PendingSnapshot {
+                owner,
+                snapshot_id,
+                owner_has_data,
+                snapshot_index,
+                ..
+            }) =
                 pending.filter(|it| state.promised() == Epoch { term: it.term, owner: it.owner })
             {
-                state.complete_snapshot(snapshot_index, owner_has_data, &mut self.node.context(now, out));
+                state.complete_snapshot(
+                    snapshot_index,
+                    owner_has_data,
+                    &mut self.node.context(now, out),
+                );
                 completed.entry(owner).or_default().extend(state.acknowledge_snapshot(snapshot_id));
             }
         }

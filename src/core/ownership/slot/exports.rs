@@ -18,7 +18,9 @@ impl Exports {
     /// The page that starts at a cursor.
     pub(super) fn page(&mut self, data: &SlotData, from: &Cursor, now: Millis) -> ExportPage {
         let wanted = fingerprint_of(from);
-        if let Some((table, read_at)) = self.0.iter_mut().find(|it| Some(it.0.fingerprint()) == wanted) {
+        if let Some((table, read_at)) =
+            self.0.iter_mut().find(|it| Some(it.0.fingerprint()) == wanted)
+        {
             *read_at = now;
             return data.export(table, from, now);
         }
@@ -39,7 +41,9 @@ impl Exports {
 
 fn fingerprint_of(cursor: &Cursor) -> Option<u64> {
     match cursor {
-        Cursor::AfterValue { fingerprint, .. } | Cursor::AfterMember { fingerprint, .. } => Some(*fingerprint),
+        Cursor::AfterValue { fingerprint, .. } | Cursor::AfterMember { fingerprint, .. } => {
+            Some(*fingerprint)
+        }
         _ => None,
     }
 }

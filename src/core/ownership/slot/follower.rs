@@ -5,9 +5,9 @@
 //! Until the snapshot arrives, a follower also acknowledges changes that it can only buffer. So each acknowledgement
 //! says whether the replica is complete. If it isn't, the follower revokes its last snapshot and acknowledges no new one.
 //! The owner then doesn't count it as a full replica.
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::borrow::{Cow};
 
 use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
 use crate::slot::node_state::{NodeState, SlotContext};
@@ -19,7 +19,9 @@ use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck, ValuesSnapshot, ChangeLink};
+use orbweb_protocol::peer::{
+    Change, ChangeLink, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck, ValuesSnapshot,
+};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -133,7 +135,9 @@ impl FollowerState {
             {
                 let change = ValuesSnapshot { replies: change.replies.clone(), ..partial.change };
                 let (lowest_pending, link) = (*lowest_pending, Some(partial.link));
-                Some(Cow::Owned(Change::Values { change: change.into(), lowest_pending, link }.into()))
+                Some(Cow::Owned(
+                    Change::Values { change: change.into(), lowest_pending, link }.into(),
+                ))
             }
             _ => Some(Cow::Borrowed(next)),
         }
@@ -347,7 +351,8 @@ impl SlotState {
         let (slot, term) = (self.id, self.promised().term);
         let (follower, replica) = self.follow(0);
         follower.is_complete(replica.data()).then(|| {
-            (follower.snapshot_id, follower.transfer_bytes_max) = (follower.snapshot_id.max(number), 0);
+            (follower.snapshot_id, follower.transfer_bytes_max) =
+                (follower.snapshot_id.max(number), 0);
             FollowAck { slot, term, number }
         })
     }

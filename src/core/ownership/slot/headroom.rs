@@ -37,6 +37,8 @@ pub struct MemoryUsage {
     pub values_max_bytes: u64,
     /// Whether there is capacity for more.
     pub headroom: Headroom,
+    /// The largest whole database on this node that has no cache, and the size of its slot's values.
+    pub largest_database: Option<(u8, u64)>,
     /// The values of which this node is only a spare replica.
     pub(crate) spare_bytes: u64,
     pub(crate) measured_at: Millis,
@@ -65,6 +67,7 @@ impl Default for MemoryUsage {
             streams: 0,
             value_counts: ValueCounts::default(),
             queued_bytes,
+            largest_database: None,
             spare_bytes: 0,
             max_bytes: u64::MAX,
             values_max_bytes: u64::MAX,

@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::data::slot_data::{SlotData, snapshot_bytes, SnapshotParts};
+use crate::data::slot_data::{SlotData, SnapshotParts, snapshot_bytes};
 use crate::slot::log::change_bytes;
 use crate::slot::state::SlotState;
-use crate::slot::unsynced::{ UnsyncedAcks};
+use crate::slot::unsynced::UnsyncedAcks;
 use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::membership::Votes;
@@ -63,7 +63,13 @@ impl Rewrite {
         {
             bytes += snapshot_bytes(&snapshot);
             let Self { promised, is_compaction, next_part: part, .. } = *self;
-            records.push(Record::SlotPart { promised, part, is_last: self.parts.is_empty(), is_compaction, snapshot });
+            records.push(Record::SlotPart {
+                promised,
+                part,
+                is_last: self.parts.is_empty(),
+                is_compaction,
+                snapshot,
+            });
             self.next_part += 1;
         }
         records
@@ -180,7 +186,8 @@ impl Journal {
         }
         self.to_rewrite.extend(large);
         if self.running.is_none() && self.to_rewrite.is_empty() {
-            self.running = self.to_compact.pop_first().and_then(|it| state_of(it).start_rewrite(true, now));
+            self.running =
+                self.to_compact.pop_first().and_then(|it| state_of(it).start_rewrite(true, now));
         }
         if let Some(rewrite) = &mut self.running {
             entries.extend(rewrite.next_records(now).into_iter().map(to_entry(rewrite.slot)));
@@ -289,12 +296,15 @@ impl Batch {
 
 impl SlotState {
     fn is_rewritten_in_steps(&self) -> bool {
-        self.data().is_some_and(|data| data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes())
+        self.data().is_some_and(|data| {
+            data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes()
+        })
     }
 
     fn start_rewrite(&self, is_compaction: bool, now: Millis) -> Option<Rewrite> {
         let (slot, promised, data) = (self.id, self.promised(), self.data()?);
-        let (parts, step_bytes) = (data.start_snapshot(slot, &[], None, now), data.values.step_bytes());
+        let (parts, step_bytes) =
+            (data.start_snapshot(slot, &[], None, now), data.values.step_bytes());
         Some(Rewrite { slot, promised, is_compaction, parts, next_part: 0, step_bytes })
     }
 

@@ -2,6 +2,7 @@
 //! is promised to another node.
 use std::collections::BTreeMap;
 
+use super::exports::Exports;
 use super::lease::Lease;
 use super::log::{Log, UncommittedChange};
 use super::node_state::NodeState;
@@ -17,7 +18,6 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, SlotTerm};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use super::exports::{Exports};
 
 /// How long an owner keeps the tombstones of records for unreachable replicas: one day. Otherwise nodes that never
 /// return would cost memory forever.

@@ -18,7 +18,7 @@ use super::owned::OwnedSlot;
 use super::state::SlotState;
 use crate::data::slot_data::{ChangeSource, Committed, DataSize, SlotData};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::peer::{Change, ChannelInterest, ChangeLink, ValuesSnapshot};
+use orbweb_protocol::peer::{Change, ChangeLink, ChannelInterest, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -106,8 +106,10 @@ impl OwnedSlot<'_> {
     ) -> &mut Waiters {
         let parts = change.split(CHANGE_PART_BYTES);
         let link = ChangeLink { index: link.index + parts.len() as u64, ..link };
-        let replies = ValuesSnapshot { replies: change.replies.clone(), ..ValuesSnapshot::new(change.epoch) };
-        let whole = Arc::new(Change::Values { change: change.into(), lowest_pending, link: Some(link) });
+        let replies =
+            ValuesSnapshot { replies: change.replies.clone(), ..ValuesSnapshot::new(change.epoch) };
+        let whole =
+            Arc::new(Change::Values { change: change.into(), lowest_pending, link: Some(link) });
         self.replica.open(self.id, cx.node).apply(&whole, true, cx.now, cx.node);
         let (slot, stamp) = (self.id, Stamp { epoch: self.epoch, index: link.index });
         let log = self.log_or_open(cx);
@@ -116,7 +118,9 @@ impl OwnedSlot<'_> {
             self.push_to_log(Change::ValuesPart { change: part.into(), link, number }, cx);
         }
         let link = Some(ChangeLink { previous: link.index - 1, ..link });
-        &mut self.push_to_log(Change::Values { change: replies.into(), lowest_pending, link }, cx).waiters
+        &mut self
+            .push_to_log(Change::Values { change: replies.into(), lowest_pending, link }, cx)
+            .waiters
     }
 
     /// Returns the data, and creates it if there is none. Only slots with data are visited by expiry and replication.
@@ -155,9 +159,11 @@ impl SlotState {
         if replica.data().is_some_and(|data| data.values.has_buffered_changes()) {
             let bytes_max = follower.buffered_bytes_max();
             // It applies more than it receives, so it catches up at any rate of writes.
-            let received: usize = changes.iter().map(|it| change_bytes(it) + size_of::<ValuesSnapshot>()).sum();
+            let received: usize =
+                changes.iter().map(|it| change_bytes(it) + size_of::<ValuesSnapshot>()).sum();
             self.apply_buffered(Some(2 * received), cx.node);
-            self.replica.update(&mut cx.node.memory.usage, |data| data.values.trim_buffer(bytes_max));
+            self.replica
+                .update(&mut cx.node.memory.usage, |data| data.values.trim_buffer(bytes_max));
         }
     }
 

@@ -40,7 +40,8 @@ impl OwnedSlot<'_> {
         if committable > log.committed() {
             cx.node.counters.changes_committed += committable - log.committed();
             let replicas = log.replica_count(committable);
-            let (had_uncommitted_inherited, was_full) = (!log.has_committed_inherited(), !log.has_capacity());
+            let (had_uncommitted_inherited, was_full) =
+                (!log.has_committed_inherited(), !log.has_capacity());
             let mut ready = log.commit(committable);
             let inherited_committed = had_uncommitted_inherited && log.has_committed_inherited();
             cx.node.pending.unsent_commits.insert(self.id);

@@ -98,10 +98,8 @@ impl UnsyncedAcks {
     ) -> (u64, bool) {
         (self.last_taken, self.flush_requested) = (self.last_taken + 1, false);
         let number = self.last_taken;
-        let slots: Vec<Slot> =
-            self.slots.extract_if(.., |slot| !is_unwritten(slot)).collect();
-        let snapshots =
-            self.snapshots.extract_if(.., |slot, _| !is_unwritten(slot)).collect();
+        let slots: Vec<Slot> = self.slots.extract_if(.., |slot| !is_unwritten(slot)).collect();
+        let snapshots = self.snapshots.extract_if(.., |slot, _| !is_unwritten(slot)).collect();
         let has_waiters = !slots.is_empty() || self.is_disk_failing();
         if has_waiters {
             let applied = slots.into_iter().filter_map(applied).collect();

@@ -23,11 +23,13 @@ use crate::data::values::{REPLY_TTL_MS, ValueTable};
 pub(crate) use execution::Growth;
 use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::link::{PROTOCOL_OF_LARGE_SLOTS, PROTOCOL_OF_LAYOUTS};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
-use orbweb_protocol::value::{TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest, SCRIPT_CHANGE_BYTES_MAX};
-use orbweb_protocol::link::{PROTOCOL_OF_LARGE_SLOTS, PROTOCOL_OF_LAYOUTS};
+use orbweb_protocol::value::{
+    SCRIPT_CHANGE_BYTES_MAX, TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest,
+};
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
@@ -130,10 +132,12 @@ impl OwnedValues<'_, '_> {
         };
         let mut execution = self.start_execution(cx);
         let reply = match script {
-            Some(script) => execution.run(&script.transaction, bytes_max).map(|reply| match reply {
-                ValueReply::Executed(_) => ValueReply::Script(script.reply),
-                refusal => refusal,
-            }),
+            Some(script) => {
+                execution.run(&script.transaction, bytes_max).map(|reply| match reply {
+                    ValueReply::Executed(_) => ValueReply::Script(script.reply),
+                    refusal => refusal,
+                })
+            }
             None => execution.execute(request),
         };
         let reply = reply.ok_or(ErrorCode::LimitExceeded)?;
@@ -150,7 +154,8 @@ impl OwnedValues<'_, '_> {
         let ready: SmallVec<[_; 1]> = workers::ready(&change).take_while(|_| has_workers).collect();
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        let link = (bytes > TRANSACTION_BYTES_MAX).then(|| self.table().next_link(self.0.next_stamp().index));
+        let link = (bytes > TRANSACTION_BYTES_MAX)
+            .then(|| self.table().next_link(self.0.next_stamp().index));
         let waiters = match link.flatten() {
             Some(link) => self.0.propose_in_parts(change, lowest, link, cx),
             None => self.propose(change, Vec::new(), lowest, cx),

@@ -52,12 +52,18 @@ pub(super) fn check_snapshot(
     })
 }
 
-pub(super) fn check_table_part(part: &TablePart, slot: Slot, slots: u16) -> Result<(), InvalidFrame> {
+pub(super) fn check_table_part(
+    part: &TablePart,
+    slot: Slot,
+    slots: u16,
+) -> Result<(), InvalidFrame> {
     match part {
         TablePart::More => Ok(()),
         TablePart::Last(version) | TablePart::Omitted(version) => check_version(version),
         TablePart::Changes(changes) => changes.iter().try_for_each(|recent| match &recent.change {
-            TableChange::TakeOver(epoch, _) => ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange),
+            TableChange::TakeOver(epoch, _) => {
+                ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange)
+            }
             TableChange::Values(change, _, link) => {
                 ensure(link.index < COUNTER_MAX, InvalidFrame::OutOfRange)?;
                 check_snapshot(change, slot, slots)
@@ -66,7 +72,9 @@ pub(super) fn check_table_part(part: &TablePart, slot: Slot, slots: u16) -> Resu
     }
 }
 
-pub(super) fn check_version(TableVersion { history, committed }: &TableVersion) -> Result<(), InvalidFrame> {
+pub(super) fn check_version(
+    TableVersion { history, committed }: &TableVersion,
+) -> Result<(), InvalidFrame> {
     let (origins, epochs) = (&history.origins, &history.epochs);
     ensure(
         origins.len() <= HISTORY_ORIGINS_MAX && epochs.len() <= HISTORY_EPOCHS_MAX,

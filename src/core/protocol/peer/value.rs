@@ -314,7 +314,11 @@ pub enum TableChange {
     /// The fields of [`Change::TakeOverValues`](super::Change::TakeOverValues).
     TakeOver(Epoch, u64),
     /// The fields of [`Change::Values`](super::Change::Values).
-    Values(#[serde(deserialize_with = "crate::deserialize::arc")] Arc<ValuesSnapshot>, u64, ChangeLink),
+    Values(
+        #[serde(deserialize_with = "crate::deserialize::arc")] Arc<ValuesSnapshot>,
+        u64,
+        ChangeLink,
+    ),
 }
 
 impl TableChange {

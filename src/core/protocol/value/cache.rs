@@ -46,6 +46,4 @@ pub struct ValueUsage {
     pub expired: u64,
     /// Keys that were evicted.
     pub evicted: u64,
-    /// Whether any keys may be evicted.
-    pub has_caches: bool,
 }

@@ -54,6 +54,11 @@ impl KeyGroups {
         configured.iter().map(|(pattern, _)| &**pattern)
     }
 
+    /// The groups of all patterns.
+    pub fn ids(&self) -> Vec<GroupId> {
+        self.0.iter().map(|(_, id)| *id).collect()
+    }
+
     /// The group of a name, unless it has a hash tag.
     pub(super) fn group_of(&self, name: &[u8]) -> Option<GroupId> {
         let found = self.0.iter().find(|(pattern, _)| matches(pattern.as_bytes(), name));
@@ -100,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_slots_of_groups_never_change_and_a_hash_tag_goes_first() {
-        let groups = KeyGroups::new(&[]);
+        let groups = crate::value::Layout::default().all_sharded();
         let slot = |name: &str| groups.key(0, name.as_bytes()).expect("a key").slot(16_384).0;
         let names = ["queues:a", "x_queues:b", "horizon:1", "bull:a", "unacked", "rq:a", "asgi:a"];
         assert_eq!(names.map(slot), [16_328, 16_328, 2_819, 13_586, 14_144, 6_444, 4_355]);

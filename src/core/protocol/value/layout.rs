@@ -143,7 +143,11 @@ impl Layout {
         let is_sharded = self.is_sharded(database)
             || self.prefixes_of(database).any(|it| key.name().starts_with(it.as_bytes()))
             || is_disabled(Rule::WholeDatabases);
-        if is_sharded { self.groups.group_of(key.name()) } else { Some(GroupId::of_database(database)) }
+        if is_sharded {
+            self.groups.group_of(key.name())
+        } else {
+            Some(GroupId::of_database(database))
+        }
     }
 }
 
@@ -269,7 +273,10 @@ mod tests {
         let layout = layout(&["1", "0:session:", "1:x"], &["*cart*"]).expect("valid");
         let released = layout.all_sharded();
         for (database, name) in [(1, "a"), (1, "bull:a"), (0, "session:a"), (0, "session:cart")] {
-            assert_eq!(layout.key(database, name.as_bytes()), released.key(database, name.as_bytes()));
+            assert_eq!(
+                layout.key(database, name.as_bytes()),
+                released.key(database, name.as_bytes())
+            );
         }
         assert_eq!(layout.key(0, b"cart"), Layout::default().key(0, b"cart"));
         assert_eq!(layout.sharded(), ["1", "0:session:"]);

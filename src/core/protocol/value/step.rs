@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::key::ValueKey;
-use super::{STEP_OVERHEAD_BYTES, SCRIPT_CHANGE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
+use super::{SCRIPT_CHANGE_BYTES_MAX, STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
 use crate::collection::{
     Collection, CollectionKind, CollectionOp, CollectionOutput, Edits, Evaluation, MemberStamp,
     OverBudget, PAGE_BYTES,
@@ -316,7 +316,8 @@ impl ValueStep {
 /// Runs an operation and applies its changes. Their stamps are placeholders.
 fn run_on_collection(op: &CollectionOp, value: &mut Option<StoredValue>) -> StepOutcome {
     let stamp = MemberStamp::default();
-    let Ok((outcome, edits)) = StepOutcome::of_op(op, value.as_ref(), stamp, SCRIPT_CHANGE_BYTES_MAX)
+    let Ok((outcome, edits)) =
+        StepOutcome::of_op(op, value.as_ref(), stamp, SCRIPT_CHANGE_BYTES_MAX)
     else {
         return StepOutcome::new(StepStatus::TooLong, None);
     };

@@ -68,12 +68,14 @@ impl Api {
     async fn try_add_entry(&self, backup: u128, write: Write) -> Result<bool, ApiError> {
         let Write { entry, number, previous } = write;
         let (user, change) = match entry {
+            // A node of release 0.4 exports these.
+            Entry::Value { key, .. } if key.space().is_internal() => return Ok(true),
             Entry::Value { key, content: Content::String(bytes), ttl_ms } => {
                 return self.add_value(key, bytes, ttl_ms.map_or(Ttl::Infinite, Ttl::Ms)).await;
             }
             Entry::Value { key, content: Content::Members(kind, members), ttl_ms } => {
                 let store = &self.values.0;
-                let key = store.groups().place(key);
+                let key = store.layout().await?.current.place(key);
                 let part = CollectionPart { backup, key, kind, members, ttl_ms, number, previous };
                 return Ok(part.add_to(store).await?);
             }
@@ -99,7 +101,7 @@ impl Api {
     /// Each value is an operation of its own. Values that share one would count as a transaction when replicas are
     /// merged.
     async fn add_value(&self, key: ValueKey, bytes: Bytes, ttl: Ttl) -> Result<bool, ApiError> {
-        let key = self.values.0.groups().place(key);
+        let key = self.values.0.layout().await?.current.place(key);
         let step = ValueStep::new(key, ValueEdit::Set(bytes, ttl)).only_if(Condition::Absent);
         Ok(self.values.0.run_step(step).await?.is_done())
     }

@@ -155,7 +155,7 @@ pub(crate) fn authorize_reading(key: &ApiKey, method: &str, body: &[u8]) -> Resu
 
 impl ApiValues {
     async fn get(&self, mut fields: Params<'_>) -> Result<GetResult, ApiError> {
-        let key = self.parse_key(&mut fields)?;
+        let key = self.parse_key(&mut fields).await?;
         fields.reject_unknown()?;
         let Some(StoredValue { bytes, ttl_ms, collection }) = self.0.read(key).await?.value else {
             return Ok(GetResult { found: false, value: None, b64value: None, ttl_ms: None });
@@ -179,7 +179,13 @@ impl ApiValues {
         let has_keys =
             |it: &u8| counts.as_ref().is_none_or(|all| all.contains_key(&KeySpace::Database(*it)));
         for database in (0..KeySpace::DATABASES).filter(has_keys) {
-            let key = self.0.groups().key(database, name.as_bytes()).map_err(StoreError::from)?;
+            let key = self
+                .0
+                .layout()
+                .await?
+                .current
+                .key(database, name.as_bytes())
+                .map_err(StoreError::from)?;
             let state = self.0.read_after(None, key, false).await?.without_bytes();
             values.extend(state.value.map(|value| ValueInfo {
                 database,
@@ -191,13 +197,13 @@ impl ApiValues {
         Ok(InfoResult { values })
     }
 
-    fn parse_key(&self, fields: &mut Params<'_>) -> Result<ValueKey, ApiError> {
+    async fn parse_key(&self, fields: &mut Params<'_>) -> Result<ValueKey, ApiError> {
         let name: String = fields.required("key")?;
-        Ok(self.0.groups().key(0, name.as_bytes()).map_err(StoreError::from)?)
+        Ok(self.0.layout().await?.current.key(0, name.as_bytes()).map_err(StoreError::from)?)
     }
 
     async fn set(&self, mut fields: Params<'_>) -> Result<WriteResult, ApiError> {
-        let (key, ttl) = (self.parse_key(&mut fields)?, parse_ttl(&mut fields)?);
+        let (key, ttl) = (self.parse_key(&mut fields).await?, parse_ttl(&mut fields)?);
         let value = parse_bytes(&mut fields, "value", "b64value")?;
         let if_absent = fields.optional("if_absent")?.unwrap_or_default();
         let condition = match parse_condition(&mut fields)? {
@@ -212,7 +218,7 @@ impl ApiValues {
     }
 
     async fn delete(&self, mut fields: Params<'_>) -> Result<WriteResult, ApiError> {
-        let (key, condition) = (self.parse_key(&mut fields)?, parse_condition(&mut fields)?);
+        let (key, condition) = (self.parse_key(&mut fields).await?, parse_condition(&mut fields)?);
         fields.reject_unknown()?;
         let outcome =
             self.0.run_step(ValueStep::new(key, ValueEdit::Delete).only_if(condition)).await?;
@@ -220,7 +226,7 @@ impl ApiValues {
     }
 
     async fn add(&self, mut fields: Params<'_>) -> Result<AddResult, ApiError> {
-        let (key, by) = (self.parse_key(&mut fields)?, fields.required("by")?);
+        let (key, by) = (self.parse_key(&mut fields).await?, fields.required("by")?);
         let zero = ValueEdit::Set(Bytes::from_static(b"0"), parse_ttl(&mut fields)?);
         fields.reject_unknown()?;
         let create = ValueStep::new(key.clone(), zero).only_if(Condition::Absent);
@@ -292,9 +298,10 @@ impl From<StoreError> for ApiError {
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),
             StoreError::NoReplica => Self::Refused(ErrorCode::NoReplica),
-            StoreError::NotServing | StoreError::GroupsDiffer | StoreError::ReadTimeout => {
-                Self::Unreachable(error.to_string())
-            }
+            StoreError::NotServing
+            | StoreError::LayoutChanged
+            | StoreError::Converting
+            | StoreError::ReadTimeout => Self::Unreachable(error.to_string()),
             StoreError::NeedsUpgrade => Self::Refused(ErrorCode::NotAvailable),
             StoreError::OutcomeUnknown | StoreError::Incomplete(_) => Self::Timeout,
         }

@@ -8,21 +8,22 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::{RemoteReply, RemoteRequest, Work, encode};
+use super::{OwnedSlot, RemoteReply, RemoteRequest, Work, encode};
 use crate::resp::Resp;
-use crate::script::{CompiledScripts, KeyLoader};
-use crate::values::{ValueOverlay, run_parts};
+use crate::script::{CompiledScripts, ScriptLimits};
+use crate::values::{ValueOverlay, complete_interrupted_moves, run_parts};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_protocol::time::{OWNER_TIMEOUT_MS, WallClock};
 use orbweb_protocol::value::{
-    ScriptJob, ScriptResult, TRANSACTION_BYTES_MAX, Transaction, ValueKey, ValueRequest,
+    ClusterLayout, ScriptJob, ScriptResult, TRANSACTION_BYTES_MAX, Transaction, ValueKey,
 };
+use orbweb_runtime::memory::MemoryBudget;
 
 /// The maximum number of jobs that run at the same time, each on its own thread.
 const RUNNING_MAX: usize = 4;
-/// Larger unions and intersections would hold up the slot's writes, so their senders compute them.
-const COMBINED_MEMBERS_MAX: i64 = 30_000;
+/// A larger reply is stored as values, from which the sender reads it.
+const REPLY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX / 2;
 /// The state machine has given up on a job after this time.
 const JOB_TIMEOUT: Duration = Duration::from_millis(OWNER_TIMEOUT_MS);
 
@@ -31,22 +32,41 @@ const JOB_TIMEOUT: Duration = Duration::from_millis(OWNER_TIMEOUT_MS);
 pub struct RemoteRunner {
     store: Store,
     scripts: CompiledScripts,
+    limits: ScriptLimits,
+}
+
+/// The result of a job, before it is committed.
+struct Finished {
+    result: ScriptResult,
+    /// During a conversion, its layout and the keys that the job has used.
+    used: Option<(Arc<ClusterLayout>, Vec<ValueKey>)>,
+}
+
+impl From<RemoteReply> for Finished {
+    fn from(reply: RemoteReply) -> Self {
+        Self {
+            result: ScriptResult { transaction: Transaction::default(), reply: encode(&reply) },
+            used: None,
+        }
+    }
 }
 
 impl RemoteRunner {
     /// Creates a runner for the values of `store`. Scripts ask `bus` for the numbers of subscribers.
-    pub fn new(store: Store, bus: Bus, wall_clock: WallClock) -> Self {
-        Self { store, scripts: CompiledScripts::new(bus, wall_clock) }
+    pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: &MemoryBudget) -> Self {
+        let limits = ScriptLimits::for_node(memory);
+        Self { store, scripts: CompiledScripts::new(bus, wall_clock, limits), limits }
     }
 
     /// Runs until the engine stops. Each job comes with the time of its arrival.
     pub async fn run(self, mut jobs: mpsc::Receiver<(ScriptJob, Instant)>) {
         let runner = Arc::new(self);
         let jobs = stream::poll_fn(|context| jobs.poll_recv(context));
-        jobs.for_each_concurrent(RUNNING_MAX, |(job, queued_at)| {
-            runner.clone().finish(job, queued_at)
-        })
-        .await;
+        tokio::select! {
+            biased;
+            () = jobs.for_each_concurrent(RUNNING_MAX, |(job, queued_at)| runner.clone().finish(job, queued_at)) => {}
+            () = complete_interrupted_moves(&runner.store) => {}
+        }
     }
 
     async fn finish(self: Arc<Self>, job: ScriptJob, queued_at: Instant) {
@@ -54,42 +74,30 @@ impl RemoteRunner {
             return;
         }
         let (runner, input) = (self.clone(), job.clone());
-        let failed = || {
-            without_effect(&RemoteReply::Failed(Resp::error(
-                "ERR the node couldn't run the script; see its log",
-            )))
+        let failed = |_| {
+            RemoteReply::Failed(Resp::error("ERR the node couldn't run the script; see its log"))
         };
-        let result =
-            spawn_blocking(move || runner.execute(&input)).await.unwrap_or_else(|_| failed());
-        self.store.finish_script(job, result).await;
-    }
-
-    fn execute(&self, job: &ScriptJob) -> ScriptResult {
-        let result = self.try_execute(job).and_then(|(reply, transaction)| {
-            let (reply, request) = (encode(&reply), ValueRequest::Run(transaction));
-            match (request.check(), request) {
-                (Ok(()), ValueRequest::Run(transaction))
-                    if reply.len() <= TRANSACTION_BYTES_MAX / 2 =>
-                {
-                    Ok(ScriptResult { transaction, reply })
-                }
-                _ => Err(RemoteReply::Declined),
+        let finished = spawn_blocking(move || runner.execute(&input)).await.map_err(failed);
+        let mut finished = finished.flatten().unwrap_or_else(Finished::from);
+        if let Some((layout, keys)) = &finished.used {
+            let unmoved = self.store.unmoved_keys(layout, keys.iter()).await;
+            if !unmoved.is_empty() {
+                finished = RemoteReply::NeedsKeys(unmoved).into();
             }
-        });
-        result.unwrap_or_else(|reply| without_effect(&reply))
+        }
+        self.store.finish_script(job, finished.result).await;
     }
 
-    fn try_execute(&self, job: &ScriptJob) -> Result<(RemoteReply, Transaction), RemoteReply> {
-        let RemoteRequest { work, watched, group } =
-            rmp_serde::from_slice(&job.code).map_err(|_| RemoteReply::Declined)?;
-        let (store, slot) = (self.store.clone(), job.slot);
-        let load: KeyLoader = Box::new(move |key: &ValueKey| {
-            let is_here =
-                store.slot(key) == slot && (key.group().is_none() || key.group() == group);
-            is_here.then(|| store.value_for_script(key)).flatten()
-        });
+    fn execute(&self, job: &ScriptJob) -> Result<Finished, RemoteReply> {
+        let RemoteRequest { work, watched, group, layout } =
+            self.decode(&job.code).ok_or(RemoteReply::Declined)?;
+        let is_upgraded = layout.is_some();
+        let layout = layout.map_or_else(|| self.store.released_layout(), Arc::new);
+        let (store, bytes_max) = (self.store.clone(), self.limits.memory_bytes);
+        let slot = OwnedSlot { store, slot: job.slot, layout: layout.clone(), group, bytes_max };
         for guard in &watched {
-            if load(&guard.key)
+            if slot
+                .read(&guard.key)
                 .ok_or(RemoteReply::Declined)?
                 .version
                 .has_changed_since(&guard.version)
@@ -97,30 +105,44 @@ impl RemoteRunner {
                 return Err(RemoteReply::WatchedKeyChanged);
             }
         }
-        let mut values = ValueOverlay::with_member_budget(COMBINED_MEMBERS_MAX);
-        let (reply, values) = match work {
+        let mut values = ValueOverlay::on_slot(slot);
+        let lists_written = matches!(work, Work::Script(_)) && !watched.is_empty();
+        let run_script =
+            |call, values: &mut _| self.scripts.run(call, layout.clone(), values, lists_written);
+        let reply = match work {
             Work::Parts(parts) => {
-                let is_loaded = parts
-                    .iter()
-                    .flat_map(|part| part.keys())
-                    .all(|key| values.load_with(key, &load));
-                is_loaded.then_some(()).ok_or(RemoteReply::Declined)?;
-                let results = run_parts(&parts, self.store.groups(), &mut values);
-                (RemoteReply::Parts(results.map_err(RemoteReply::Failed)?), values)
+                RemoteReply::Parts(run_parts(parts, &layout.current, &mut values, run_script)?)
             }
-            Work::Script(call) => {
-                self.scripts.run(call, self.store.groups().clone(), values, load)?
-            }
+            Work::Script(call) => RemoteReply::Script(run_script(call, &mut values)?),
+            Work::Uploaded(_) => return Err(RemoteReply::Declined),
         };
         if values.is_over_budget() {
             return Err(RemoteReply::Declined);
         }
-        let mut transaction = values.into_transaction();
+        let used = layout
+            .previous
+            .is_some()
+            .then(|| (layout.clone(), values.used_keys().cloned().collect()));
+        let (mut transaction, mut reply) = (values.into_transaction(), encode(&reply));
         transaction.guards.extend(watched);
-        Ok((reply, transaction))
+        if !is_upgraded
+            && (reply.len() > REPLY_BYTES_MAX || transaction.size_bytes() > TRANSACTION_BYTES_MAX)
+        {
+            return Err(RemoteReply::Declined);
+        } else if reply.len() > REPLY_BYTES_MAX {
+            let steps = self.store.steps_to_upload(job.slot, &reply);
+            reply =
+                encode(&RemoteReply::Stored(steps.iter().map(|step| step.key.clone()).collect()));
+            transaction.steps.extend(steps);
+        }
+        Ok(Finished { result: ScriptResult { transaction, reply }, used })
     }
-}
 
-fn without_effect(reply: &RemoteReply) -> ScriptResult {
-    ScriptResult { transaction: Transaction::default(), reply: encode(reply) }
+    /// `None` if a later version has sent the request, or if its parts have expired.
+    fn decode(&self, code: &[u8]) -> Option<RemoteRequest> {
+        let request: RemoteRequest = rmp_serde::from_slice(code).ok()?;
+        let Work::Uploaded(keys) = &request.work else { return Some(request) };
+        let parts = keys.iter().map(|key| Some(self.store.value_for_script(key)?.value?.bytes));
+        rmp_serde::from_slice(&parts.collect::<Option<Vec<_>>>()?.concat()).ok()
+    }
 }

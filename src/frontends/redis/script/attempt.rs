@@ -7,19 +7,19 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ScriptCaller;
+use super::budget::ScriptLimits;
 use super::compile::Script;
 use super::remote::ScriptEffects;
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::{self, CommandKind, LookupError};
-use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
+use crate::errors::reply_too_large;
 use crate::resp::Resp;
 use crate::values::{ValueCall, ValueOverlay, ValuePlan, parse_database};
 use orbweb_client::bus::{Bus, BusError, BusSpace, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use orbweb_client::store::StoreError;
 use orbweb_protocol::time::WallClock;
-use orbweb_protocol::value::{KeyGroups, ValueKey, ValueState};
+use orbweb_protocol::value::{ClusterLayout, ValueKey};
 
-/// Maximum size of the values and messages that one script buffers until it finishes. Every write counts.
-const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// Memory overhead per message, in addition to its name and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
@@ -30,11 +30,8 @@ pub(super) struct ScriptCall {
     pub(super) argv: Vec<Bytes>,
     pub(super) caller: ScriptCaller,
     pub(super) may_write: bool,
-    pub(super) groups: KeyGroups,
+    pub(super) layout: Arc<ClusterLayout>,
 }
-
-/// Reads a key on the node of its owner. It returns `None` for a key of another slot.
-pub(crate) type KeyLoader = Box<dyn Fn(&ValueKey) -> Option<ValueState> + Send + Sync>;
 
 /// A call of `KEYS`, `SCAN` or `DBSIZE` in a script.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +42,7 @@ pub(super) struct Listing {
 }
 
 /// A message that is published once the script commits.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct BufferedMessage {
     pub(super) space: BusSpace,
     pub(super) name: Bytes,
@@ -56,10 +53,10 @@ pub(super) struct BufferedMessage {
 pub(super) struct ScriptAttempt {
     pub(super) call: Arc<ScriptCall>,
     pub(super) values: ValueOverlay,
-    /// On the owner's node, keys are loaded when the script uses them.
-    pub(super) loader: Option<KeyLoader>,
+    /// Whether the script goes on after a missing key, as if it had no value, so that one restart loads many.
+    pub(super) speculates: bool,
     pub(super) messages: Vec<BufferedMessage>,
-    buffered_bytes: usize,
+    message_bytes: usize,
     /// Keys that the script needs but that weren't loaded. If there are any, the attempt is discarded.
     pub(super) missing_keys: Vec<ValueKey>,
     /// The replies of the listings that earlier attempts have asked for.
@@ -68,8 +65,9 @@ pub(super) struct ScriptAttempt {
     pub(super) missing_listing: Option<Listing>,
     /// An unsupported command that the script called.
     pub(super) unknown_command: Option<String>,
-    /// The CPU time after which the script is aborted.
-    pub(super) cpu_time_max: Duration,
+    pub(super) limits: ScriptLimits,
+    /// The error of a limit that a command has reached. The script can't catch it, because it would end half done.
+    pub(super) exceeded: Option<Resp>,
     /// `SELECT` changes it for the script, but not for its client.
     database: u8,
     bus: Bus,
@@ -83,16 +81,18 @@ impl ScriptAttempt {
         values: ValueOverlay,
         bus: Bus,
         wall_clock: WallClock,
+        limits: ScriptLimits,
     ) -> Self {
         let (messages, missing_keys) = (Vec::new(), Vec::new());
         Self {
             database: call.caller.database,
             call,
             values,
-            loader: None,
+            speculates: false,
             messages,
-            buffered_bytes: 0,
-            cpu_time_max: super::budget::CPU_TIME_MAX,
+            message_bytes: 0,
+            limits,
+            exceeded: None,
             missing_keys,
             listings: Vec::new(),
             missing_listing: None,
@@ -104,9 +104,7 @@ impl ScriptAttempt {
 
     /// Approximate size of the attempt's values and messages.
     pub(super) fn size_bytes(&self) -> usize {
-        let bytes =
-            |it: &BufferedMessage| it.name.len() + it.payload.len() + MESSAGE_OVERHEAD_BYTES;
-        self.values.size_bytes() + self.messages.iter().map(bytes).sum::<usize>()
+        self.values.size_bytes() + self.message_bytes
     }
 
     /// Whether the script has needed something that wasn't loaded.
@@ -114,18 +112,31 @@ impl ScriptAttempt {
         !self.missing_keys.is_empty() || self.missing_listing.is_some()
     }
 
-    /// What remains to be done after the commit.
-    pub(super) fn take_effects(&mut self, reply: Resp) -> ScriptEffects {
+    /// What remains to be done after the commit. Only a client that watches keys needs the list of written ones.
+    pub(super) fn take_effects(&mut self, reply: Resp, lists_written: bool) -> ScriptEffects {
         ScriptEffects {
             reply,
             messages: std::mem::take(&mut self.messages),
             unknown_command: self.unknown_command.take(),
-            written: self.values.written().cloned().collect(),
+            written: self.values.written().take_while(|_| lists_written).cloned().collect(),
         }
     }
 
     /// Executes a command of the script. It must have at least its name.
     pub(super) fn execute(&mut self, args: &[&[u8]]) -> Resp {
+        let reply = self.execute_command(args);
+        let is_too_large = self.size_bytes().max(reply.encoded_size()) > self.limits.memory_bytes
+            || self.values.check_size().is_err()
+            || matches!(&reply, Resp::Error(_))
+                && [StoreError::TooLarge.into(), reply_too_large()].contains(&reply);
+        if is_too_large {
+            self.exceeded = Some(self.limits.memory_error());
+            return Resp::Nil;
+        }
+        reply
+    }
+
+    fn execute_command(&mut self, args: &[&[u8]]) -> Resp {
         let command = match commands::lookup(args) {
             Ok(command) => command,
             Err(LookupError::Unknown(name)) => {
@@ -144,18 +155,11 @@ impl ScriptAttempt {
             CommandKind::Write(_) | CommandKind::Publish(_) if !self.call.may_write => {
                 Resp::error("ERR Write commands are not allowed from read-only scripts.")
             }
-            CommandKind::Write(_) | CommandKind::Publish(_)
-                if self.buffered_bytes > BUFFERED_BYTES_MAX =>
-            {
-                Resp::error(format!(
-                    "ERR a script may write and publish at most {BUFFERED_BYTES_MAX} bytes"
-                ))
-            }
             CommandKind::Read(plan) | CommandKind::Write(plan) => {
                 let now_ms = i64::try_from(self.now.as_millis()).unwrap_or(i64::MAX);
-                let writes = matches!(command.kind, CommandKind::Write(_));
-                let plan = plan(&ValueCall { args, database, now_ms, groups: &self.call.groups });
-                plan.map_or_else(|error| error, |plan| self.run(&plan, writes))
+                let plan =
+                    plan(&ValueCall { args, database, now_ms, layout: &self.call.layout.current });
+                plan.map_or_else(|error| error, |plan| self.run(&plan))
             }
             CommandKind::Publish(space) => self.publish(space, args[1], args[2]),
             CommandKind::ClusterWide(
@@ -163,38 +167,35 @@ impl ScriptAttempt {
                 | ClusterWideCommand::Scan
                 | ClusterWideCommand::DbSize),
             ) => {
+                if let Some(reply) = command.run_on(&mut self.values, database, args) {
+                    return reply;
+                }
                 let listing = Listing {
                     command,
                     database,
                     args: args.iter().map(|it| it.to_vec()).collect(),
                 };
                 let reply = self.listings.iter().find(|it| it.0 == listing).map(|it| it.1.clone());
-                self.missing_listing = reply.is_none().then_some(listing);
+                self.missing_listing =
+                    self.missing_listing.take().or(reply.is_none().then_some(listing));
+                self.speculates &= reply.is_some();
                 reply.unwrap_or(Resp::Nil)
             }
             _ => self.execute_keyless(command.name, &args[1..]),
         }
     }
 
-    fn run(&mut self, plan: &ValuePlan, writes: bool) -> Resp {
-        let load = |key: &ValueKey| self.loader.as_ref()?(key);
-        self.missing_keys
-            .extend(plan.keys().filter(|key| !self.values.load_with(key, load)).cloned());
-        if !self.missing_keys.is_empty() {
+    fn run(&mut self, plan: &ValuePlan) -> Resp {
+        let had_missing_keys = !self.missing_keys.is_empty();
+        self.missing_keys.extend(plan.keys().filter(|key| !self.values.try_load(key)).cloned());
+        if !had_missing_keys && !self.missing_keys.is_empty() {
             // After `SELECT`, the declared names are other keys. One restart loads them all.
-            let declared = self
-                .call
-                .keys
-                .iter()
-                .flat_map(|key| self.call.groups.key(self.database, key.name()));
+            let layout = &self.call.layout.current;
+            let declared =
+                self.call.keys.iter().flat_map(|key| layout.key(self.database, key.name()));
             self.missing_keys.extend(declared.filter(|key| self.values.is_missing(key)));
-            return Resp::Nil;
         }
-        let reply = plan.run_on(&mut self.values);
-        let written = plan.keys().filter(|_| writes).filter_map(|key| self.values.value(key));
-        self.buffered_bytes += written.map(|value| value.bytes.len()).sum::<usize>();
-        // Lua would copy the whole reply in one instruction.
-        if reply.encoded_size() > REPLY_BYTES_MAX { reply_too_large() } else { reply }
+        plan.run_on(&mut self.values)
     }
 
     /// The returned count excludes pattern subscribers, because patterns are matched only when the message is actually
@@ -205,7 +206,7 @@ impl ScriptAttempt {
         } else if payload.len() > PAYLOAD_BYTES_MAX {
             return BusError::PayloadTooLarge(payload.len()).into();
         }
-        self.buffered_bytes += name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
+        self.message_bytes += name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
         let (name, payload) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(payload));
         let subscribers = self.bus.subscriber_count(space, &name);
         self.messages.push(BufferedMessage { space, name, payload });

@@ -5,12 +5,63 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Maximum number of Lua instructions. A typical lock script needs about twenty.
-pub const SCRIPT_INSTRUCTIONS_MAX: usize = 2_000_000;
-/// Maximum Lua heap size. It allows the largest value, an argument of that size, and a copy.
-pub const SCRIPT_MEMORY_BYTES_MAX: usize = 48 << 20;
-/// Maximum CPU time, for scripts with few but expensive instructions.
-pub(super) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
+use crate::resp::Resp;
+use orbweb_protocol::value::SCRIPT_CHANGE_BYTES_MAX;
+use orbweb_runtime::memory::MemoryBudget;
+
+/// The end of the error of a script that was aborted at a limit.
+const ABORTED: &str = "; nothing was written";
+/// Once a script has used a key that wasn't loaded, it runs this many more instructions to find others.
+const SPECULATIVE_INSTRUCTIONS: usize = 200_000;
+
+/// The limits of one run of a script.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ScriptLimits {
+    /// A typical lock script needs about twenty.
+    pub(super) instructions: usize,
+    /// The other writes of its slot wait meanwhile, and must not time out.
+    pub(super) cpu_time: Duration,
+    /// For the Lua heap, and again for the values that it reads and writes.
+    pub(crate) memory_bytes: usize,
+}
+
+impl ScriptLimits {
+    /// The least memory: it allows the largest value, an argument of that size, and a copy.
+    pub(super) const MEMORY_BYTES_MIN: usize = 48 << 20;
+
+    pub(crate) fn for_node(memory: &MemoryBudget) -> Self {
+        let memory_bytes = usize::try_from(memory.max() / 8).unwrap_or(usize::MAX);
+        Self {
+            instructions: 100_000_000,
+            cpu_time: Duration::from_secs(2),
+            memory_bytes: memory_bytes.clamp(Self::MEMORY_BYTES_MIN, SCRIPT_CHANGE_BYTES_MAX),
+        }
+    }
+
+    /// The error of a script that has exhausted its budget.
+    pub(super) fn time_error(&self) -> Resp {
+        limit_error(format_args!(
+            "needs more than {} instructions or {} s",
+            self.instructions,
+            self.cpu_time.as_secs()
+        ))
+    }
+
+    pub(super) fn memory_error(&self) -> Resp {
+        limit_error(format_args!("needs more than {} bytes", self.memory_bytes))
+    }
+}
+
+/// The error of a script that is aborted at a limit.
+pub(super) fn limit_error(cause: std::fmt::Arguments<'_>) -> Resp {
+    Resp::error(format!("ERR the script {cause}{ABORTED}"))
+}
+
+/// The text of a reply, if it is such an error.
+pub(super) fn as_limit_error(reply: &Resp) -> Option<&str> {
+    let Resp::Error(text) = reply else { return None };
+    text.strip_prefix("ERR the script ")?.strip_suffix(ABORTED)
+}
 
 /// The remaining budget of a script attempt. It must be used on one thread only.
 pub(super) struct ScriptBudget {
@@ -21,9 +72,11 @@ pub(super) struct ScriptBudget {
 }
 
 impl ScriptBudget {
-    pub(super) fn new(cpu_time_max: Duration) -> Self {
+    pub(super) fn new(
+        ScriptLimits { instructions, cpu_time: cpu_time_max, .. }: ScriptLimits,
+    ) -> Self {
         Self {
-            instructions_left: Cell::new(SCRIPT_INSTRUCTIONS_MAX),
+            instructions_left: Cell::new(instructions),
             started_at: Instant::now(),
             cpu_time_at_start: cpu_time(),
             cpu_time_max,
@@ -50,6 +103,11 @@ impl ScriptBudget {
         self.spend(0).map(|()| found)
     }
 
+    /// Lets a script whose result is discarded run a little longer.
+    pub(super) fn limit_to_speculation(&self) {
+        self.instructions_left.update(|left| left.min(SPECULATIVE_INSTRUCTIONS));
+    }
+
     /// Forces the script to stop.
     pub(super) fn exhaust(&self) {
         self.instructions_left.set(0);
@@ -58,14 +116,6 @@ impl ScriptBudget {
     pub(super) fn is_exhausted(&self) -> bool {
         self.instructions_left.get() == 0
     }
-}
-
-/// The error of a script that has exhausted its budget.
-pub(super) fn exhausted_error() -> String {
-    let seconds = CPU_TIME_MAX.as_secs();
-    format!(
-        "ERR the script needs more than {SCRIPT_INSTRUCTIONS_MAX} instructions or {seconds} s; nothing was written"
-    )
 }
 
 fn cpu_time() -> Duration {

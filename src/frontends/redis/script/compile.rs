@@ -15,7 +15,7 @@ pub const SCRIPT_BYTES_MAX: usize = 64 << 10;
 
 /// The SHA-1 digest by which clients refer to a script.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct ScriptHash(pub(super) [u8; 20]);
+pub(crate) struct ScriptHash(pub(super) [u8; 20]);
 
 impl ScriptHash {
     pub(super) fn of(source: &[u8]) -> Self {

@@ -2,7 +2,6 @@
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
 
-use super::budget::SCRIPT_MEMORY_BYTES_MAX;
 use crate::resp::Resp;
 
 /// Maximum nesting depth of tables, in a reply or in JSON.
@@ -35,8 +34,8 @@ pub(super) fn to_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
 
 /// Converts the result of a script to the client's reply. Returns `None` if it is too large: a table may reference
 /// another one many times.
-pub(super) fn to_reply(result: &Value) -> Option<Resp> {
-    to_reply_bounded(result, DEPTH_MAX, &mut { SCRIPT_MEMORY_BYTES_MAX })
+pub(super) fn to_reply(result: &Value, mut bytes_max: usize) -> Option<Resp> {
+    to_reply_bounded(result, DEPTH_MAX, &mut bytes_max)
 }
 
 fn to_reply_bounded(value: &Value, depth: usize, bytes_left: &mut usize) -> Option<Resp> {

@@ -5,22 +5,22 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::attempt::{BufferedMessage, KeyLoader, ScriptAttempt, ScriptCall};
+use super::attempt::{BufferedMessage, ScriptAttempt, ScriptCall};
 use super::cache::{CachedScript, ScriptCache};
 use super::compile::{Script, ScriptHash};
 use super::shared::Retention;
-use super::{ScriptCaller, sandbox};
+use super::{ScriptCaller, ScriptLimits, sandbox};
 use crate::remote::RemoteReply;
 use crate::resp::Resp;
 use crate::values::ValueOverlay;
 use orbweb_client::bus::Bus;
 use orbweb_ports::PortRights;
 use orbweb_protocol::time::WallClock;
-use orbweb_protocol::value::{KeyGroups, ValueKey};
+use orbweb_protocol::value::{ClusterLayout, ValueKey};
 use orbweb_runtime::tasks::lock;
 
 /// A [`ScriptCall`] on its way to the owner.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RemoteCall {
     hash: [u8; 20],
     /// It is sent only if the owner has asked for it.
@@ -49,9 +49,9 @@ impl RemoteCall {
 }
 
 /// What remains to be done when a script's writes are committed.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ScriptEffects {
-    pub(super) reply: Resp,
+    pub(crate) reply: Resp,
     pub(super) messages: Vec<BufferedMessage>,
     /// An unsupported command that the script called.
     pub(super) unknown_command: Option<String>,
@@ -64,21 +64,22 @@ pub(crate) struct CompiledScripts {
     cache: Mutex<ScriptCache>,
     bus: Bus,
     wall_clock: WallClock,
+    limits: ScriptLimits,
 }
 
 impl CompiledScripts {
-    pub(crate) fn new(bus: Bus, wall_clock: WallClock) -> Self {
-        Self { cache: Mutex::default(), bus, wall_clock }
+    pub(crate) fn new(bus: Bus, wall_clock: WallClock, limits: ScriptLimits) -> Self {
+        Self { cache: Mutex::default(), bus, wall_clock, limits }
     }
 
-    /// Runs a script on this thread. Returns the reply and the writes.
+    /// Runs a script on this thread. Its writes go into the overlay.
     pub(crate) fn run(
         &self,
         call: RemoteCall,
-        groups: KeyGroups,
-        values: ValueOverlay,
-        loader: KeyLoader,
-    ) -> Result<(RemoteReply, ValueOverlay), RemoteReply> {
+        layout: Arc<ClusterLayout>,
+        values: &mut ValueOverlay,
+        lists_written: bool,
+    ) -> Result<ScriptEffects, RemoteReply> {
         let RemoteCall {
             hash,
             source,
@@ -90,16 +91,21 @@ impl CompiledScripts {
         } = call;
         let caller = ScriptCaller { database, rights: PortRights { publish, read, manage } };
         let script = self.find(ScriptHash(hash), source)?;
-        let call = ScriptCall { script, keys, argv, caller, may_write, groups };
-        let mut attempt =
-            ScriptAttempt::new(call.into(), values, self.bus.clone(), self.wall_clock);
-        attempt.loader = Some(loader);
+        let call = ScriptCall { script, keys, argv, caller, may_write, layout }.into();
+        let mut attempt = ScriptAttempt::new(
+            call,
+            std::mem::take(values),
+            self.bus.clone(),
+            self.wall_clock,
+            self.limits,
+        );
         let reply = sandbox::run(&mut attempt);
         if attempt.must_restart() {
             return Err(RemoteReply::Declined);
         }
-        let effects = attempt.take_effects(reply.map_err(RemoteReply::Failed)?);
-        Ok((RemoteReply::Script(effects), attempt.values))
+        let effects = attempt.take_effects(reply.map_err(RemoteReply::Failed)?, lists_written);
+        *values = attempt.values;
+        Ok(effects)
     }
 
     fn find(&self, hash: ScriptHash, source: Option<Bytes>) -> Result<Arc<Script>, RemoteReply> {

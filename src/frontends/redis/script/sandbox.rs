@@ -10,13 +10,12 @@ use mlua::{
 };
 
 use super::attempt::ScriptAttempt;
-use super::budget::{self, SCRIPT_MEMORY_BYTES_MAX, ScriptBudget};
+use super::budget::{ScriptBudget, ScriptLimits};
 use super::compile::ScriptHash;
 use super::convert::{format_number, string_field, to_lua, to_reply, to_single_line};
 use super::pattern::{LuaPattern, PatternMatch};
 use super::{json, library};
 use crate::resp::Resp;
-use orbweb_protocol::value::TRANSACTION_BYTES_MAX;
 
 /// The name of a script in error messages.
 const CHUNK_NAME: &str = "@user_script";
@@ -37,7 +36,8 @@ struct ScriptCommandError(String);
 
 /// Compiles source code to bytecode. It rejects bytecode as input, because that can escape any sandbox.
 pub(super) fn compile(source: &[u8]) -> Result<Vec<u8>, Resp> {
-    let compiled = new_state().and_then(|lua| Ok(load(&lua, source, ChunkMode::Text)?.dump(false)));
+    let compiled = new_state(ScriptLimits::MEMORY_BYTES_MIN)
+        .and_then(|lua| Ok(load(&lua, source, ChunkMode::Text)?.dump(false)));
     compiled.map_err(|error| {
         Resp::error(format!("ERR Error compiling script (new function): {}", error_message(&error)))
     })
@@ -46,20 +46,20 @@ pub(super) fn compile(source: &[u8]) -> Result<Vec<u8>, Resp> {
 /// Runs a script. If the script itself raises an error, its writes are kept, as in Redis, and the error is the reply.
 /// `Err` means that the script was aborted and all its effects are discarded.
 pub(super) fn run(attempt: &mut ScriptAttempt) -> Result<Resp, Resp> {
-    let budget = Rc::new(ScriptBudget::new(attempt.cpu_time_max));
-    match new_state().and_then(|lua| run_in(&lua, attempt, &budget)) {
-        Err(Error::MemoryError(_)) => Err(Resp::error(format!(
-            "ERR the script needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes; nothing was written"
-        ))),
-        _ if budget.is_exhausted() => Err(Resp::error(budget::exhausted_error())),
+    let (limits, budget) = (attempt.limits, Rc::new(ScriptBudget::new(attempt.limits)));
+    let result = new_state(limits.memory_bytes).and_then(|lua| run_in(&lua, attempt, &budget));
+    match result {
+        _ if let Some(error) = attempt.exceeded.take() => Err(error),
+        Err(Error::MemoryError(_)) => Err(limits.memory_error()),
+        _ if budget.is_exhausted() => Err(limits.time_error()),
         Ok(reply) => Ok(reply),
         Err(error) => Err(Resp::error(format!("ERR {}", error_message(&error)))),
     }
 }
 
-fn new_state() -> mlua::Result<Lua> {
+fn new_state(memory_bytes: usize) -> mlua::Result<Lua> {
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-    lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
+    lua.set_memory_limit(memory_bytes)?;
     Ok(lua)
 }
 
@@ -73,7 +73,7 @@ fn load(lua: &Lua, code: &[u8], mode: ChunkMode) -> mlua::Result<Function> {
 }
 
 fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> mlua::Result<Resp> {
-    let call = attempt.call.clone();
+    let (call, limits) = (attempt.call.clone(), attempt.limits);
     let script = load(lua, call.script.bytecode(), ChunkMode::Binary)?;
     let (attempt, line) = (RefCell::new(attempt), Cell::new(None));
     let xpcall: Function = lua.globals().raw_get("xpcall")?;
@@ -98,7 +98,7 @@ fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> 
     })?;
     let too_large = || Error::MemoryError(String::new());
     if succeeded {
-        return to_reply(&result).ok_or_else(too_large);
+        return to_reply(&result, limits.memory_bytes).ok_or_else(too_large);
     }
     let error_text = match &result {
         Value::Table(table) => {
@@ -192,15 +192,13 @@ fn call_command(
     let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
     if args.is_empty() {
         return Ok(Resp::error("ERR Please specify at least one argument for this redis lib call"));
-    } else if args.iter().map(|it| it.len()).sum::<usize>() > TRANSACTION_BYTES_MAX {
-        return Ok(Resp::error(format!(
-            "ERR a command of a script may have at most {TRANSACTION_BYTES_MAX} bytes"
-        )));
     }
     let mut attempt = attempt.borrow_mut();
     let reply = attempt.execute(&args);
-    if attempt.must_restart() {
+    if attempt.exceeded.is_some() || attempt.must_restart() && !attempt.speculates {
         budget.exhaust();
+    } else if attempt.must_restart() {
+        budget.limit_to_speculation();
     }
     budget.spend(args.len()).map(|()| reply)
 }

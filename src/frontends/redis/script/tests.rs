@@ -9,11 +9,11 @@ use orbweb_protocol::time;
 /// An attempt without a CPU time limit, which a slow machine would reach before the limit under test.
 fn attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     let mut attempt = timed_attempt(source, arguments);
-    attempt.cpu_time_max = Duration::MAX;
+    attempt.limits.cpu_time = Duration::MAX;
     attempt
 }
 
-/// An attempt with the default CPU time limit.
+/// An attempt with limits that are soon reached.
 fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
     let call = ScriptCall {
         script: Script::compile(source.to_owned().into()).expect("a valid script").into(),
@@ -21,13 +21,18 @@ fn timed_attempt(source: &str, arguments: &[&str]) -> ScriptAttempt {
         argv: arguments.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect(),
         caller: ScriptCaller { database: 0, rights: PortRights::ALL },
         may_write: true,
-        groups: Default::default(),
+        layout: ClusterLayout::new(Default::default()).into(),
     };
     ScriptAttempt::new(
         call.into(),
         ValueOverlay::default(),
         Bus::standalone(MemoryBudget::default()),
         time::wall_time,
+        ScriptLimits {
+            instructions: 2_000_000,
+            cpu_time: Duration::from_secs(1),
+            memory_bytes: ScriptLimits::MEMORY_BYTES_MIN,
+        },
     )
 }
 
@@ -113,7 +118,7 @@ fn library_functions_reject_input_that_would_block_in_c() {
         ("local s = ('a'):rep(6e6) return struct.pack('ss', s, s)", "can't pack more"),
         (
             "local s = ('a'):rep(1e6) while true do redis.call('publish', 'c', s) end",
-            "may write and publish",
+            "needs more than 50331648 bytes",
         ),
     ] {
         assert_fails(sandbox::run(&mut attempt(source, &[])), expected, source);

@@ -213,9 +213,10 @@ pub(super) async fn execute(
 }
 
 async fn watch(session: &mut RedisSession, names: &[&[u8]]) -> Result<(), Resp> {
+    let layout = session.update_layout().await?;
     let RedisSession { transaction, service, database, .. } = session;
     let _memory = reserve_for_keys(&service.context.memory, names.len())?;
-    let keys = names.iter().map(|name| service.context.store.groups().key(*database, name));
+    let keys = names.iter().map(|name| layout.current.key(*database, name));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.retain(|key| !transaction.watched.contains_key(key));
     let new_names: Vec<_> = keys.iter().map(ValueKey::name).collect();

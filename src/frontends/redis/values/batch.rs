@@ -7,15 +7,20 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::task::spawn_blocking;
 
-use super::commit::{CONCURRENT_REQUESTS_MAX, StepResult, commit, partial_write_error};
+use super::commit::{
+    CONCURRENT_REQUESTS_MAX, StepResult, commit, partial_write_error, record_partial_write,
+};
 use super::{ConflictRetry, PartResult, PlanPart, ValueOverlay, ValuePlan, is_one_slot, run_parts};
 use crate::errors::{NO_MEMORY_FOR_REPLY, REPLY_BYTES_MAX, is_try_again, reply_too_large};
-use crate::remote::{RemoteReply, RemoteRequest, Work, run_at_owner};
+use crate::remote::{RemoteReply, Work, run_at_owner};
 use crate::resp::Resp;
-use orbweb_client::store::Store;
+use orbweb_client::store::{Store, StoreError};
 use orbweb_ports::yield_if_due;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::value::{ValueGuard, ValueKey};
+use orbweb_protocol::value::{
+    STEP_OVERHEAD_BYTES, TRANSACTION_BYTES_MAX, ValueEdit, ValueGuard, ValueKey, ValueState,
+    ValueStep,
+};
 use orbweb_runtime::memory::MemoryTracker;
 
 /// The values that a batch returns need no reservation up to this total size.
@@ -53,6 +58,7 @@ pub(crate) async fn run_plans(
 ) -> Result<Option<PlanReplies>, Resp> {
     let mut groups = group_by_slot(store, plans, watched).await;
     let mut results = BatchResults::new(groups.values().map(|group| group.parts.len()).sum());
+    let has_several_groups = groups.len() > 1;
     let coupled = groups.remove(&None).unwrap_or_default();
     match coupled.run(store, watched).await {
         Ok(None) => return Ok(None),
@@ -69,7 +75,13 @@ pub(crate) async fn run_plans(
         results.record(&group, result, memory);
         yield_if_due().await;
     }
-    Ok(Some(results.into_replies(plans).await))
+    let replies = results.into_replies(plans).await;
+    if let Some(error) =
+        replies.failure.as_ref().filter(|_| has_several_groups && !replies.written.is_empty())
+    {
+        record_partial_write(store, error);
+    }
+    Ok(Some(replies))
 }
 
 /// Groups the parts by slot. Those on coupled slots are grouped under `None`.
@@ -97,7 +109,7 @@ async fn group_by_slot(
     groups
 }
 
-fn parts_of(plan: &ValuePlan) -> impl Iterator<Item = PlanPart> {
+pub(crate) fn parts_of(plan: &ValuePlan) -> impl Iterator<Item = PlanPart> {
     let (steps, command) = match plan {
         ValuePlan::Steps(steps, _) => (&steps[..], None),
         ValuePlan::ReadModifyWrite(keys, _) if keys.is_empty() => (&[][..], None),
@@ -122,12 +134,10 @@ impl PartGroup {
                     store.run_in_parts(steps.remove(0), REPLY_BYTES_MAX).await?,
                 )]))
             }
-            Some(steps) => {
-                let to_result =
-                    |it: StepResult| it.map_or_else(PartResult::Failed, PartResult::Step);
-                let results = commit(store, watched.to_vec(), steps).await?;
-                Ok(results.map(|results| results.into_iter().map(to_result).collect()))
-            }
+            Some(steps) => match run_steps(store, watched, steps).await {
+                Some(result) => result,
+                None => Box::pin(self.read_modify_write(store, watched)).await,
+            },
             None => Box::pin(self.read_modify_write(store, watched)).await,
         }
     }
@@ -139,10 +149,10 @@ impl PartGroup {
             .flat_map(PlanPart::keys)
             .chain(watched.iter().map(|guard| &guard.key));
         let keys: Vec<_> = keys.cloned().collect();
+        let layout = store.layout().await?;
         if is_one_slot(store, &keys) {
             let work = Work::Parts(self.parts.clone());
-            let request = RemoteRequest { work, watched: watched.to_vec(), group: keys[0].group() };
-            match run_at_owner(store, &keys[0], &request).await? {
+            match run_at_owner(store, &layout, &keys, work, watched.to_vec()).await? {
                 RemoteReply::Parts(results) => return Ok(Some(results)),
                 RemoteReply::WatchedKeyChanged => return Ok(None),
                 RemoteReply::Failed(error) => return Err(error),
@@ -158,9 +168,14 @@ impl PartGroup {
             }
             let is_small =
                 values.size_bytes() <= INLINE_BYTES_MAX && self.parts.len() <= INLINE_PARTS_MAX;
-            let (parts, groups) = (self.parts.clone(), store.groups().clone());
-            let run =
-                move || run_parts(&parts, &groups, &mut values).map(|results| (results, values));
+            let (parts, layout) = (self.parts.clone(), layout.clone());
+            let run = move || match run_parts(parts, &layout.current, &mut values, |_, _| {
+                Err(RemoteReply::Declined)
+            }) {
+                Ok(results) => Ok((results, values)),
+                Err(RemoteReply::Failed(error)) => Err(error),
+                Err(_) => Err(StoreError::LayoutChanged.into()),
+            };
             let failed = |_| Resp::error("ERR the node couldn't run the command; see its log");
             let (results, values) =
                 if is_small { run() } else { spawn_blocking(run).await.map_err(failed)? }?;
@@ -168,6 +183,48 @@ impl PartGroup {
                 return Ok(Some(results));
             }
             retry.backoff().await?;
+        }
+    }
+}
+
+/// Runs steps in one request for each slot. `None` if they are in one slot, and too large for that.
+async fn run_steps(
+    store: &Store,
+    watched: &[ValueGuard],
+    steps: Vec<ValueStep>,
+) -> Option<GroupResult> {
+    let keys = || watched.iter().map(|guard| &guard.key).chain(steps.iter().map(|step| &step.key));
+    let is_one_slot = !steps.is_empty() && is_one_slot(store, keys());
+    if is_one_slot
+        && watched.is_empty()
+        && steps.iter().all(|step| step.edit == ValueEdit::ReadOnly)
+    {
+        let needs_bytes = steps.iter().any(|step| step.return_previous);
+        match store.read_many(keys().cloned().collect(), needs_bytes).await {
+            Ok(states) => {
+                let to_result = |(step, mut state): (&ValueStep, ValueState)| {
+                    PartResult::Step(step.run(&mut state.value))
+                };
+                return Some(Ok(Some(steps.iter().zip(states).map(to_result).collect())));
+            }
+            Err(StoreError::NeedsUpgrade) => {}
+            Err(StoreError::TooLarge) => return None,
+            Err(error) => return Some(Err(error.into())),
+        }
+    }
+    let guard_bytes = watched.iter().map(|guard| guard.key.name().len() + STEP_OVERHEAD_BYTES);
+    let may_run_at_owner = is_one_slot && store.is_upgraded();
+    if may_run_at_owner
+        && steps.iter().map(ValueStep::size_bytes).chain(guard_bytes).sum::<usize>()
+            > TRANSACTION_BYTES_MAX
+    {
+        return None;
+    }
+    let to_result = |it: StepResult| it.map_or_else(PartResult::Failed, PartResult::Step);
+    match commit(store, watched.to_vec(), steps).await {
+        Err(error) if may_run_at_owner && error == StoreError::TooLarge.into() => None,
+        result => {
+            Some(result.map(|results| results.map(|it| it.into_iter().map(to_result).collect())))
         }
     }
 }
@@ -227,7 +284,10 @@ impl BatchResults {
 }
 
 /// Builds the reply of a plan from the next results of the iterator.
-fn build_reply(plan: &ValuePlan, results: &mut impl Iterator<Item = PartResult>) -> Resp {
+pub(crate) fn build_reply(
+    plan: &ValuePlan,
+    results: &mut impl Iterator<Item = PartResult>,
+) -> Resp {
     if plan.keys().next().is_none() {
         return plan.run_on(&mut ValueOverlay::default());
     }
@@ -236,6 +296,7 @@ fn build_reply(plan: &ValuePlan, results: &mut impl Iterator<Item = PartResult>)
     for part_result in results.take(parts) {
         match part_result {
             PartResult::Step(outcome) => outcomes.push(outcome),
+            PartResult::Script(effects) => final_reply = Some(effects.reply),
             PartResult::Command(reply, _) | PartResult::Failed(reply) => {
                 // Prefer other errors to `TRYAGAIN`: if one slot refused, the outcome in another may still be unknown.
                 final_reply = final_reply.filter(|first| !is_try_again(first)).or(Some(reply));

@@ -70,6 +70,11 @@ impl TryFrom<StepOutcome> for OpResult {
 }
 
 impl OpResult {
+    /// Whether a write has changed the collection.
+    pub(super) fn has_changed(&self) -> bool {
+        self.number.is_some()
+    }
+
     fn members(self) -> Vec<Pair> {
         if let Some(Returned::Members(members)) = self.returned { members } else { Vec::new() }
     }

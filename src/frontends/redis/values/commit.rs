@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::resp::Resp;
-use orbweb_client::store::Store;
+use orbweb_client::store::{Store, StoreError};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
     StepOutcome, Transaction, ValueGuard, ValueKey, ValueState, ValueStep,
@@ -47,6 +47,7 @@ pub(super) async fn commit(
         let Transaction { guards, steps } = &batch.transaction;
         (!steps.iter().any(|step| step.edit.may_grow()), guards.is_empty())
     });
+    let has_several_slots = batches.len() > 1;
     for (position, SlotBatch { transaction, indexes }) in batches.into_iter().enumerate() {
         match store.run(transaction).await {
             Ok(Some(outcomes)) => {
@@ -55,7 +56,12 @@ pub(super) async fn commit(
                 }
             }
             Ok(None) if position == 0 => return Ok(None),
-            Err(error) if position == 0 => return Err(error.into()),
+            Err(error) if position == 0 => {
+                if has_several_slots && error == StoreError::OutcomeUnknown {
+                    record_partial_write(store, &error.into());
+                }
+                return Err(error.into());
+            }
             Ok(None) => break,
             Err(error) => {
                 let not_run = results.iter_mut().filter(|result| result.is_err());
@@ -66,7 +72,19 @@ pub(super) async fn commit(
             }
         }
     }
+    if let Some(error) = results.iter().find_map(|result| result.as_ref().err()) {
+        record_partial_write(store, error);
+    }
     Ok(Some(results))
+}
+
+/// Logs and counts a write to several slots that has failed after it may have changed one.
+pub(crate) fn record_partial_write(store: &Store, error: &Resp) {
+    let error = if let Resp::Error(text) = error { text } else { "" };
+    store.stats().partial_writes.add(1);
+    if let Some(count) = store.throttle_log("partial_write") {
+        tracing::warn!(error, count, "redis.partial_write");
+    }
 }
 
 fn group_by_slot(store: &Store, guards: Vec<ValueGuard>, steps: Vec<ValueStep>) -> Vec<SlotBatch> {

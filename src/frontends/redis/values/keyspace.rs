@@ -74,11 +74,11 @@ pub(crate) fn copy(call: &ValueCall<'_>) -> PlanResult {
             _ => return Err(SYNTAX),
         }
     }
-    let to = call.groups.key(target_database, call.args[2])?;
+    let to = call.layout.key(target_database, call.args[2])?;
     KeyMove { from: call.key(1)?, to, replace, keep_source: true }.into_plan()
 }
 
 pub(crate) fn move_to(call: &ValueCall<'_>) -> PlanResult {
-    let to = call.groups.key(parse_database(call.args[2])?, call.args[1])?;
+    let to = call.layout.key(parse_database(call.args[2])?, call.args[1])?;
     KeyMove { from: call.key(1)?, to, replace: false, keep_source: false }.into_plan()
 }

@@ -1,26 +1,32 @@
-//! Optimistic concurrency control: values read from their owners, plus local uncommitted writes to them. The writes
-//! take effect only on commit, which fails if one of the values has changed meanwhile.
+//! The view that a script or a read-modify-write command has of its keys: the values that were read, with its own
+//! writes. An overlay decides nothing about how they are stored. It records the edits, and the owner executes these like
+//! any others, unless a value that was read has changed meanwhile.
+mod database;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::OpResult;
 use super::commit::{commit, partial_write_error, read_keys};
 use crate::errors::WRONG_TYPE;
+use crate::remote::OwnedSlot;
 use crate::resp::Resp;
 use orbweb_client::store::Store;
 use orbweb_protocol::collection::{
-    Collection, CollectionKind, CollectionOp, MemberChange, MemberStamp, Pair,
+    Collection, CollectionKind, CollectionOp, MemberChange, MemberStamp, PAGE_BYTES, Pair,
 };
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit,
     ValueGuard, ValueKey, ValueState, ValueStep, ValueVersion,
 };
 
-/// Maximum size of an overlay. It allows several of the largest values.
+/// Maximum size of an overlay that is read from other nodes. It allows several of the largest values.
 const OVERLAY_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes that the steps on one overlay may copy. A step on a large value copies all of it and blocks a thread
 /// meanwhile.
-const COPIED_BYTES_MAX: u64 = 512 << 20;
+const COPIED_BYTES_MAX: u64 = 2 << 30;
+/// Larger unions and intersections would hold up the writes of a slot, so their senders compute them.
+const COMBINED_MEMBERS_MAX: usize = 500_000;
 
 /// The keys that a client watches, with their versions at the time of `WATCH`.
 pub type WatchedKeys = BTreeMap<ValueKey, ValueVersion>;
@@ -43,85 +49,62 @@ pub struct ValueOverlay {
     size_bytes: usize,
     /// Total size of all values that steps have produced.
     copied_bytes: u64,
-    /// How many more members commands may combine, if that is limited. It is negative once they have needed more.
-    members_left: Option<i64>,
+    /// On the owner's node, keys are loaded when they are used.
+    slot: Option<OwnedSlot>,
+    /// How many members commands have combined.
+    combined_members: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct OverlayEntry {
     /// The current value in the overlay, and the version that was read.
     state: ValueState,
-    /// The TTL that the writes have set; `None` if the key wasn't written.
-    written: Option<Ttl>,
-    /// Where a collection comes from.
-    origin: Origin,
-    /// The operations that have changed it since. The commit repeats them, and so doesn't send the collection.
-    ops: Vec<ValueEdit>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-enum Origin {
-    /// The value that was read.
-    #[default]
-    Stored,
-    /// The key was deleted.
-    Empty,
-    /// The value that was read for another key.
-    CopyOf(ValueKey),
-    /// A command has computed all members.
-    Computed,
+    /// The edits that have changed it, each without its condition.
+    edits: Vec<ValueEdit>,
+    /// Whether the result depends on the value that was read.
+    is_guarded: bool,
 }
 
 impl OverlayEntry {
-    /// Whether the commit must send all members. The `origin` of a copy may be in another slot.
-    fn needs_members(&self, is_in_slot: impl Fn(&ValueKey) -> bool) -> bool {
-        self.state.value.as_ref().is_some_and(|value| value.kind().is_some())
-            && match &self.origin {
-                Origin::Stored | Origin::Empty => false,
-                Origin::CopyOf(source) => !is_in_slot(source),
-                Origin::Computed => true,
-            }
+    fn read(state: ValueState) -> Self {
+        Self { state, edits: Vec::new(), is_guarded: true }
     }
 
-    /// The edits that turn the stored value into this one.
-    fn into_edits(self) -> Vec<ValueEdit> {
-        let Some(ttl) = self.written else { return Vec::new() };
-        let Some(value) = self.state.value else { return vec![ValueEdit::Delete] };
-        let Some(collection) = value.collection else {
-            return vec![ValueEdit::Set(value.bytes, ttl)];
-        };
-        let (start, ops) = match self.origin {
-            Origin::Stored => (None, self.ops),
-            Origin::Empty => (Some(ValueEdit::Delete), self.ops),
-            Origin::CopyOf(source) => (Some(ValueEdit::CopyCollection(source)), self.ops),
-            Origin::Computed => {
-                (Some(ValueEdit::Delete), collection.insertions().map(ValueEdit::from).collect())
+    fn record(&mut self, edit: ValueEdit) {
+        if matches!(edit, ValueEdit::Delete | ValueEdit::Set(_, Ttl::Infinite | Ttl::Ms(_))) {
+            self.edits.clear();
+        }
+        self.edits.push(edit);
+    }
+
+    /// The edits that give another key this value, except for its TTL. This one is stored under `key`.
+    fn edits_to_copy(&self, key: &ValueKey, value: &StoredValue) -> Vec<ValueEdit> {
+        let start = match self.edits.first() {
+            _ if value.kind().is_none() => {
+                return vec![ValueEdit::Set(value.bytes.clone(), Ttl::Infinite)];
             }
+            Some(ValueEdit::Delete | ValueEdit::CopyCollection(_)) => None,
+            _ if self.state.version.exists => Some(ValueEdit::CopyCollection(key.clone())),
+            _ => Some(ValueEdit::Delete),
         };
-        start
-            .into_iter()
-            .chain(ops)
-            .chain((ttl != Ttl::Unchanged).then_some(ValueEdit::SetTtl(ttl)))
-            .collect()
+        start.into_iter().chain(self.edits.iter().cloned()).collect()
     }
 }
 
 impl ValueOverlay {
-    /// Creates an overlay on which commands may combine at most this many members.
-    pub(crate) fn with_member_budget(members: i64) -> Self {
-        Self { members_left: Some(members), ..Self::default() }
+    /// Creates an overlay on a slot that this node owns.
+    pub(crate) fn on_slot(slot: OwnedSlot) -> Self {
+        Self { slot: Some(slot), ..Self::default() }
     }
 
-    /// Whether a command has failed for the member budget.
+    /// Whether a command has failed, because it would hold up the slot's writes for too long.
     pub(crate) fn is_over_budget(&self) -> bool {
-        self.members_left.is_some_and(|left| left < 0)
+        self.slot.is_some() && self.combined_members > COMBINED_MEMBERS_MAX
     }
 
     /// Accounts for the members that a command is about to combine.
     pub(super) fn charge_members(&mut self, members: usize) -> Result<(), Resp> {
-        if let Some(left) = &mut self.members_left {
-            *left -= members as i64;
-        }
+        self.combined_members += members;
         if self.is_over_budget() { Err(Resp::static_error("ERR too many members")) } else { Ok(()) }
     }
 
@@ -146,16 +129,14 @@ impl ValueOverlay {
         Ok(())
     }
 
-    /// Loads a key from this node's own values, unless it is loaded. Returns false if the loader can't read it.
-    pub(crate) fn load_with(
-        &mut self,
-        key: &ValueKey,
-        loader: impl Fn(&ValueKey) -> Option<ValueState>,
-    ) -> bool {
+    /// Loads a key from the slot that this node owns, unless it is loaded. Returns false if it isn't in that slot.
+    pub(crate) fn try_load(&mut self, key: &ValueKey) -> bool {
         if self.is_missing(key) {
-            let Some(state) = loader(key) else { return false };
+            let Some(state) = self.slot.as_ref().and_then(|slot| slot.read(key)) else {
+                return false;
+            };
             self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&state);
-            self.keys.insert(key.clone(), OverlayEntry { state, ..OverlayEntry::default() });
+            self.keys.insert(key.clone(), OverlayEntry::read(state));
         }
         true
     }
@@ -181,18 +162,23 @@ impl ValueOverlay {
         read_keys(store, missing_keys, needs_bytes, move |key, state| {
             let state = if needs_bytes { state } else { ValueState { value: None, ..state } };
             self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&state);
-            self.keys.insert(key, OverlayEntry { state, ..OverlayEntry::default() });
+            self.keys.insert(key, OverlayEntry::read(state));
             self.check_size()
         })
     }
 
-    pub(super) fn check_size(&self) -> Result<(), Resp> {
+    pub(crate) fn check_size(&self) -> Result<(), Resp> {
         if self.copied_bytes > COPIED_BYTES_MAX {
             let text = format!("ERR the commands copy more than {COPIED_BYTES_MAX} bytes together");
             return Err(Resp::error(text));
         }
-        let text = || format!("ERR the keys and values exceed {OVERLAY_BYTES_MAX} bytes");
-        (self.size_bytes <= OVERLAY_BYTES_MAX).then_some(()).ok_or_else(|| Resp::error(text()))
+        let bytes_max = self.bytes_max();
+        let text = || format!("ERR the keys and values exceed {bytes_max} bytes");
+        (self.size_bytes <= bytes_max).then_some(()).ok_or_else(|| Resp::error(text()))
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.slot.as_ref().map_or(0, |slot| slot.bytes_max).max(OVERLAY_BYTES_MAX)
     }
 
     /// The value of a loaded key.
@@ -235,12 +221,12 @@ impl ValueOverlay {
 
     /// The keys that were written.
     pub fn written(&self) -> impl Iterator<Item = &ValueKey> {
-        self.keys.iter().filter(|(_, it)| it.written.is_some()).map(|(key, _)| key)
+        self.keys.iter().filter(|(_, it)| !it.edits.is_empty()).map(|(key, _)| key)
     }
 
     /// Whether a key was written.
     pub(super) fn has_written(&self, key: &ValueKey) -> bool {
-        self.keys.get(key).is_some_and(|it| it.written.is_some())
+        self.keys.get(key).is_some_and(|it| !it.edits.is_empty())
     }
 
     /// Approximate size of the keys and values in bytes.
@@ -250,6 +236,7 @@ impl ValueOverlay {
 
     /// Runs a step. A key that wasn't loaded is treated as one that never existed.
     pub fn run(&mut self, step: &ValueStep) -> StepOutcome {
+        let bytes_max = self.bytes_max();
         let key = self.keys.entry(step.key.clone()).or_default();
         self.size_bytes -= value_len(&key.state);
         let outcome = step.run(&mut key.state.value);
@@ -257,30 +244,20 @@ impl ValueOverlay {
         if step.writes() && outcome.is_done() {
             self.copied_bytes +=
                 if step.edit.may_grow() { value_len(&key.state) as u64 } else { 0 };
-            key.written = Some(match step.edit {
-                ValueEdit::Set(_, ttl) | ValueEdit::SetTtl(ttl) if ttl != Ttl::Unchanged => ttl,
-                _ if outcome.previous.is_none() => Ttl::Infinite,
-                _ => key.written.unwrap_or(Ttl::Unchanged),
-            });
-            match &step.edit {
-                _ if key.state.value.is_none() => {
-                    (key.origin, key.ops) = (Origin::Empty, Vec::new())
-                }
-                ValueEdit::Collection(op) => {
-                    self.size_bytes += op.size_bytes() + STEP_OVERHEAD_BYTES;
-                    key.ops.push(step.edit.clone());
-                }
-                _ => {}
-            }
+            self.size_bytes += match step.edit {
+                ValueEdit::Delete | ValueEdit::Set(_, Ttl::Infinite | Ttl::Ms(_)) => 0,
+                _ => step.edit.size_bytes() + STEP_OVERHEAD_BYTES,
+            };
+            key.record(step.edit.clone());
         }
         if step.writes() || outcome.rest().is_none() {
             return outcome;
         }
         // An overlay has all members, so a read can continue at once.
-        let mut whole = outcome;
-        while let Some(rest) = whole.rest().filter(|_| whole.returned_bytes() <= OVERLAY_BYTES_MAX)
-        {
+        let (mut returned_bytes, mut whole) = (outcome.returned_bytes(), outcome);
+        while let Some(rest) = whole.rest().filter(|_| returned_bytes <= bytes_max) {
             let page = StepOutcome::of_page(rest, key.state.value.as_ref());
+            returned_bytes += page.returned_bytes();
             whole
                 .output
                 .get_or_insert_default()
@@ -296,22 +273,20 @@ impl ValueOverlay {
 
     /// Replaces the value of a key with that of another, including its TTL.
     pub(super) fn copy(&mut self, from: &ValueKey, to: &ValueKey) {
-        let Some(OverlayEntry {
-            state: ValueState { value: Some(value), .. }, origin, ops, ..
-        }) = self.keys.get(from).cloned()
-        else {
+        let Some((source, value)) = self.keys.get(from).zip(self.value(from).cloned()) else {
             return;
         };
-        let ttl = value.ttl_ms.map_or(Ttl::Infinite, Ttl::Ms);
-        self.run(&ValueStep::new(to.clone(), ValueEdit::Set(value.bytes.clone(), ttl)));
+        let mut edits = source.edits_to_copy(from, &value);
+        // A string may have been replaced with a collection.
+        if edits.iter().any(|edit| matches!(edit, ValueEdit::Set(..)))
+            && let Some(members) = &value.collection
+        {
+            edits = edits_to_build(members);
+        }
+        edits.push(ValueEdit::SetTtl(value.ttl_ms.map_or(Ttl::Infinite, Ttl::Ms)));
         let entry = self.keys.entry(to.clone()).or_default();
-        entry.origin = match origin {
-            // The key may have had no value when it was read.
-            Origin::Stored if !ops.is_empty() => Origin::Computed,
-            Origin::Stored => Origin::CopyOf(from.clone()),
-            origin => origin,
-        };
-        (entry.state.value, entry.ops) = (Some(value), ops);
+        self.size_bytes = self.size_bytes + value.bytes.len() - value_len(&entry.state);
+        (entry.state.value, entry.edits) = (Some(value), edits);
     }
 
     /// Replaces the value of a key with a collection of these members. Returns their number as a reply.
@@ -330,20 +305,27 @@ impl ValueOverlay {
         if count > 0 {
             self.size_bytes += collection.bytes();
             let entry = self.keys.entry(key.clone()).or_default();
+            entry.edits = edits_to_build(&collection);
             entry.state.value = Some(StoredValue::collection(Arc::new(collection), None));
-            (entry.written, entry.origin) = (Some(Ttl::Infinite), Origin::Computed);
         }
         Resp::count(count)
+    }
+
+    /// The keys that were read or written.
+    pub(crate) fn used_keys(&self) -> impl Iterator<Item = &ValueKey> {
+        self.keys.keys()
     }
 
     /// The transaction that commits the writes, if all keys are in one slot.
     pub(crate) fn into_transaction(self) -> Transaction {
         let mut transaction = Transaction::default();
-        for (key, entry) in self.keys {
-            transaction.guards.push(ValueGuard { key: key.clone(), version: entry.state.version });
-            transaction.steps.extend(
-                entry.into_edits().into_iter().map(|edit| ValueStep::new(key.clone(), edit)),
+        for (key, OverlayEntry { state, edits, is_guarded }) in self.keys {
+            transaction.guards.extend(
+                is_guarded.then(|| ValueGuard { key: key.clone(), version: state.version }),
             );
+            transaction
+                .steps
+                .extend(edits.into_iter().map(|edit| ValueStep::new(key.clone(), edit)));
         }
         transaction
     }
@@ -354,15 +336,17 @@ impl ValueOverlay {
         let (mut guards, mut steps) = (Vec::new(), Vec::new());
         for (key, entry) in self.keys {
             guards.push(ValueGuard { key: key.clone(), version: entry.state.version });
+            // A request carries neither a collection of another slot nor a large one.
+            let is_copy = matches!(entry.edits.first(), Some(ValueEdit::CopyCollection(it)) if store.slot(it) != store.slot(&key));
+            let is_large = entry.edits.first() == Some(&ValueEdit::Delete)
+                && entry.edits.iter().map(ValueEdit::size_bytes).sum::<usize>() > PAGE_BYTES;
             match &entry.state.value {
-                Some(value)
-                    if entry.needs_members(|source| store.slot(source) == store.slot(&key)) =>
-                {
-                    steps.extend(store.steps_to_replace(key, value).await?);
+                Some(value) if is_copy || is_large => {
+                    steps.extend(store.steps_to_replace(key, value).await?)
                 }
-                _ => steps.extend(
-                    entry.into_edits().into_iter().map(|edit| ValueStep::new(key.clone(), edit)),
-                ),
+                None if is_copy => steps.push(ValueStep::new(key, ValueEdit::Delete)),
+                _ => steps
+                    .extend(entry.edits.into_iter().map(|edit| ValueStep::new(key.clone(), edit))),
             }
         }
         // A single read is already linearizable and needs no validation.
@@ -377,4 +361,9 @@ impl ValueOverlay {
 
 fn value_len(state: &ValueState) -> usize {
     state.value.as_ref().map_or(0, |value| value.bytes.len())
+}
+
+/// The edits that replace a value with a collection.
+fn edits_to_build(collection: &Collection) -> Vec<ValueEdit> {
+    [ValueEdit::Delete].into_iter().chain(collection.insertions().map(ValueEdit::from)).collect()
 }

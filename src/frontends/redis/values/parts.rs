@@ -2,11 +2,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ValueCall, ValueOverlay, ValuePlan};
-use crate::commands;
+use super::{ValueCall, ValueOverlay};
+use crate::commands::{self, CommandKind, RedisCommand};
 use crate::errors::SYNTAX;
+use crate::remote::RemoteReply;
 use crate::resp::Resp;
-use orbweb_protocol::value::{KeyGroups, StepOutcome, ValueKey, ValueStep};
+use crate::script::{RemoteCall, ScriptEffects};
+use orbweb_protocol::value::{Layout, StepOutcome, ValueKey, ValueStep};
 
 /// A command with a read-modify-write plan. The node that runs it builds the plan again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -17,20 +19,23 @@ pub(crate) struct SavedCall {
 }
 
 impl SavedCall {
-    pub(super) fn new(ValueCall { args, database, now_ms, .. }: &ValueCall<'_>) -> Self {
+    pub(crate) fn new(ValueCall { args, database, now_ms, .. }: &ValueCall<'_>) -> Self {
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         Self { args, database: *database, now_ms: *now_ms }
     }
 
-    fn plan(&self, groups: &KeyGroups) -> Result<ValuePlan, Resp> {
+    /// Passes the command and its call to a function.
+    pub(super) fn with_call<T>(
+        &self,
+        layout: &Layout,
+        run: impl FnOnce(&RedisCommand, &ValueCall<'_>) -> Result<T, Resp>,
+    ) -> Result<T, Resp> {
         let args: Vec<_> = self.args.iter().map(|arg| &arg[..]).collect();
         let command = args.first().and_then(|_| commands::lookup(&args).ok()).ok_or(SYNTAX)?;
-        command.planner()?(&ValueCall {
-            args: &args,
-            database: self.database,
-            now_ms: self.now_ms,
-            groups,
-        })
+        run(
+            command,
+            &ValueCall { args: &args, database: self.database, now_ms: self.now_ms, layout },
+        )
     }
 }
 
@@ -39,6 +44,10 @@ impl SavedCall {
 pub(crate) enum PlanPart {
     Step(ValueStep),
     Command(SavedCall, Vec<ValueKey>),
+    /// A script in a transaction. Only an owner runs this and the next kind, and none of release 0.4.
+    Script(RemoteCall),
+    /// A command on all keys of a whole database.
+    Database(SavedCall),
 }
 
 /// The result of a [`PlanPart`].
@@ -48,6 +57,7 @@ pub(crate) enum PartResult {
     /// The reply, and those of the command's keys that have been written so far.
     Command(Resp, Vec<ValueKey>),
     Failed(Resp),
+    Script(ScriptEffects),
 }
 
 impl PlanPart {
@@ -55,32 +65,47 @@ impl PlanPart {
         match self {
             Self::Step(step) => std::slice::from_ref(&step.key),
             Self::Command(_, keys) => keys,
+            Self::Script(_) | Self::Database(_) => &[],
         }
     }
 }
 
-/// Runs parts on an overlay that has all their keys. It may take long.
+/// Runs parts on an overlay that has all their keys, or can load them. It may take long.
 pub(crate) fn run_parts(
-    parts: &[PlanPart],
-    groups: &KeyGroups,
+    parts: Vec<PlanPart>,
+    layout: &Layout,
     values: &mut ValueOverlay,
-) -> Result<Vec<PartResult>, Resp> {
-    let run = |part: &PlanPart| {
-        values.check_size()?;
-        let (call, keys) = match part {
-            PlanPart::Step(step) => return Ok(PartResult::Step(values.run(step))),
-            PlanPart::Command(call, keys) => (call, keys),
+    mut run_script: impl FnMut(RemoteCall, &mut ValueOverlay) -> Result<ScriptEffects, RemoteReply>,
+) -> Result<Vec<PartResult>, RemoteReply> {
+    let run = |part: PlanPart| {
+        if !part.keys().iter().all(|key| values.try_load(key)) {
+            return Err(RemoteReply::Declined);
+        }
+        let result = match part {
+            PlanPart::Step(step) => PartResult::Step(values.run(&step)),
+            PlanPart::Script(call) => PartResult::Script(run_script(call, values)?),
+            PlanPart::Command(call, keys) => {
+                let plan = call.with_call(layout, |command, call| command.planner()?(call));
+                // A sender of release 0.4 may have other key groups.
+                let plan =
+                    plan.ok().filter(|plan| plan.keys().eq(&keys)).ok_or(RemoteReply::Declined)?;
+                let reply = plan.run_on(values);
+                PartResult::Command(
+                    reply,
+                    keys.into_iter().filter(|key| values.has_written(key)).collect(),
+                )
+            }
+            PlanPart::Database(call) => {
+                let reply = call.with_call(layout, |command, call| match command.kind {
+                    CommandKind::ClusterWide(command) => {
+                        Ok(command.run_on(values, call.database, call.args))
+                    }
+                    _ => Err(SYNTAX),
+                });
+                PartResult::Command(reply.ok().flatten().ok_or(RemoteReply::Declined)?, Vec::new())
+            }
         };
-        // Nodes may disagree on groups at the end of an upgrade.
-        let plans = [groups, KeyGroups::NONE].into_iter().flat_map(|groups| call.plan(groups));
-        let plan = { plans }.find(|plan| plan.keys().eq(keys));
-        let plan =
-            plan.ok_or(Resp::static_error("ERR the nodes have different `values.groups`"))?;
-        let reply = plan.run_on(values);
-        Ok(PartResult::Command(
-            reply,
-            keys.iter().filter(|key| values.has_written(key)).cloned().collect(),
-        ))
+        values.check_size().map(|()| result).map_err(RemoteReply::Failed)
     };
-    parts.iter().map(run).collect()
+    parts.into_iter().map(run).collect()
 }

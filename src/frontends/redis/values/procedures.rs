@@ -38,9 +38,9 @@ pub(crate) async fn take_members(
     pop: &Pop,
     sources: &[ValueKey],
 ) -> Option<Resp> {
-    if pop.is_move_within_slot(store) {
+    if pop.has_several_keys() && is_one_slot(store, plan.keys()) {
         let reply = run_alone(store, plan, memory.tracker(MemoryCategory::Ports)).await;
-        return Some(reply).filter(|reply| *reply != Resp::Nil);
+        return Some(reply).filter(|reply| *reply != pop.nothing());
     }
     for source in sources {
         if let Some(reply) = pop.take_from(store, source).await.unwrap_or_else(Some) {

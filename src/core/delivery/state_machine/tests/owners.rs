@@ -321,8 +321,15 @@ fn a_follower_keeps_a_publication_logged_at_an_old_position_until_it_is_reattach
     let tail =
         SlotTail { slot, term, from: 0, after: 0, changes, committed: 0, commit_on_receipt: false };
     assert_eq!(inject(PeerFrame::Replicate { tails: vec![tail] }), (None, Some(1)));
-    let followed =
-        FollowRequest { slot, term, number: 1, digest: 1, committed: false, urgent: false, is_large: false };
+    let followed = FollowRequest {
+        slot,
+        term,
+        number: 1,
+        digest: 1,
+        committed: false,
+        urgent: false,
+        is_large: false,
+    };
     let (Some(pull), Some(1)) = inject(PeerFrame::Follow { slots: vec![followed] }) else {
         panic!("no snapshot was requested")
     };

@@ -71,7 +71,7 @@ impl Mesh {
     fn limit_values(&mut self, bytes: u64, cache_prefix: Option<&'static str>) {
         let caches = cache_prefix.map(|prefix| CacheRule { database: 0, prefix: prefix.into() });
         let settings = ValueSettings {
-large_slot_bytes: None,
+            large_slot_bytes: None,
             bytes_max: Some(bytes),
             caches: caches.into_iter().collect(),
             reports_expiry: false,

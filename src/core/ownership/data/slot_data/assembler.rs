@@ -1,10 +1,8 @@
 //! Reassembles streams, records and value tables that are too large for one snapshot part. The node that pulls a
 //! snapshot does this, and feeds in the parts in the order in which `SlotData::snapshot_parts` produced them.
-use orbweb_protocol::peer::{
-    RecordsPart, SlotSnapshot, StreamSnapshot, TablePart, UserSnapshot, 
-};
-use crate::data::values::{ValueTable};
-use orbweb_protocol::time::{Millis};
+use crate::data::values::ValueTable;
+use orbweb_protocol::peer::{RecordsPart, SlotSnapshot, StreamSnapshot, TablePart, UserSnapshot};
+use orbweb_protocol::time::Millis;
 
 /// Buffers chunks until the rest arrives. Chunks can't be merged one by one: the beginning of a diverged branch carries
 /// too little information, and half a table could contain half a transaction.
@@ -84,7 +82,11 @@ impl SnapshotAssembler {
     }
 
     /// Returns the table that the part completes, if there is one.
-    fn assemble_values(&mut self, part: &mut SlotSnapshot, now: Millis) -> Option<Option<Box<ValueTable>>> {
+    fn assemble_values(
+        &mut self,
+        part: &mut SlotSnapshot,
+        now: Millis,
+    ) -> Option<Option<Box<ValueTable>>> {
         let has_earlier_parts = self.table.is_some();
         let is_assembled = |it: &mut TablePart| match it {
             TablePart::More => true,
@@ -92,7 +94,8 @@ impl SnapshotAssembler {
             TablePart::Changes(_) | TablePart::Omitted(_) => false,
         };
         let extensions = part.extensions.as_deref_mut();
-        let taken = extensions.and_then(|it| Some((it.table_part.take_if(is_assembled)?, it.values.take())));
+        let taken = extensions
+            .and_then(|it| Some((it.table_part.take_if(is_assembled)?, it.values.take())));
         let Some((table_part, values)) = taken else { return (!has_earlier_parts).then_some(None) };
         if let TablePart::Last(version) = table_part {
             return Some(Some(self.table.take()?.decoded(&values?, version, now).into()));

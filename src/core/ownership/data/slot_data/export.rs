@@ -6,14 +6,14 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::{ENTRY_OVERHEAD_BYTES, SlotData};
 use crate::data::stream::Stream;
+use crate::data::values::ValueTable;
 use orbweb_protocol::backup::{Content, Cursor, Entry, ExportPage, PAGE_BYTES};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::collection::{Collection, Member};
 use orbweb_protocol::peer::FieldSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{TokenRevocation, UserChange, is_reserved};
-use orbweb_protocol::value::{ StoredValue, ValueKey};
-use crate::data::values::{ValueTable};
+use orbweb_protocol::value::{StoredValue, ValueKey};
 
 impl SlotData {
     /// The page that starts at a cursor, with the values of `table`.
@@ -56,8 +56,7 @@ impl PageBuilder<'_> {
 
     fn add_from_values(&mut self, after: Option<&ValueKey>) -> ControlFlow<Cursor> {
         let table = self.table;
-        let is_data =
-            |key: &&ValueKey| !key.space().is_internal();
+        let is_data = |key: &&ValueKey| !key.space().is_internal();
         for key in table.keys_after(after).filter(is_data) {
             self.add_members(key, None)?;
             let string = table.value(key, self.now).filter(|value| value.kind().is_none());

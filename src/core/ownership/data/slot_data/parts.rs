@@ -44,13 +44,16 @@ impl SnapshotBuilder {
             for it in &mut self.parts {
                 it.extensions_mut().records_part = Some(RecordsPart::More);
             }
-            self.part_for(0).extensions_mut().records_part = Some(RecordsPart::Last(ranges.to_vec()));
+            self.part_for(0).extensions_mut().records_part =
+                Some(RecordsPart::Last(ranges.to_vec()));
         }
     }
 
     /// Returns a part with capacity for `bytes` more bytes.
     pub(super) fn part_for(&mut self, bytes: usize) -> &mut SlotSnapshot {
-        if self.parts.is_empty() || bytes > 0 && self.bytes > 0 && self.bytes + bytes > self.bytes_max {
+        if self.parts.is_empty()
+            || bytes > 0 && self.bytes > 0 && self.bytes + bytes > self.bytes_max
+        {
             self.start_part();
         }
         self.bytes += bytes;
@@ -65,7 +68,15 @@ impl SnapshotBuilder {
         }
         let (applied, streams, detached, keys, users) = (vec![], vec![], vec![], vec![], vec![]);
         let slot = self.slot;
-        self.parts.push_back(SlotSnapshot { slot, applied, streams, detached, keys, users, extensions: None });
+        self.parts.push_back(SlotSnapshot {
+            slot,
+            applied,
+            streams,
+            detached,
+            keys,
+            users,
+            extensions: None,
+        });
         self.bytes = 0;
     }
 
@@ -108,7 +119,8 @@ impl SnapshotBuilder {
         for recent in changes {
             self.values_for(recent.change.size_bytes(), epoch);
             let part = &mut self.part_for(0).extensions_mut().table_part;
-            if let TablePart::Changes(changes) = part.get_or_insert(TablePart::Changes(Vec::new())) {
+            if let TablePart::Changes(changes) = part.get_or_insert(TablePart::Changes(Vec::new()))
+            {
                 changes.push(recent);
             }
         }

@@ -2,16 +2,20 @@
 //! parts. They are ordered so that a node never counts an operation as applied before it has the operation's effects.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{SlotData, AssembledPart};
 use super::detached::{Appended, DetachedEntry};
 use super::idempotency::KeyUse;
+use super::parts::{SnapshotBuilder, SnapshotParts};
+use super::{AssembledPart, SlotData};
 use crate::data::stream::{Entry, MergeOutcome, Stream};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{ DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot, LastPosition,   SlotSnapshot, SnapshotExtensions, StreamSnapshot, TablePart, ValuesSnapshot, RecentChange};
+use orbweb_protocol::peer::{
+    DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
+    LastPosition, RecentChange, SlotSnapshot, SnapshotExtensions, StreamSnapshot, TablePart,
+    ValuesSnapshot,
+};
 use orbweb_protocol::time::Millis;
-use super::parts::{SnapshotBuilder, SnapshotParts};
 
 /// Payload size of one snapshot part. Parts are small, so that other traffic can interleave with them.
 pub const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
@@ -111,7 +115,12 @@ impl SlotData {
 
     /// Merges a snapshot part into this data. `from_owner` is set if it comes from the slot's owner. Returns false if
     /// data that precedes the part is missing here.
-    pub fn merge_from(&mut self, part: impl Into<AssembledPart>, from_owner: bool, now: Millis) -> bool {
+    pub fn merge_from(
+        &mut self,
+        part: impl Into<AssembledPart>,
+        from_owner: bool,
+        now: Millis,
+    ) -> bool {
         let mut part = part.into();
         let (table, snapshot) = (part.take_table(now), part.snapshot);
         self.invalidate_digest();

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::ValueTable;
 use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, ValuesSnapshot, TableChange};
+use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, TableChange, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -77,7 +77,8 @@ impl ValueTable {
         now: Millis,
     ) {
         let Some(link) = link else { return self.apply_unlinked(change, lowest_pending, now) };
-        let (epoch, change) = (change.epoch, TableChange::Values(change.clone(), lowest_pending, link));
+        let (epoch, change) =
+            (change.epoch, TableChange::Values(change.clone(), lowest_pending, link));
         if !self.try_apply(&change, now) && !self.is_past(&change) {
             self.touched_at = now;
             if self.buffered_epoch() != Some(epoch) {
@@ -95,7 +96,9 @@ impl ValueTable {
                 match &mut self.history {
                     Some(history) => history.merge_id = None,
                     None => {
-                        self.history.insert(Default::default()).add_origin(HistoryOrigin::of(*epoch));
+                        self.history
+                            .insert(Default::default())
+                            .add_origin(HistoryOrigin::of(*epoch));
                     }
                 }
                 self.epoch = self.epoch.max(*epoch);

@@ -8,7 +8,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{MemberBase, ValueDelta, VersionVector};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{ValueCounts, ValueKey, KeySpace};
+use orbweb_protocol::value::{KeySpace, ValueCounts, ValueKey};
 
 impl ValueTable {
     /// The collection of a key, even if it has expired.
@@ -85,8 +85,8 @@ impl ValueTable {
             Arc::make_mut(&mut collection).apply(change, stamp.into());
         }
         if collection.is_empty() {
-            (self.last_removal, self.last_forgotten) =
-                (stamp, self.last_forgotten.max(Some(stamp)));
+            self.last_removal = stamp;
+            self.record_forgotten(key, stamp);
         } else {
             self.insert(
                 key.clone(),

@@ -39,6 +39,7 @@ impl ValueTable {
             buffered: None,
             recent: None,
             layout: None,
+            forgotten_by_hash: Default::default(),
             live: self.live.clone(),
             tombstones: self.tombstones.clone(),
             replies: self.replies.clone(),

@@ -94,7 +94,8 @@ impl ValueTable {
     fn replace_with(&mut self, mut other: Self) {
         other.adopt_commits(self);
         let Self { keep_tombstones_until, large_bytes, .. } = *self;
-        *self = Self { buffered: self.buffered.take(), keep_tombstones_until, large_bytes, ..other };
+        *self =
+            Self { buffered: self.buffered.take(), keep_tombstones_until, large_bytes, ..other };
     }
 
     /// Whether this table makes all of `other` obsolete.
@@ -124,7 +125,9 @@ impl ValueTable {
         for (ours, theirs) in [(&self.live, &other.live), (&self.tombstones, &other.tombstones)] {
             let mut theirs = theirs.iter().peekable();
             for (key, last) in ours {
-                keys.extend(std::iter::from_fn(|| theirs.next_if(|it| it.0 < key)).map(|it| it.0.clone()));
+                keys.extend(
+                    std::iter::from_fn(|| theirs.next_if(|it| it.0 < key)).map(|it| it.0.clone()),
+                );
                 let is_equal = theirs.next_if(|it| it.0 == key).is_some_and(|(_, their_last)| {
                     (last.stamp, last.collection()) == (their_last.stamp, their_last.collection())
                 });
@@ -140,14 +143,15 @@ impl ValueTable {
         self.insert_from(&merged, &keys);
         let Self { epoch, history, committed, replies, last_forgotten, .. } = merged;
         (self.epoch, self.history, self.committed) = (epoch, history, committed);
-        (self.replies, self.last_forgotten) = (replies, last_forgotten);
+        (self.replies, self.last_forgotten) = (replies, last_forgotten.max(self.last_stamp()));
     }
 
     /// A table with the same history and replies, and only these keys.
     fn with_only(&self, keys: &BTreeSet<ValueKey>) -> Self {
         let Self { epoch, committed, last_forgotten, .. } = *self;
         let (history, replies) = (self.history.clone(), self.replies.clone());
-        let mut table = Self { epoch, history, committed, replies, last_forgotten, ..Self::default() };
+        let mut table =
+            Self { epoch, history, committed, replies, last_forgotten, ..Self::default() };
         table.insert_from(self, keys);
         table
     }

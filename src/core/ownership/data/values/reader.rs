@@ -22,10 +22,14 @@ impl TableReader {
     pub(crate) fn next_entries(&mut self, now: Millis) -> Vec<ValueSnapshot> {
         let Self { table, last_live, last_tombstone } = self;
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let (live, tombstones) =
-            (table.live.iter_from(last_live.as_ref()), table.tombstones.iter_from(last_tombstone.as_ref()));
+        let (live, tombstones) = (
+            table.live.iter_from(last_live.as_ref()),
+            table.tombstones.iter_from(last_tombstone.as_ref()),
+        );
         let mut last_keys = [None, None];
-        for (is_live, (key, last)) in live.map(|it| (true, it)).chain(tombstones.map(|it| (false, it))) {
+        for (is_live, (key, last)) in
+            live.map(|it| (true, it)).chain(tombstones.map(|it| (false, it)))
+        {
             let first = entries.len();
             entries.extend(table.entries_of(key, last, is_live, now));
             bytes += entries[first..].iter().map(ValueSnapshot::size_bytes).sum::<usize>();

@@ -76,7 +76,8 @@ impl ValueTable {
         if is_their_copy || theirs.supersedes(self) && !self.supersedes(&theirs) {
             return self.has_history().then(Vec::new);
         }
-        let changes = self.recent_changes(now).filter(|it| theirs.advance_history(&it.change)).collect();
+        let changes =
+            self.recent_changes(now).filter(|it| theirs.advance_history(&it.change)).collect();
         (theirs.fingerprint() == self.fingerprint()).then_some(changes)
     }
 
@@ -107,6 +108,11 @@ impl ValueTable {
     }
 
     fn without_keys(KnownTable { epoch, version }: KnownTable) -> Self {
-        Self { epoch, history: Some(version.history), committed: version.committed, ..Self::default() }
+        Self {
+            epoch,
+            history: Some(version.history),
+            committed: version.committed,
+            ..Self::default()
+        }
     }
 }

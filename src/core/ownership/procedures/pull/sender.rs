@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, PartId, PullId, has_expired, rank_of};
-use crate::data::slot_data::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, snapshot_bytes, SnapshotParts};
+use crate::data::slot_data::{
+    ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, SnapshotParts, snapshot_bytes,
+};
 use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
@@ -45,7 +47,12 @@ impl ServedPull {
     }
 
     /// Builds the next part for the node `to`. Returns its size, or `None` if no slot is left.
-    fn load_next_part(&mut self, to: Incarnation, slot_table: &Slots, now: Millis) -> Option<usize> {
+    fn load_next_part(
+        &mut self,
+        to: Incarnation,
+        slot_table: &Slots,
+        now: Millis,
+    ) -> Option<usize> {
         if self.snapshot.is_none() {
             let SlotPositions { slot, streams, table } = self.remaining_slots.pop_front()?;
             self.snapshot = slot_table.data(slot).map(|data| {
@@ -85,7 +92,8 @@ impl ServedPull {
             // There is no snapshot if this node has no data left for the last requested slots.
             let snapshots: Vec<SlotSnapshot> = self.parts.pop_front().into_iter().collect();
             self.sent += 1;
-            self.all_sent = self.parts.is_empty() && self.snapshot.is_none() && self.remaining_slots.is_empty();
+            self.all_sent =
+                self.parts.is_empty() && self.snapshot.is_none() && self.remaining_slots.is_empty();
             let (PullId { claim, pull }, number, last) = (self.id, self.sent, self.all_sent);
             out.send(to, self.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
             self.timer = ResponseTimer::start(now);

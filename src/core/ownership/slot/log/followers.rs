@@ -202,11 +202,15 @@ impl Log {
             let mut last = last;
             if self.bytes > WINDOW_BYTES {
                 let (unacked, mut bytes) = (first.max(follower.acked + 1), 0);
-                let fitting = self.changes.range((unacked - first) as usize..).take(WINDOW as usize).take_while(|it| {
-                    let fits = bytes < WINDOW_BYTES;
-                    bytes += change_bytes(it);
-                    fits
-                });
+                let fitting = self
+                    .changes
+                    .range((unacked - first) as usize..)
+                    .take(WINDOW as usize)
+                    .take_while(|it| {
+                        let fits = bytes < WINDOW_BYTES;
+                        bytes += change_bytes(it);
+                        fits
+                    });
                 last = unacked - 1 + fitting.count() as u64;
             }
             let Range { start, end } = follower.send_next(last, now);

@@ -8,7 +8,9 @@ use crate::slot::node_state::NodeState;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Change, KnownTable, RecentChange, SlotSnapshot, TableChange, TablePart};
+use orbweb_protocol::peer::{
+    Change, KnownTable, RecentChange, SlotSnapshot, TableChange, TablePart,
+};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -42,7 +44,8 @@ impl SlotState {
         let is_above_average = || {
             let cluster = &node.cluster;
             let replicas = usize::from(cluster.placement.slots()) * cluster.replication_factor();
-            let average = node.memory.usage.breakdown.values / (replicas / cluster.view.len().max(1)).max(1) as u64;
+            let average = node.memory.usage.breakdown.values
+                / (replicas / cluster.view.len().max(1)).max(1) as u64;
             table.bytes() as u64 >= AVERAGE_FACTOR * average || large_bytes.is_some()
         };
         let has_changed = match table.is_large() && is_above_average() {

@@ -5,8 +5,9 @@ use std::collections::HashSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replica;
+use super::catch_up::CatchUp;
 use crate::data::lazy_box::LazyBox;
-use crate::data::slot_data::{NewPublication, SlotData, AssembledPart};
+use crate::data::slot_data::{AssembledPart, NewPublication, SlotData};
 use crate::data::values::ValueTable;
 use crate::slot::follower::FollowerState;
 use crate::slot::handoff::ReportedReplica;
@@ -17,7 +18,6 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use super::catch_up::{CatchUp};
 
 /// The result of merging a snapshot.
 pub(crate) struct MergeResult {
@@ -61,7 +61,8 @@ impl SlotState {
         // A replay would also merge the values that a follower refuses.
         let has_values =
             snapshot.extensions.as_ref().is_some_and(|extensions| extensions.values.is_some());
-        if assembled.is_some() || table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
+        if assembled.is_some()
+            || table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
             || has_values && !is_owner && !from_owner
         {
             node.journal.mark_for_rewrite(self.id);

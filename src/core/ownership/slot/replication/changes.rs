@@ -1,6 +1,6 @@
 //! Writes the replication log of an owned slot: opens it when the slot is won, and appends each change.
 use crate::data::slot_data::NewPublication;
-use crate::slot::log::{Log, Waiters, UncommittedChange};
+use crate::slot::log::{Log, UncommittedChange, Waiters};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
@@ -35,7 +35,11 @@ impl OwnedSlot<'_> {
     }
 
     /// Logs a change and schedules its replication, but doesn't journal it.
-    pub(in crate::slot) fn push_to_log(&mut self, change: Change, cx: &mut SlotContext<'_>) -> &mut UncommittedChange {
+    pub(in crate::slot) fn push_to_log(
+        &mut self,
+        change: Change,
+        cx: &mut SlotContext<'_>,
+    ) -> &mut UncommittedChange {
         debug_assert_eq!(self.epoch.owner, cx.node.me, "the owner of {:?}", self.id);
         cx.node.pending.unsent.insert(self.id);
         cx.node.pending.unacked.insert(self.id);

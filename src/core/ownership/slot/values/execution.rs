@@ -96,7 +96,11 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs a transaction. Returns `None` if its steps would return more than `bytes_max`.
-    pub(super) fn run(&mut self, transaction: &Transaction, bytes_max: usize) -> Option<ValueReply> {
+    pub(super) fn run(
+        &mut self,
+        transaction: &Transaction,
+        bytes_max: usize,
+    ) -> Option<ValueReply> {
         let Transaction { guards, steps } = transaction;
         // A transaction that moves keys depends on one version of the layout instead.
         if self.mode.checks_placement
@@ -119,7 +123,11 @@ impl<'a> Execution<'a> {
     }
 
     /// Stops as soon as the steps have returned or copied too many bytes, so that the work is bounded.
-    fn execute_steps(&mut self, steps: &[ValueStep], mut budget: usize) -> Option<SmallVec<[StepOutcome; 1]>> {
+    fn execute_steps(
+        &mut self,
+        steps: &[ValueStep],
+        mut budget: usize,
+    ) -> Option<SmallVec<[StepOutcome; 1]>> {
         let outcomes = steps.iter().map(|step| {
             let outcome = self.execute_step(step, budget)?;
             budget = budget.checked_sub(outcome.returned_bytes() + STEP_OVERHEAD_BYTES)?;

@@ -10,11 +10,14 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::link::PROTOCOL_OF_LAYOUTS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{StepOutcome, ValueKey, ValueQuery, ValueResponse, ValueState, STEP_OVERHEAD_BYTES, TRANSACTION_BYTES_MAX};
-use orbweb_protocol::link::{PROTOCOL_OF_LAYOUTS};
+use orbweb_protocol::value::{
+    STEP_OVERHEAD_BYTES, StepOutcome, TRANSACTION_BYTES_MAX, ValueKey, ValueQuery, ValueResponse,
+    ValueState,
+};
 
 impl SlotState {
     /// The state of a key of an owned slot, if the owner may serve it at once.
@@ -83,9 +86,10 @@ impl OwnedValues<'_, '_> {
         }
         let table = self.table();
         // Until a key has moved, its value here is the current one.
-        let has_moved = |key: &ValueKey| table.is_misplaced(key) && !table.state(key, cx.now).version.exists;
-        let checks_placement =
-            cx.node.cluster.protocol_version >= PROTOCOL_OF_LAYOUTS && !self.0.state.may_miss_values(cx.now);
+        let has_moved =
+            |key: &ValueKey| table.is_misplaced(key) && !table.state(key, cx.now).version.exists;
+        let checks_placement = cx.node.cluster.protocol_version >= PROTOCOL_OF_LAYOUTS
+            && !self.0.state.may_miss_values(cx.now);
         let (response, is_committed) = match query {
             _ if checks_placement && query.keys().iter().any(has_moved) => {
                 (Response::Value(ValueResponse::Misplaced), false)
@@ -140,7 +144,9 @@ fn read_many(table: &ValueTable, keys: &[ValueKey], needs_bytes: bool, now: Mill
         let state = table.state(key, now);
         let is_string = state.value.as_ref().is_some_and(|value| value.kind().is_none());
         let state = if needs_bytes && is_string { state } else { state.without_bytes() };
-        budget = budget.checked_sub(state.value.as_ref().map_or(0, |it| it.bytes.len()) + STEP_OVERHEAD_BYTES)?;
+        budget = budget.checked_sub(
+            state.value.as_ref().map_or(0, |it| it.bytes.len()) + STEP_OVERHEAD_BYTES,
+        )?;
         Some(state)
     };
     let states = keys.iter().map(read).collect::<Option<_>>().map(ValueResponse::States);

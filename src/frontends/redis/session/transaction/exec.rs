@@ -1,17 +1,21 @@
-//! Runs the commands of a transaction. Key-value commands run together, and messages are published after them. A script
-//! or a command on all keys splits the transaction into segments. All watched keys are checked with the first segment.
-//! A later segment rechecks those that it uses or whose slot it writes to, unless an earlier segment has written them.
+//! Runs the commands of a transaction. Key-value commands run together, and messages are published after them. If all
+//! keys are in one slot, that includes scripts and commands on all keys of a database: `exec/at_owner.rs`.
+//!
+//! Otherwise each of those splits the transaction into segments. All watched keys are checked with the first segment. A
+//! later segment rechecks those that it uses or whose slot it writes to, unless an earlier segment has written them.
+mod at_owner;
+
 use std::collections::BTreeMap;
 
 use super::QueuedCommand;
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::CommandKind;
-use crate::errors::{REPLY_BYTES_MAX, reply_too_large};
+use crate::errors::{REPLY_BYTES_MAX, is_layout_changed, reply_too_large};
 use crate::resp::Resp;
 use crate::session::RedisSession;
 use crate::values::{
     PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
-    reserve_for_keys, run_plans, watched_in_same_slots,
+    record_partial_write, reserve_for_keys, run_plans, watched_in_same_slots,
 };
 use orbweb_ports::yield_if_due;
 use orbweb_protocol::value::{KeySpace, ValueGuard};
@@ -49,6 +53,7 @@ pub(super) async fn run_queued(
         AbortReason::WatchedKeyChanged => CHANGED_BETWEEN_SEGMENTS,
         AbortReason::Failed(error) => error,
     };
+    record_partial_write(&exec.session.service.context.store, &remaining_reply);
     exec.replies.resize(queued.len(), remaining_reply);
     Resp::Array(exec.replies)
 }
@@ -74,6 +79,34 @@ struct Exec<'a> {
 
 impl Exec<'_> {
     async fn run(&mut self, queued: &[QueuedCommand]) -> Result<(), AbortReason> {
+        loop {
+            match self.run_in_layout(queued).await {
+                Err(AbortReason::Failed(error))
+                    if self.replies.is_empty() && self.must_place_again(&error) => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn must_place_again(&self, error: &Resp) -> bool {
+        is_layout_changed(error) && !self.session.has_current_layout()
+    }
+
+    async fn run_in_layout(&mut self, queued: &[QueuedCommand]) -> Result<(), AbortReason> {
+        let uses_keys = |it: &QueuedCommand| {
+            it.splits_transaction()
+                || matches!(it.command.kind, CommandKind::Read(_) | CommandKind::Write(_))
+        };
+        if !self.watched.is_empty() || queued.iter().any(uses_keys) {
+            let layout = self.session.update_layout().await.map_err(AbortReason::Failed)?;
+            if !self.watched.keys().all(|key| layout.current.has_placed(key)) {
+                return Err(AbortReason::WatchedKeyChanged);
+            } else if queued.iter().any(QueuedCommand::splits_transaction)
+                && self.run_at_owner(queued, layout).await?
+            {
+                return Ok(());
+            }
+        }
         if queued.is_empty() {
             return self.run_segment(&[]).await;
         }
@@ -91,6 +124,11 @@ impl Exec<'_> {
             run_plans(&self.session.service.context.store, &plans, &guards, &mut self.memory).await;
         let PlanReplies { replies, failure, written } =
             result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
+        if let Some(error) =
+            failure.as_ref().filter(|it| written.is_empty() && self.must_place_again(it))
+        {
+            return Err(AbortReason::Failed(error.clone()));
+        }
         for key in &written {
             self.watched.remove(key);
         }

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::count_arg;
 use super::lists::read_range;
 use super::sorted_sets::with_scores;
 use crate::errors::SYNTAX;
 use crate::resp::Resp;
+use crate::values::moves::{Place, move_member};
 use crate::values::{
     ConflictRetry, PlanResult, Procedure, ValueCall, ValueOverlay, ValuePlan, decimal, run_op,
 };
@@ -65,9 +67,15 @@ impl Pop {
         if matches!(self.action, PopAction::Move(..)) { Resp::Nil } else { Resp::NilArray }
     }
 
-    /// Whether it moves an element within one slot, which its owner does atomically.
-    pub(crate) fn is_move_within_slot(&self, store: &Store) -> bool {
-        matches!(&self.action, PopAction::Move(target, _) if store.slot(target) == store.slot(&self.sources[0]))
+    /// Whether it needs several keys.
+    pub(crate) fn has_several_keys(&self) -> bool {
+        self.sources.len() > 1 || matches!(self.action, PopAction::Move(..))
+    }
+
+    /// Whether none of the keys exists. An error counts as no.
+    pub(crate) async fn lacks_sources(&self, store: &Store) -> bool {
+        let reads = self.sources.iter().map(|key| store.read_after(None, key.clone(), false));
+        try_join_all(reads).await.is_ok_and(|states| states.iter().all(|it| !it.version.exists))
     }
 
     fn removal(&self) -> CollectionOp {
@@ -130,19 +138,21 @@ impl Pop {
         let PopAction::Move(target, end) = &self.action else {
             return Ok(self.reply(source, run_op(store, source, self.removal()).await?.members()));
         };
-        // The element is added before it is removed, so that a failure loses nothing.
         let mut retry = ConflictRetry::default();
         loop {
             let members =
                 run_op(store, source, CollectionOp::Any(List, self.read_of_end())).await?.members();
             let Some((_, element)) = members.first() else { return Ok(None) };
-            run_op(store, target, push(*end, element)).await?;
+            // This fails if the target has another type.
+            run_op(store, target, CollectionOp::Any(List, MemberOp::Lengths(Vec::new()))).await?;
             let at_end = Search { scan_max: 1, ..Search::first(element.clone(), self.end) };
-            if run_op(store, source, remove(at_end)).await?.number.is_some() {
+            let places = [(source, self.end), (target, *end)]
+                .map(|(key, end)| Place { key: key.clone(), end: Some(end) });
+            if move_member(store, places, element, CollectionOp::List(ListOp::RemoveEqual(at_end)))
+                .await?
+            {
                 return Ok(self.reply(source, members));
             }
-            // Another client has taken it first.
-            run_op(store, target, remove(Search::first(element.clone(), *end))).await?;
             retry.backoff().await?;
         }
     }
@@ -150,10 +160,6 @@ impl Pop {
 
 fn push(end: End, element: &Bytes) -> CollectionOp {
     CollectionOp::List(ListOp::Push { end, elements: vec![element.clone()], if_exists: false })
-}
-
-fn remove(search: Search) -> CollectionOp {
-    CollectionOp::List(ListOp::RemoveEqual(search))
 }
 
 impl ValueCall<'_> {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use super::{OpResult, first_name, names, number, read_all, sample};
 use crate::errors::SYNTAX;
 use crate::resp::{Resp, parse_integer};
+use crate::values::moves::{Place, move_member};
 use crate::values::{PlanResult, Procedure, ValueCall, ValueOverlay, ValuePlan, run_op};
 use orbweb_client::store::Store;
 use orbweb_protocol::collection::CollectionKind::Set;
@@ -82,7 +83,6 @@ impl MemberMove {
         Ok(Resp::count(has_member))
     }
 
-    /// Adds the member before it removes it, so that a failure loses nothing.
     pub(crate) async fn run_across_slots(&self, store: &Store) -> Result<Resp, Resp> {
         let lookup = || CollectionOp::Any(Set, MemberOp::Lengths(vec![self.name.clone()]));
         let source = run_op(store, &self.from, lookup()).await?;
@@ -92,14 +92,8 @@ impl MemberMove {
         if !source.has_member() {
             return Ok(Resp::Integer(0));
         }
-        let is_new =
-            run_op(store, &self.to, insert(vec![self.name.clone()])).await?.number.is_some();
-        let is_moved = run_op(store, &self.from, self.removal()).await?.number.is_some();
-        if is_new && !is_moved {
-            // Another client has moved it first.
-            run_op(store, &self.to, self.removal()).await?;
-        }
-        Ok(Resp::count(is_moved))
+        let places = [&self.from, &self.to].map(|key| Place { key: key.clone(), end: None });
+        Ok(Resp::count(move_member(store, places, &self.name, self.removal()).await?))
     }
 }
 

@@ -1,0 +1,191 @@
+//! Holds back the requests whose keys may have yet to move, or that an owner has found misplaced. They are placed again,
+//! and sent in their original order once their keys have moved. So a change of the layout only delays requests.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use tokio::sync::Notify;
+
+use super::{Call, PENDING_MAX, Store, StoreError};
+use orbweb_delivery::event::RequestKind;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::peer::{OperationBody, Query};
+use orbweb_protocol::value::{KeySpace, Layout, ValueEdit, ValueKey, ValueRequest, ValueVersion};
+use orbweb_runtime::tasks::lock;
+
+/// The requests that are held back.
+#[derive(Debug, Default)]
+pub(super) struct Deferral {
+    calls: Mutex<DeferredCalls>,
+    /// One bit for each database with such requests. Its later ones must not overtake them.
+    databases: AtomicU16,
+    has_calls: Notify,
+}
+
+#[derive(Debug, Default)]
+struct DeferredCalls {
+    /// They were sent once, so they precede the others.
+    refused: Vec<Call>,
+    unsent: Vec<Call>,
+}
+
+impl Deferral {
+    /// Takes requests that an owner has found misplaced.
+    pub(super) fn retry(&self, refused: Vec<Call>) {
+        for mut call in refused {
+            let mut calls = lock(&self.calls);
+            self.databases.fetch_or(databases_of(&call), Ordering::SeqCst);
+            call.retries -= 1;
+            calls.refused.push(call);
+            self.has_calls.notify_one();
+        }
+    }
+}
+
+fn database_bit(key: &ValueKey) -> u16 {
+    if let KeySpace::Database(database @ ..KeySpace::DATABASES) = key.space() {
+        1 << database
+    } else {
+        0
+    }
+}
+
+fn databases_of(call: &Call) -> u16 {
+    call.keys().fold(0, |bits, key| bits | database_bit(key))
+}
+
+impl Store {
+    fn deferred_databases(&self) -> u16 {
+        self.inner.conditions.converting_databases()
+            | self.inner.deferral.databases.load(Ordering::SeqCst)
+    }
+
+    /// Whether a request for a key would be held back.
+    pub(super) fn is_deferred(&self, key: &ValueKey) -> bool {
+        self.deferred_databases() & database_bit(key) != 0
+    }
+
+    /// Holds a request back, or returns it if it can be sent now.
+    pub(super) fn defer(&self, call: Call) -> Option<Call> {
+        let deferred = self.deferred_databases();
+        if deferred == 0 || deferred & databases_of(&call) == 0 {
+            return Some(call);
+        }
+        let deferral = &self.inner.deferral;
+        let mut calls = lock(&deferral.calls);
+        if calls.unsent.len() >= PENDING_MAX {
+            call.fail(StoreError::Busy);
+            return None;
+        }
+        deferral.databases.fetch_or(databases_of(&call), Ordering::SeqCst);
+        calls.unsent.push(call);
+        deferral.has_calls.notify_one();
+        None
+    }
+
+    /// Sends the requests that were held back, in batches. It never returns.
+    pub(super) async fn send_deferred(&self) {
+        let (deferral, direct) = (&self.inner.deferral, self.direct());
+        loop {
+            let DeferredCalls { refused, unsent } = std::mem::take(&mut *lock(&deferral.calls));
+            if refused.is_empty() && unsent.is_empty() {
+                deferral.has_calls.notified().await;
+                continue;
+            }
+            let mut batch = direct.learn_from_refusals(refused).await;
+            batch.extend(unsent);
+            let changes = self.layout_changes();
+            let batch = direct.prepare(batch).await;
+            let mut calls = lock(&deferral.calls);
+            if !calls.refused.is_empty() || self.layout_changes() != changes {
+                calls.unsent.splice(0..0, batch);
+                continue;
+            }
+            // The lock keeps later requests behind these.
+            for call in batch {
+                self.submit_when_grouped(call);
+            }
+            let waiting = calls.unsent.iter().fold(0, |bits, call| bits | databases_of(call));
+            deferral.databases.store(waiting, Ordering::SeqCst);
+        }
+    }
+
+    /// Compares this node's layout with the fences that have refused requests. Returns those that can be sent again.
+    async fn learn_from_refusals(&self, refused: Vec<Call>) -> Vec<Call> {
+        let slot_of = |call: &Call| call.keys().next().map(|key| self.slot(key));
+        let slots: BTreeSet<Slot> = refused.iter().filter_map(slot_of).collect();
+        if let Some(layout) = self.known_layout() {
+            let fence = |slot| {
+                self.forget_fence(slot);
+                self.fence(slot, &layout)
+            };
+            // If that fails, the requests are refused again.
+            join_all(slots.into_iter().map(fence)).await;
+        }
+        let is_script = |call: &Call| matches!(&call.kind, RequestKind::Operation(OperationBody::Values(it)) if matches!(*it.request, ValueRequest::Script(_)));
+        let (scripts, others): (Vec<_>, _) = refused.into_iter().partition(is_script);
+        for script in scripts {
+            script.fail(StoreError::LayoutChanged);
+        }
+        others
+    }
+
+    /// Places the keys of requests, and moves them there. Returns the requests for which that has worked.
+    async fn prepare(&self, batch: Vec<Call>) -> Vec<Call> {
+        let Some(layout) = self.known_layout() else { return batch };
+        let mut placed = Vec::with_capacity(batch.len());
+        for mut call in batch {
+            match place(&mut call, &layout.current, self.inner.slots) {
+                true => placed.push(call),
+                false => call.fail(StoreError::LayoutChanged),
+            }
+        }
+        let keys = placed.iter().flat_map(Call::keys).cloned().collect();
+        let mut failures: BTreeMap<ValueKey, StoreError> = self.migrate(&layout, keys).await;
+        // The caller then prepares the batch again.
+        failures.retain(|_, error| *error != StoreError::LayoutChanged);
+        let failure_of = |call: &Call| call.keys().find_map(|key| failures.get(key).copied());
+        for call in placed.extract_if(.., |call| failure_of(call).is_some()) {
+            let failure = failure_of(&call);
+            call.fail(failure.unwrap_or(StoreError::Busy));
+        }
+        placed
+    }
+}
+
+/// Puts the keys of a request where they belong. Returns false if only its caller can: they would be in several slots,
+/// or the request is a script, whose keys the store doesn't know.
+fn place(call: &mut Call, layout: &Layout, slots: u16) -> bool {
+    if call.keys().all(|key| layout.has_placed(key)) {
+        return true;
+    }
+    let place = |key: &mut ValueKey| *key = layout.place(key.clone());
+    match &mut call.kind {
+        RequestKind::Read(Query::Values(query)) => {
+            for key in query.keys_mut() {
+                place(key);
+            }
+        }
+        RequestKind::Operation(OperationBody::Values(operation)) => {
+            let ValueRequest::Run(transaction) = Arc::make_mut(&mut operation.request) else {
+                return false;
+            };
+            for guard in
+                transaction.guards.iter_mut().filter(|guard| !layout.has_placed(&guard.key))
+            {
+                place(&mut guard.key);
+                guard.version = ValueVersion::CHANGED;
+            }
+            for step in &mut transaction.steps {
+                place(&mut step.key);
+                if let ValueEdit::CopyCollection(source) = &mut step.edit {
+                    place(source);
+                }
+            }
+        }
+        _ => {}
+    }
+    let mut key_slots = call.keys().map(|key| key.slot(slots));
+    key_slots.next().is_none_or(|first| key_slots.all(|slot| slot == first))
+}

@@ -1,0 +1,77 @@
+//! Reads the slots that this node owns directly from the state machine, for the scripts that it runs. These calls wait
+//! for the state machine's lock.
+use super::{LocalReader, Store};
+use orbweb_delivery::event::Event;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::value::{
+    KeySpace, ScriptJob, ScriptResult, ValueKey, ValueResponse, ValueState, ValueUsage,
+};
+
+impl Store {
+    /// Reads a key for a script, committed or not.
+    pub fn value_for_script(&self, key: &ValueKey) -> Option<ValueState> {
+        let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
+        Some(state_machine.read().value_for_script(key, clock()))
+    }
+
+    /// Lists one page of a slot's keys for a script. Returns them with the cursor of the next page, if there is one.
+    pub fn keys_for_script(
+        &self,
+        slot: Slot,
+        space: KeySpace,
+        from: u32,
+    ) -> Option<(Vec<ValueKey>, Option<u32>)> {
+        let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
+        match state_machine.read().ownership().keys_for_script(slot, space, from, clock()) {
+            ValueResponse::Keys { keys, next } => Some((keys, next)),
+            _ => None,
+        }
+    }
+
+    /// The number of a slot's keys for a script, including those that have just expired.
+    pub fn key_count_for_script(&self, slot: Slot, space: KeySpace) -> Option<u64> {
+        let machine = self.inner.local.as_ref()?.state_machine.read();
+        let count =
+            machine.ownership().slot_data(slot).and_then(|it| it.values.counts().get(&space));
+        Some(count.map_or(0, |count| count.keys))
+    }
+
+    /// Passes the result of a script to the state machine, which then commits it.
+    pub async fn finish_script(&self, job: ScriptJob, result: ScriptResult) {
+        // This fails only when the node stops.
+        let _ignored = self.inner.engine.push(Event::ScriptFinished((job, result).into())).await;
+    }
+
+    /// Some keys of a key space from each slot that this node serves.
+    pub fn owned_keys(&self, space: KeySpace) -> Vec<ValueKey> {
+        let Some(LocalReader { state_machine, clock }) = &self.inner.local else {
+            return Vec::new();
+        };
+        let summary = state_machine.read().ownership().key_summary(space, clock());
+        let slots =
+            (0..self.inner.slots).map(Slot).take_while(|_| summary.counts.contains_key(&space));
+        let slots = slots
+            .filter(|slot| summary.with_keys.contains(*slot) && summary.served.contains(*slot));
+        slots
+            .filter_map(|slot| self.keys_for_script(slot, space, 0))
+            .flat_map(|(keys, _)| keys)
+            .collect()
+    }
+
+    /// The memory that values use on this node.
+    pub fn local_usage(&self) -> Option<ValueUsage> {
+        Some(self.inner.local.as_ref()?.state_machine.read().ownership().value_usage())
+    }
+
+    /// The average memory of a key on this node.
+    pub(super) fn bytes_per_key(&self, space: KeySpace) -> Option<u64> {
+        let state_machine = &self.inner.local.as_ref()?.state_machine;
+        let mut usage = std::collections::BTreeMap::new();
+        state_machine.read().ownership().add_space_usage(Slot(0), &mut usage);
+        usage.get(&space).and_then(|it| it.bytes.checked_div(it.keys))
+    }
+
+    pub(super) fn owns(&self, slot: Slot) -> bool {
+        self.inner.local.as_ref().is_some_and(|it| it.state_machine.read().ownership().owns(slot))
+    }
+}

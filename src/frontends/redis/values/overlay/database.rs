@@ -1,0 +1,78 @@
+//! All keys of a whole database, as an overlay on its slot sees them. Each method returns `None` on any other overlay.
+use super::{OverlayEntry, ValueOverlay};
+use orbweb_protocol::value::{KeySpace, STEP_OVERHEAD_BYTES, ValueEdit, ValueKey};
+
+/// A flush of more keys runs in steps: it would hold up the owner's node for too long.
+const FLUSHED_KEYS_MAX: u64 = 100_000;
+
+impl ValueOverlay {
+    /// The database's key with the empty name is loaded, so that the owner checks the layout.
+    fn load_database(&mut self, database: u8) -> Option<KeySpace> {
+        let key = self.slot.as_ref()?.key_of_whole(database)?;
+        self.try_load(&key).then_some(key.space())
+    }
+
+    fn entries_of(
+        &self,
+        space: KeySpace,
+        from: u32,
+    ) -> impl Iterator<Item = (&ValueKey, &OverlayEntry)> {
+        let entries = self.keys.range(ValueKey::first_at_cursor(space, from)..);
+        entries.take_while(move |(key, _)| key.space() == space)
+    }
+
+    /// The number of keys.
+    pub(crate) fn count_keys(&mut self, database: u8) -> Option<u64> {
+        let space = self.load_database(database)?;
+        let growth = |entry: &OverlayEntry| {
+            i64::from(entry.state.value.is_some()) - i64::from(entry.state.version.exists)
+        };
+        let growth = self.entries_of(space, 0).map(|(_, entry)| growth(entry)).sum();
+        Some(self.slot.as_ref()?.count(space)?.saturating_add_signed(growth))
+    }
+
+    /// One page of keys from a cursor on, and the cursor of the next page if there is one.
+    pub(crate) fn list_keys(
+        &mut self,
+        database: u8,
+        from: u32,
+    ) -> Option<(Vec<ValueKey>, Option<u32>)> {
+        let space = self.load_database(database)?;
+        let (mut keys, next) = self.slot.as_ref()?.list(space, from)?;
+        keys.retain(|key| self.is_missing(key));
+        let loaded = self
+            .entries_of(space, from)
+            .take_while(|(key, _)| next.is_none_or(|next| key.cursor() < next));
+        keys.extend(
+            loaded.filter(|(_, entry)| entry.state.value.is_some()).map(|(key, _)| key.clone()),
+        );
+        Some((keys, next))
+    }
+
+    /// Deletes all keys, unless there are too many.
+    pub(crate) fn flush(&mut self, database: u8) -> Option<()> {
+        let mut cursor = self
+            .count_keys(database)
+            .filter(|count| *count <= FLUSHED_KEYS_MAX)
+            .map(|_| Some(0))?;
+        while let Some(from) = cursor {
+            let (keys, next) = self.list_keys(database, from)?;
+            for key in keys {
+                self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len();
+                // Nothing depends on its value, so it may expire before the commit.
+                let entry = self.keys.entry(key).or_default();
+                entry.state.version.exists |= !entry.is_guarded;
+                self.size_bytes -= super::value_len(&entry.state);
+                entry.state.value = None;
+                entry.record(ValueEdit::Delete);
+            }
+            cursor = next;
+        }
+        Some(())
+    }
+
+    /// The slot of the overlay, as the high bits of a scan's cursor.
+    pub(crate) fn slot_cursor(&self) -> Option<u64> {
+        Some(u64::from(self.slot.as_ref()?.slot.0) << 32)
+    }
+}

@@ -1,0 +1,195 @@
+"""The layout of the Redis databases: whole by default, sharded on request, and converted while clients go on."""
+
+import asyncio
+import contextlib
+import itertools
+
+import pytest
+from harness import Cluster, cluster, eventually
+from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
+from harness.node import BINARY
+from harness.redis import RedisClient, RedisError, open_redis, redis_cluster, start_all, wait_replicated
+
+KEYS = [f"key:{n}" for n in range(600)]
+COUNTERS = [f"counter:{n}" for n in range(20)]
+# A conversion writes to every slot, which takes long in a debug build.
+WHOLE = setting("slots=512", FEW_CLIENTS)
+SHARDED = [*WHOLE, *setting('values.sharded=["*"]')]
+INCREMENT_ALL = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return #KEYS"
+COLLECTIONS = {
+    "list": (["RPUSH", "list", "c", "a", "b"], ["LRANGE", "list", 0, -1], [b"c", b"a", b"b"]),
+    "set": (["SADD", "set", "a"], ["SMEMBERS", "set"], [b"a"]),
+    "hash": (["HSET", "hash", "a", 1], ["HGETALL", "hash"], [b"a", b"1"]),
+    "zset": (["ZADD", "zset", 4.5, "a"], ["ZSCORE", "zset", "a"], b"4.5"),
+}
+
+
+async def fill(client: RedisClient) -> None:
+    await client.pipeline([["SET", key, key, "EX", 600] for key in KEYS])
+    await client.pipeline([write for write, _, _ in COLLECTIONS.values()])
+
+
+async def expect_filled(client: RedisClient, other_keys: int = 0) -> None:
+    assert await client("MGET", *KEYS) == [key.encode() for key in KEYS]
+    assert all(300 < ttl <= 600 for ttl in await client.pipeline([["TTL", key] for key in KEYS[:50]]))
+    for _, read, expected in COLLECTIONS.values():
+        assert await client(*read) == expected
+    assert await client("DBSIZE") == len(KEYS) + len(COLLECTIONS) + other_keys
+
+
+async def cross_slot(c: Cluster, client: RedisClient) -> int:
+    """Runs a script over many keys. Returns how often the nodes have counted one over several slots."""
+    names = [f"script:{n}" for n in range(8)]
+    assert await client("EVAL", INCREMENT_ALL, len(names), *names) == len(names)
+    assert await client("DEL", *names) == len(names)
+    return sum([await node.counter("orbweb_redis_cross_slot_total") for node in c.running])
+
+
+class Counting:
+    """Clients that increment counters. No number may be missing or occur twice, and no request may fail."""
+
+    def __init__(self, ports: list[int]) -> None:
+        self.ports, self.seen, self.is_over = ports, {key: [] for key in COUNTERS}, False
+
+    async def count(self, port: int) -> None:
+        with contextlib.closing(await RedisClient.connect(port)) as client:
+            while not self.is_over:
+                replies = await client.pipeline([["INCR", key] for key in COUNTERS * 2])
+                for key, reply in zip(itertools.cycle(COUNTERS), replies):
+                    assert isinstance(reply, int), reply
+                    self.seen[key].append(reply)
+                assert all(first < second for first, second in zip(replies, replies[len(COUNTERS) :], strict=False))
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        async with asyncio.TaskGroup() as group:
+            for port in self.ports:
+                group.create_task(self.count(port))
+            yield
+            self.is_over = True
+        for key, seen in self.seen.items():
+            assert seen and sorted(seen) == list(range(1, len(seen) + 1)), key
+
+
+async def change(node, *flags: str) -> str:
+    code, said = await run(node, "layout", *flags)
+    assert code == 0, said
+    return said
+
+
+async def test_a_database_is_sharded_and_made_whole_again_while_clients_count() -> None:
+    async with redis_cluster(3, args=WHOLE) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        await fill(client)
+        assert "each database is in one slot" in await change(c[1])
+        assert await cross_slot(c, client) == 0
+        async with Counting([node.redis_port for node in c]).running():
+            assert "sharded  0\n" in await change(c[1], "--shard", "0")
+            await expect_filled(client, len(COUNTERS))
+            assert await cross_slot(c, client) == 1
+            assert "sharded  0:key:\n" in await change(c[2], "--whole", "0", "--shard", "0:key:")
+            await expect_filled(client, len(COUNTERS))
+            assert await cross_slot(c, client) == 1
+
+
+async def test_a_conversion_goes_on_after_the_kill_of_any_node() -> None:
+    async with redis_cluster(3, peers=True, args=SHARDED) as c:
+        await fill(await RedisClient.connect(c[0].redis_port))
+        for victim, sharded in zip(c, ([], ["*"], []), strict=True):
+            other = next(node for node in c if node is not victim)
+            assert (await other.call("layout_change", sharded=sharded, groups=[]))["conversion"]
+            victim.kill()
+
+            async def is_converted(node=other) -> bool:
+                return not (await node.call("layout")).get("conversion")
+
+            await eventually(is_converted)
+            await expect_filled(await RedisClient.connect(other.redis_port))
+            await victim.start()
+            await wait_replicated(c)
+
+
+async def test_the_settings_of_a_node_do_not_change_the_layout_of_its_cluster() -> None:
+    async with redis_cluster(2, on_disk=True, peers=True, args=WHOLE) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        await fill(client)
+        assert await client("SET", "lock", "first", "NX") == "OK"
+        other = open_redis(c.node())
+        other.args += setting('values.sharded=["*"]', 'values.groups=["lo*"]')
+        await other.start()
+        assert await (await RedisClient.connect(other.redis_port))("SET", "lock", "second", "NX") is None
+        await wait_replicated(c)
+        other.terminate()
+        assert await c.nodes.pop().exit_code() == 0
+        for node in c:
+            node.terminate()
+            node.args += SHARDED
+        await asyncio.gather(*(node.exit_code() for node in c))
+        await start_all(c)
+        await expect_filled(await RedisClient.connect(c[1].redis_port), other_keys=1)
+        assert "each database is in one slot" in await change(c[0])
+
+
+async def test_a_move_between_slots_shows_each_job_once_and_doctor_names_the_cure() -> None:
+    jobs = [b"%d" % n for n in range(200)]
+    async with redis_cluster(3, args=SHARDED) as c:
+        clients = [await RedisClient.connect(node.redis_port) for node in [*c, c[0]]]
+        await clients[0]("LPUSH", "waiting", *jobs)
+
+        async def move_all(client: RedisClient) -> list[object]:
+            moved = []
+            while (job := await client("RPOPLPUSH", "waiting", "ready")) is not None:
+                moved.append(job)
+            return moved
+
+        moved = itertools.chain(*await asyncio.gather(*map(move_all, clients)))
+        assert sorted(moved) == sorted(await clients[0]("LRANGE", "ready", 0, -1)) == sorted(jobs)
+        await advises(c[0], "orbweb layout --whole")
+
+
+async def test_a_script_at_a_limit_writes_nothing_and_is_logged_and_counted() -> None:
+    async with redis_cluster(1) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        reply = await client("EVAL", "redis.call('SET', 'half', 1) return #string.rep('x', 2^30)", 0)
+        assert isinstance(reply, RedisError) and "nothing was written" in reply.text, reply
+        assert await client("EXISTS", "half") == 0
+        await c[0].wait_for_log("redis.script_limit")
+        assert await c[0].counter("orbweb_redis_script_limits_total") == 1
+
+
+async def test_status_warns_of_a_database_that_nears_the_memory_of_a_node() -> None:
+    async with redis_cluster(2, args=setting("values.memory_max=16MiB", FEW_CLIENTS)) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        await client("SELECT", 3)
+        for name in range(13):
+            assert await client("SET", name, "v" * (1 << 20)) == "OK"
+        await advises(c[0], "database 3 uses", "orbweb layout --shard 3:PREFIX")
+
+
+@pytest.mark.upgrade
+async def test_the_data_of_a_release_stays_sharded_until_it_is_converted(released) -> None:
+    async with cluster(0, args=WHOLE) as c:
+        for _ in range(3):
+            open_redis(c.node(binary=released))
+        c.seed_with_all_peers()
+        await start_all(c)
+        await fill(await RedisClient.connect(c[0].redis_port))
+        for node in c:
+            if node is c[2]:
+                code, said = await run(c[0], "layout", "--whole", "0")
+                assert code == 1 and "upgrade" in said, said
+            node.binary = BINARY
+            await restart(node)
+            await wait_replicated(c)
+            await expect_filled(await RedisClient.connect(node.redis_port))
+        client = await RedisClient.connect(c[0].redis_port)
+        assert "all databases" in await change(c[0])
+        assert await cross_slot(c, client) == 1
+        await advises(c[1], "orbweb layout --whole")
+        await change(c[1], "--whole", "*")
+        await ends_healthy(c[1])
+        await expect_filled(client)
+        assert await cross_slot(c, client) == 1
+        old = c.node(binary=released)
+        old.launch()
+        await old.wait_for_log("link.refused")
