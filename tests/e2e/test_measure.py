@@ -20,7 +20,7 @@ WAITS = r"p50 [\d.]+, p99 [\d.]+, max [\d.]+ ms of \d+ in [\d.]+ s"
 RUNS = {
     "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
     "collections --small 10 --large 100 --changes 50": [("ZADD, two nodes", r"[\d.]+ µs small.* bytes")],
-    "keys --sizes 100,300 --idle 0": [
+    "keys --sizes 300 --idle 0": [
         ("300 keys: bytes for a key", r"-?\d+ for each replica, Redis -?\d+"),
         *((f"300 keys: longest write {when}", r"\d+ ms") for when in ("in a join", "in a drain", "in a kill")),
         ("300 keys: start from data_dir", r"[\d.]+ s"),
