@@ -63,33 +63,30 @@ pub(super) fn as_limit_error(reply: &Resp) -> Option<&str> {
     text.strip_prefix("ERR the script ")?.strip_suffix(ABORTED)
 }
 
-/// The remaining budget of a script attempt. It must be used on one thread only.
+/// The remaining budget of the script that runs on this thread.
 pub(super) struct ScriptBudget {
     instructions_left: Cell<usize>,
-    started_at: Instant,
-    cpu_time_at_start: Duration,
-    cpu_time_max: Duration,
+    /// When the script exceeds its CPU time at the earliest, and the thread's CPU time at that limit.
+    deadline: Cell<Option<(Instant, Duration)>>,
 }
 
 impl ScriptBudget {
-    pub(super) fn new(
-        ScriptLimits { instructions, cpu_time: cpu_time_max, .. }: ScriptLimits,
-    ) -> Self {
-        Self {
-            instructions_left: Cell::new(instructions),
-            started_at: Instant::now(),
-            cpu_time_at_start: cpu_time(),
-            cpu_time_max,
-        }
+    pub(super) fn unlimited() -> Self {
+        Self { instructions_left: Cell::new(usize::MAX), deadline: Cell::new(None) }
+    }
+
+    /// Starts the budget of the next script.
+    pub(super) fn reset(&self, limits: ScriptLimits) {
+        self.instructions_left.set(limits.instructions);
+        let earliest = Instant::now().checked_add(limits.cpu_time);
+        self.deadline.set(earliest.map(|it| (it, cpu_time().saturating_add(limits.cpu_time))));
     }
 
     /// Charges instructions. Fails if the script must stop.
     pub(super) fn spend(&self, instructions: usize) -> mlua::Result<()> {
         self.instructions_left.update(|left| left.saturating_sub(instructions));
         // Check the monotonic clock first, because it needs no system call.
-        if self.started_at.elapsed() > self.cpu_time_max
-            && cpu_time().saturating_sub(self.cpu_time_at_start) > self.cpu_time_max
-        {
+        if self.deadline.get().is_some_and(|(at, cpu)| Instant::now() > at && cpu_time() > cpu) {
             self.exhaust();
         }
         if self.is_exhausted() { Err(mlua::Error::runtime("the script must stop")) } else { Ok(()) }

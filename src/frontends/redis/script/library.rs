@@ -1,5 +1,5 @@
 //! The libraries that Redis adds to Lua: `bit`, `cmsgpack` and `struct`. A library is created when a script first
-//! uses it, so other scripts don't pay for it.
+//! uses it.
 mod bit;
 mod cmsgpack;
 mod structs;

@@ -1,5 +1,7 @@
--- Prepares a fresh Lua state for one script. It removes the functions that do I/O or escape the limits, and wraps
--- those that could run for long in C, where they can't be interrupted. `host` has the functions of sandbox.rs.
+-- Prepares a Lua state for scripts. It removes the functions that do I/O or escape the limits, and wraps those that
+-- could run for long in C, where they can't be interrupted. `host` has the functions of sandbox.rs.
+--
+-- No script reaches a table of this file. Each run gets its own globals, and its own copy of each library that it uses.
 local host = ...
 local error, pcall, rawset, select, tonumber, tostring, type = error, pcall, rawset, select, tonumber, tostring, type
 local search, sub, rep, concat = host.search, string.sub, string.rep, table.concat
@@ -96,7 +98,7 @@ end
 
 cjson = { encode = host.encode, decode = host.decode, null = host.null }
 redis = {
-  call = host.call, pcall = host.pcall, sha1hex = host.sha1hex,
+  sha1hex = host.sha1hex,
   status_reply = function(text) return { ok = text } end,
   error_reply = function(text)
     if sub(text, 1, 1) == '-' then text = sub(text, 2) end
@@ -107,13 +109,37 @@ redis = {
   log = function() end,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
 }
-KEYS, ARGV = host.keys, host.arguments
+getmetatable('').__metatable = false
 
-setmetatable(_G, {
-  __index = function(globals, name)
-    local library = host.open_library(name)
-    if library then return rawset(globals, name, library)[name] end
+local templates, libraries = _G, {}
+-- The functions of the current run.
+local redis_call, redis_pcall
+
+local function copy_global(globals, name)
+  local value = templates[name]
+  if value == nil then value = libraries[name] or host.open_library(name) end
+  if value == nil then
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
+  elseif name == '_G' then
+    value = rawset(globals, name, globals)
+    for other in next, templates do local _ = globals[other] end
+  elseif type(value) == 'table' then
+    local template = value
+    libraries[name], value = template, {}
+    for key, member in next, template do value[key] = member end
+    if name == 'redis' then value.call, value.pcall = redis_call, redis_pcall end
+  end
+  return rawset(globals, name, value)[name]
+end
+
+local protection = {
+  __index = copy_global,
   __newindex = function() error('Attempt to modify a readonly table', 2) end,
-})
+  __metatable = false,
+}
+
+-- Returns the globals for one run.
+return function(keys, arguments, ...)
+  redis_call, redis_pcall = ...
+  return setmetatable({ KEYS = keys, ARGV = arguments }, protection)
+end

@@ -1,5 +1,7 @@
-//! Runs a script in a fresh Lua 5.1 state, within its limits. `sandbox.lua` defines the functions that it can use.
+//! Runs a script in Lua 5.1, within its limits. `sandbox.lua` defines the functions that it can use, and isolates it from
+//! other scripts. So a thread reuses its Lua state: a new one costs many times as much as a typical script.
 use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
@@ -11,7 +13,7 @@ use mlua::{
 
 use super::attempt::ScriptAttempt;
 use super::budget::{ScriptBudget, ScriptLimits};
-use super::compile::ScriptHash;
+use super::compile::{Script, ScriptHash};
 use super::convert::{format_number, string_field, to_lua, to_reply, to_single_line};
 use super::pattern::{LuaPattern, PatternMatch};
 use super::{json, library};
@@ -21,6 +23,44 @@ use crate::resp::Resp;
 const CHUNK_NAME: &str = "@user_script";
 /// The limits are checked after this many instructions, and before each function call.
 const HOOK_INTERVAL: u32 = 50;
+
+/// A state isn't reused above this size, because its garbage would count towards the limit of the next script.
+const REUSED_BYTES_MAX: usize = 2 << 20;
+
+thread_local! {
+    static IDLE: Cell<Option<Sandbox>> = const { Cell::new(None) };
+}
+
+/// A Lua state that `sandbox.lua` has prepared.
+struct Sandbox {
+    lua: Lua,
+    budget: Rc<ScriptBudget>,
+    /// Lua's own function.
+    xpcall: Function,
+    new_globals: Function,
+    loaded: HashMap<ScriptHash, Function>,
+}
+
+impl Sandbox {
+    fn new() -> mlua::Result<Self> {
+        let (lua, budget) =
+            (new_state(ScriptLimits::MEMORY_BYTES_MIN)?, Rc::new(ScriptBudget::unlimited()));
+        let xpcall = lua.globals().raw_get("xpcall")?;
+        let prelude = lua.load(&PRELUDE[..]).set_mode(ChunkMode::Binary);
+        let new_globals = prelude.call(host_functions(&lua, &budget)?)?;
+        install_budget_hook(&lua, budget.clone())?;
+        Ok(Self { lua, budget, xpcall, new_globals, loaded: HashMap::new() })
+    }
+
+    fn function_of(&mut self, script: &Script) -> mlua::Result<Function> {
+        if let Some(function) = self.loaded.get(&script.hash) {
+            return Ok(function.clone());
+        }
+        let function = load(&self.lua, script.bytecode(), ChunkMode::Binary)?;
+        self.loaded.insert(script.hash, function.clone());
+        Ok(function)
+    }
+}
 
 /// `sandbox.lua`, compiled once.
 static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -46,15 +86,19 @@ pub(super) fn compile(source: &[u8]) -> Result<Vec<u8>, Resp> {
 /// Runs a script. If the script itself raises an error, its writes are kept, as in Redis, and the error is the reply.
 /// `Err` means that the script was aborted and all its effects are discarded.
 pub(super) fn run(attempt: &mut ScriptAttempt) -> Result<Resp, Resp> {
-    let (limits, budget) = (attempt.limits, Rc::new(ScriptBudget::new(attempt.limits)));
-    let result = new_state(limits.memory_bytes).and_then(|lua| run_in(&lua, attempt, &budget));
-    match result {
+    let failure = |error| Resp::error(format!("ERR {}", error_message(&error)));
+    let mut sandbox = IDLE.take().map_or_else(Sandbox::new, Ok).map_err(failure)?;
+    let (limits, result) = (attempt.limits, run_in(&mut sandbox, attempt));
+    let result = match result {
         _ if let Some(error) = attempt.exceeded.take() => Err(error),
         Err(Error::MemoryError(_)) => Err(limits.memory_error()),
-        _ if budget.is_exhausted() => Err(limits.time_error()),
-        Ok(reply) => Ok(reply),
-        Err(error) => Err(Resp::error(format!("ERR {}", error_message(&error)))),
+        _ if sandbox.budget.is_exhausted() => Err(limits.time_error()),
+        result => result.map_err(failure),
+    };
+    if result.is_ok() && sandbox.lua.used_memory() <= REUSED_BYTES_MAX {
+        IDLE.set(Some(sandbox));
     }
+    result
 }
 
 fn new_state(memory_bytes: usize) -> mlua::Result<Lua> {
@@ -72,28 +116,28 @@ fn load(lua: &Lua, code: &[u8], mode: ChunkMode) -> mlua::Result<Function> {
     function
 }
 
-fn run_in(lua: &Lua, attempt: &mut ScriptAttempt, budget: &Rc<ScriptBudget>) -> mlua::Result<Resp> {
+fn run_in(sandbox: &mut Sandbox, attempt: &mut ScriptAttempt) -> mlua::Result<Resp> {
     let (call, limits) = (attempt.call.clone(), attempt.limits);
-    let script = load(lua, call.script.bytecode(), ChunkMode::Binary)?;
+    sandbox.budget.reset(limits);
+    sandbox.lua.set_memory_limit(limits.memory_bytes)?;
+    let script = sandbox.function_of(&call.script)?;
+    let Sandbox { lua, budget, xpcall, new_globals, .. } = &*sandbox;
     let (attempt, line) = (RefCell::new(attempt), Cell::new(None));
-    let xpcall: Function = lua.globals().raw_get("xpcall")?;
-    let host = host_functions(lua, budget)?;
-    host.raw_set("keys", string_table(lua, budget, call.keys.iter().map(|key| key.name()))?)?;
-    host.raw_set("arguments", string_table(lua, budget, call.argv.iter().map(|it| &it[..]))?)?;
+    let keys = string_table(lua, budget, call.keys.iter().map(|key| key.name()))?;
+    let arguments = string_table(lua, budget, call.argv.iter().map(|it| &it[..]))?;
     let (succeeded, result) = lua.scope(|scope| {
         let redis_call = |lua: &Lua, args| match call_command(lua, &attempt, budget, args)? {
             Resp::Error(message) => Err(Error::external(ScriptCommandError(message.into()))),
             reply => to_lua(lua, reply),
         };
         let redis_pcall = |lua: &Lua, args| to_lua(lua, call_command(lua, &attempt, budget, args)?);
-        host.raw_set("call", scope.create_function(redis_call)?)?;
-        host.raw_set("pcall", scope.create_function(redis_pcall)?)?;
-        lua.load(&PRELUDE[..]).set_mode(ChunkMode::Binary).call::<()>(host)?;
+        let (redis_call, redis_pcall) =
+            (scope.create_function(redis_call)?, scope.create_function(redis_pcall)?);
+        script.set_environment(new_globals.call((keys, arguments, redis_call, redis_pcall))?)?;
         let record_line = scope.create_function(|lua, error: Value| {
             line.set(script_line(lua));
             Ok(error)
         })?;
-        install_budget_hook(lua, budget.clone())?;
         xpcall.call::<(bool, Value)>((script, record_line))
     })?;
     let too_large = || Error::MemoryError(String::new());

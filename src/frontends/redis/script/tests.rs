@@ -142,9 +142,28 @@ fn a_script_cannot_escape_the_sandbox() {
 
 #[test]
 fn scripts_share_no_state() {
-    let source = "local before = ('a'):upper() string.upper = string.lower return before";
-    for _ in 0..2 {
-        assert_eq!(sandbox::run(&mut attempt(source, &[])), Ok(Resp::bulk("A")));
+    let check = "return {string.upper('a'), ('b'):upper(), bit.tohex(1, 1), type(redis.call), type(cjson.encode), \
+        #KEYS, type(rawget(_G, 'left')), type(select(2, pcall(function() return left end)))}";
+    let expected = sandbox::run(&mut attempt(check, &[]));
+    assert!(
+        matches!(&expected, Ok(Resp::Array(items)) if items[0] == Resp::bulk("A")),
+        "{expected:?}"
+    );
+    for change in [
+        "string.upper = string.lower",
+        "_G.string.upper = string.lower",
+        "getmetatable('').__index.upper = string.lower",
+        "setmetatable(string, {__index = error}) string.upper = nil",
+        "bit.tohex, redis.call, cjson.encode = nil",
+        "KEYS[1] = 'key'",
+        "rawset(_G, 'left', {})",
+        "getmetatable(_G).__index = function() return {} end",
+        "setmetatable(_G, nil) left = {}",
+    ] {
+        for source in [change, &format!("local _ = {{string, bit, redis, cjson}} {change}")] {
+            assert!(sandbox::run(&mut attempt(source, &[])).is_ok(), "{source} was aborted");
+            assert_eq!(sandbox::run(&mut attempt(check, &[])), expected, "after {source}");
+        }
     }
 }
 
