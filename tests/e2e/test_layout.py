@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 import itertools
+from collections.abc import AsyncIterator
 
 import pytest
 from harness import Cluster, cluster, eventually
 from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
-from harness.node import BINARY
+from harness.node import BINARY, Node
 from harness.redis import RedisClient, RedisError, open_redis, redis_cluster, start_all, wait_replicated
 
 KEYS = [f"key:{n}" for n in range(600)]
@@ -61,7 +62,7 @@ class Counting:
                 assert all(first < second for first, second in zip(replies, replies[len(COUNTERS) :], strict=False))
 
     @contextlib.asynccontextmanager
-    async def running(self):
+    async def running(self) -> AsyncIterator[None]:
         async with asyncio.TaskGroup() as group:
             for port in self.ports:
                 group.create_task(self.count(port))
@@ -71,7 +72,7 @@ class Counting:
             assert seen and sorted(seen) == list(range(1, len(seen) + 1)), key
 
 
-async def change(node, *flags: str) -> str:
+async def change(node: Node, *flags: str) -> str:
     code, said = await run(node, "layout", *flags)
     assert code == 0, said
     return said
@@ -100,7 +101,7 @@ async def test_a_conversion_goes_on_after_the_kill_of_any_node() -> None:
             assert (await other.call("layout_change", sharded=sharded, groups=[]))["conversion"]
             victim.kill()
 
-            async def is_converted(node=other) -> bool:
+            async def is_converted(node: Node = other) -> bool:
                 return not (await node.call("layout")).get("conversion")
 
             await eventually(is_converted)
@@ -167,7 +168,7 @@ async def test_status_warns_of_a_database_that_nears_the_memory_of_a_node() -> N
 
 
 @pytest.mark.upgrade
-async def test_the_data_of_a_release_stays_sharded_until_it_is_converted(released) -> None:
+async def test_the_data_of_a_release_stays_sharded_until_it_is_converted(released: str) -> None:
     async with cluster(0, args=WHOLE) as c:
         for _ in range(3):
             open_redis(c.node(binary=released))
