@@ -214,6 +214,7 @@ impl Ownership {
             }
             PeerFrame::Promise(response) => self.handle_promise(from, response, now, out),
             PeerFrame::Pull { claim, pull, slots } => {
+                self.record_divergence(from, &slots);
                 self.pulls.served.start(from, PullId { claim, pull }, slots, &self.slots, now, out);
             }
             PeerFrame::Pulled { claim, pull, number, snapshots, last } => {

@@ -31,6 +31,8 @@ rules! {
     GuardMoves = "guard-moves",
     /// A large slot has a spare replica, so that its writes wait for no copy after a failure.
     SpareReplica = "spare-replica",
+    /// A large slot returns to its preferred owner only when that has a current replica.
+    ReturnAfterCopy = "return-after-copy",
     /// A node that gets no values, because it seemed to have them, checks that it still does.
     VerifyOmittedTable = "verify-omitted-table",
     /// A change of values that is applied later than it was received is written to the disk again.

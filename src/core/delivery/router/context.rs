@@ -45,7 +45,7 @@ impl Context<'_> {
         slot.filter(|slot| slot.0 < self.slots).ok_or(ErrorCode::BadRequest)
     }
 
-    /// The node to which the placement assigns a slot, or the leaving owner that still holds it.
+    /// The node to which the placement assigns a slot, or the owner that still holds it.
     pub(super) fn preferred_owner(&self, slot: Slot) -> Option<Incarnation> {
         let placement = &self.ownership.cluster_state().placement;
         self.ownership.holder(slot).or_else(|| placement.preferred_owner(slot))

@@ -238,7 +238,7 @@ impl Claims {
 
 impl Ownership {
     /// Claims all slots whose preferred owner is this node, except those that it already owns or claims, those in
-    /// backoff and those that a leaving owner holds.
+    /// backoff and those that their owner holds.
     /// While the view is unstable, it claims only the slots of dead owners.
     pub(crate) fn claim_due_slots(&mut self, now: Millis, out: &mut Output) {
         let NodeState { me, cluster, .. } = &self.node;

@@ -1,18 +1,21 @@
 //! Handover: a slot moves after its copy. A claim stops the slot's owner, so a claimant that still had to pull the slot
 //! would serve nothing meanwhile. So a leaving owner *holds* each slot until the preferred owner is a full replica. It
 //! announces these slots to all nodes. They keep sending it their requests for these, and no node claims them.
-use std::collections::BTreeMap;
+//!
+//! Any other owner holds a large slot in the same way, if its preferred owner has returned with an outdated replica.
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::ranges::ranges;
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::peer::{Lane, PeerFrame, SlotRange};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotRange};
 use orbweb_protocol::time::Millis;
 
-/// How often an owner outside the view lists the slots that it holds. Each list may cause a claim.
+/// How often an owner lists the slots that it holds. Each list may cause a claim.
 const INTERVAL_MS: u64 = 1_000;
 /// How long a list is valid. A preferred owner that pulls nothing for as long claims its slots anyway.
 const TIMEOUT_MS: u64 = 3 * INTERVAL_MS;
@@ -35,18 +38,27 @@ pub(crate) struct Handovers {
     pub(crate) view_changed_at: Millis,
     /// When this node last had an open pull.
     pulled_at: Millis,
+    /// When this node last promised a large slot to another node.
+    pub(super) promised_at: Millis,
+    /// The owned slots of which a node has commits that this one lacks. Only its claim merges them, so they aren't held.
+    diverged: BTreeSet<(Slot, Incarnation)>,
 }
 
 impl Handovers {
     /// The times at which a wait for an owner may end without a frame from it.
-    pub(super) fn deadlines(&self) -> [Millis; 2] {
+    pub(super) fn deadlines(&self) -> [Millis; 3] {
         let last_progress_at = self.view_changed_at.max(self.pulled_at);
-        [self.view_changed_at + FIRST_LIST_TIMEOUT_MS, last_progress_at + TIMEOUT_MS]
+        let returned_at = self.view_changed_at.max(self.promised_at);
+        [
+            self.view_changed_at + FIRST_LIST_TIMEOUT_MS,
+            last_progress_at + TIMEOUT_MS,
+            returned_at + TIMEOUT_MS,
+        ]
     }
 }
 
 impl Ownership {
-    /// The leaving owner that holds a slot, if there is one. Requests go to it instead of the preferred owner.
+    /// The owner that holds a slot, if there is one. Requests go to it instead of the preferred owner.
     pub fn holder(&self, slot: Slot) -> Option<Incarnation> {
         if self.handovers.owners.is_empty() {
             return None;
@@ -60,10 +72,12 @@ impl Ownership {
     /// Whether this node must not claim a slot yet, because its owner holds it, or may do so.
     pub(super) fn awaits_handover(&self, slot: Slot, now: Millis) -> bool {
         let (owner, cluster) = (self.slots.promised(slot).owner, &self.node.cluster);
-        if !cluster.is_live(owner) || cluster.view.contains(owner) {
+        if !cluster.is_live(owner) {
             return false;
+        } else if cluster.view.contains(owner) {
+            return self.awaits_copy(slot, now);
         }
-        let [list_deadline, progress_deadline] = self.handovers.deadlines();
+        let [list_deadline, progress_deadline, _] = self.handovers.deadlines();
         let held = self.handovers.owners.get(&owner);
         let is_current = held.is_some_and(|held| held.view_hash == cluster.view.hash());
         !is_current && now < list_deadline
@@ -72,9 +86,47 @@ impl Ownership {
                 && (now < progress_deadline || self.node.large_slots.contains(&slot))
     }
 
+    /// Whether this node leaves a large slot to an owner in the view, until it has that owner's values.
+    pub(super) fn awaits_copy(&self, slot: Slot, now: Millis) -> bool {
+        let (promised, is_large) =
+            (self.slots.promised(slot), self.node.large_slots.contains(&slot));
+        let is_held = self.holder(slot).is_some();
+        if !is_large && !is_held || promised.owner == self.node.me || !self.holds_large_slots() {
+            return false;
+        }
+        let Some(table) = self.slots.data(slot).map(|data| &data.values) else { return is_held };
+        // The owner learns only of a large table whether it has diverged.
+        if is_held {
+            return table.is_large() || table.is_empty();
+        }
+        let [.., list_deadline] = self.handovers.deadlines();
+        let held = self.handovers.owners.get(&promised.owner);
+        let is_released = held
+            .is_some_and(|it| it.slots.is_empty() && it.listed_at >= self.handovers.promised_at);
+        !table.is_taken_over_in(promised) && !is_released && now < list_deadline
+    }
+
+    fn holds_large_slots(&self) -> bool {
+        self.node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS
+            && !is_disabled(Rule::ReturnAfterCopy)
+    }
+
+    /// Records of which owned slots a pulling node has commits that this node lacks.
+    pub(crate) fn record_divergence(&mut self, from: Incarnation, pulled: &[SlotPositions]) {
+        for SlotPositions { slot, table, .. } in pulled {
+            if let Some((known, data)) = table.as_deref().zip(self.slots.data(*slot))
+                && self.slots.owns(*slot)
+                && data.values.lacks_commits_of(known)
+            {
+                self.handovers.diverged.insert((*slot, from));
+            }
+        }
+    }
+
     /// Drops expired lists, and sends this node's own if it is due. Call this at each tick and view change.
     pub(crate) fn check_handovers(&mut self, now: Millis, out: &mut Output) {
-        let Handovers { owners, pulled_at, .. } = &mut self.handovers;
+        let Handovers { owners, pulled_at, diverged, .. } = &mut self.handovers;
+        diverged.retain(|(slot, node)| self.slots.owns(*slot) && self.node.cluster.is_live(*node));
         if self.pulls.has_open() {
             *pulled_at = now;
         }
@@ -82,10 +134,19 @@ impl Ownership {
             self.claims.schedule(now);
         }
         let NodeState { me, cluster, .. } = &self.node;
-        if cluster.view.contains(*me) || self.roles().owned == 0 {
+        let held = if cluster.view.contains(*me) {
+            let held = ranges(self.large_slots_to_hold());
+            if held.is_empty() && self.handovers.owners.get(me).is_none_or(|it| it.slots.is_empty())
+            {
+                return;
+            }
+            held
+        } else if self.roles().owned > 0 {
+            ranges(self.slots_to_hold())
+        } else {
             return;
-        }
-        let (view_hash, held) = (cluster.view.hash(), ranges(self.slots_to_hold()));
+        };
+        let view_hash = cluster.view.hash();
         let is_due = self.handovers.owners.get(me).is_none_or(|last| {
             last.view_hash != view_hash
                 || last.slots.is_empty() != held.is_empty()
@@ -109,6 +170,18 @@ impl Ownership {
             let needed = if self.node.large_slots.contains(&slot) { usize::MAX } else { 1 };
             let mut replicas = cluster.designated_replicas(slot).take(needed);
             replicas.any(|node| !log.is_full_replica(node)).then_some(slot)
+        })
+    }
+
+    /// The large slots that this node can serve, and whose preferred owner is getting a replica from it.
+    fn large_slots_to_hold(&self) -> impl Iterator<Item = Slot> {
+        let may_hold = self.holds_large_slots() && self.node.cluster.required_replicas() > 0;
+        self.node.large_slots.iter().copied().filter(move |slot| {
+            let state = &self.slots[*slot];
+            let next = state.remote_preferred_owner(&self.node).filter(|_| may_hold);
+            next.zip(state.log()).is_some_and(|(next, log)| {
+                !log.is_full_replica(next) && !self.handovers.diverged.contains(&(*slot, next))
+            })
         })
     }
 

@@ -51,6 +51,9 @@ impl Ownership {
             self.node.replies.fence(previous_epoch.owner, slot, epoch);
         }
         self.pending_snapshots.cancel(slot);
+        if self.node.large_slots.contains(&slot) {
+            self.handovers.promised_at = now;
+        }
         if self.slots.get(slot).is_some_and(SlotState::has_data) {
             // The slot's owner may be missing some of this node's data.
             self.node.pending.orphan_report.schedule_soon(now);

@@ -145,7 +145,8 @@ impl Ownership {
                 // The live node from which this node doesn't reclaim the slot yet.
                 let claimant = Some(state.promised().owner).filter(|claimant| {
                     let must_wait = self.claims.is_backing_off(slot, now)
-                        || self.claims.preemptors.defers_to(*claimant, now);
+                        || self.claims.preemptors.defers_to(*claimant, now)
+                        || self.awaits_copy(slot, now);
                     must_wait && *claimant != me && cluster.is_live(*claimant)
                 });
                 let owner = claimant.or_else(|| self.holder(slot).filter(|holder| *holder != me));

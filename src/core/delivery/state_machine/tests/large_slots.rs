@@ -1,6 +1,7 @@
 //! Writes to a large slot wait for no copy of it: not in a join, not in a drain, not after a kill, and not for the disk.
 use super::journal::Disks;
 use super::moves::four_nodes;
+use super::replicas::heal;
 use super::slow_links::SlowLinks;
 use super::*;
 use orbweb_protocol::value::{
@@ -71,11 +72,12 @@ impl Writer {
     }
 
     /// Writes until the cluster is in a state, and for two more seconds. No write may be lost or wait long.
-    fn write_until(&mut self, is_done: impl Fn(&Mesh) -> bool) {
-        let (deadline, mut end) = (self.links.mesh.now + 120_000, None);
+    /// Returns the whole time in milliseconds.
+    fn write_until(&mut self, is_done: impl Fn(&Mesh) -> bool) -> u64 {
+        let (start, mut end) = (self.links.mesh.now, None);
         while end.is_none_or(|end| self.links.mesh.now < end) {
             let started = self.links.mesh.now;
-            assert!(started < deadline, "the change of the cluster never ends");
+            assert!(started - start < 120_000, "the change of the cluster never ends");
             let steps =
                 [set(self.count as usize % 100), ValueStep::new(key("count"), ValueEdit::Add(1))];
             let reply = self.links.request(self.node, alice(), run(steps));
@@ -89,6 +91,7 @@ impl Writer {
             self.links.run(40_u64.saturating_sub(waited));
             end = end.or(is_done(&self.links.mesh).then_some(self.links.mesh.now + 2_000));
         }
+        self.links.mesh.now - start
     }
 }
 
@@ -115,8 +118,8 @@ fn writes_go_on_while_the_owner_drains_and_it_waits_for_no_new_spare() {
         let mut writer = Writer::new(mesh, other);
         writer.links.inject(owner, Event::Leave);
         writer.set_cluster_state(&[follower, spare, other], &[owner]);
-        writer.write_until(|mesh| mesh.drained == [owner]);
-        assert!(writer.count < 100, "the drain has taken {} writes", writer.count);
+        let took_ms = writer.write_until(|mesh| mesh.drained == [owner]);
+        assert!(took_ms < 4_000, "the drain has taken {took_ms} ms");
         writer.write_until(|mesh| mesh.values_on(other) == values + 1);
         assert_eq!([follower, spare].map(|it| writer.links.mesh.values_on(it)), [values + 1; 2]);
     }
@@ -143,6 +146,52 @@ fn writes_go_on_while_the_next_owner_joins() {
         let copies = writer.links.sent_bytes / VALUE_BYTES - 3 * writer.count as usize;
         assert!(copies < values * 3 / 2, "{copies} values were copied instead of {values}");
     }
+}
+
+/// The owner is cut off with a write that it can't commit, or the follower misses too many. Both then need a copy.
+#[test]
+fn writes_go_on_while_a_replica_that_was_cut_off_catches_up() {
+    for (values, cut) in SIZES.into_iter().flat_map(|values| [(values, 0), (values, 1)]) {
+        let mut mesh = Mesh::new();
+        let nodes @ [owner, follower, spare] = mesh.roles();
+        mesh.fill_slot(owner, values);
+        let mut rest = nodes.to_vec();
+        mesh.partitioned = vec![rest.remove(cut)];
+        mesh.start_request(owner, alice(), run([set(0)]));
+        mesh.run(100);
+        mesh.set_view_on(&rest, &rest, &[]);
+        mesh.run(3_000);
+        mesh.fill_slot(spare, cut * values);
+        assert!(mesh.owns_alice(rest[0]));
+        let mut writer = Writer::new(mesh, spare);
+        writer.set_cluster_state(&nodes, &[]);
+        let took_ms = writer.write_until(|mesh| {
+            let has_all = |node: &Incarnation| mesh.values_on(*node) == values + 1;
+            !mesh.owns_alice(follower) && mesh.owns_alice(owner) && nodes.iter().all(has_all)
+        });
+        assert!(
+            took_ms as usize > 2_000 + values * VALUE_BYTES / LINK_BYTES_PER_MS,
+            "there was no copy"
+        );
+    }
+}
+
+#[test]
+fn the_writes_of_both_sides_of_a_split_brain_are_merged() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, spare, fourth] = four_nodes(&mut mesh);
+    mesh.fill_slot(owner, SIZES[0]);
+    mesh.partitioned = vec![owner, spare];
+    for side in [[owner, spare], [follower, fourth]] {
+        mesh.set_view_on(&side, &side, &[]);
+    }
+    mesh.run(6_000);
+    for (name, node) in (SIZES[0]..).zip([owner, follower]) {
+        assert!(matches!(mesh.request(node, run([set(name)])), Reply::Values(_)));
+    }
+    heal(&mut mesh);
+    assert!(mesh.owns_alice(owner));
+    assert_eq!([owner, follower].map(|it| mesh.values_on(it)), [SIZES[0] + 2; 2]);
 }
 
 #[test]

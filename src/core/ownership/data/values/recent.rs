@@ -81,6 +81,11 @@ impl ValueTable {
         (theirs.fingerprint() == self.fingerprint()).then_some(changes)
     }
 
+    /// Whether another table has commits that this one would have to merge.
+    pub(crate) fn lacks_commits_of(&self, other: &KnownTable) -> bool {
+        !self.supersedes(&Self::without_keys(other.clone()))
+    }
+
     /// Adds a change to the history alone, if it is the next one.
     fn advance_history(&mut self, change: &TableChange) -> bool {
         let is_next = self.is_next(change);
