@@ -30,6 +30,7 @@ pub(crate) mod publication_events;
 pub(crate) mod reads;
 pub(crate) mod replication;
 pub(crate) mod retention;
+pub(crate) mod serializable;
 pub(crate) mod sessions;
 pub(crate) mod split_brain;
 pub(crate) mod user_records;

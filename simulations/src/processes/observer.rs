@@ -84,6 +84,12 @@ impl FaultObserver {
         history
     }
 
+    /// The time until which transactions must be strictly serializable. Their checker knows no loss of data.
+    pub(super) fn serializable_until(&self) -> u64 {
+        let ends = self.round.data_loss_times.iter().chain(&self.round.unchecked_since);
+        ends.copied().min().unwrap_or(u64::MAX)
+    }
+
     /// Starts a new round. All nodes must agree, and all slots must be fully replicated.
     pub(super) fn reset(&mut self) {
         self.round = RoundState::default();

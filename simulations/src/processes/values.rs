@@ -3,14 +3,17 @@
 //!
 //! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them. `recorder`
 //! stores and checks the histories. The [`FaultObserver`] decides which part of them must be linearizable.
+//! `transactions` has further clients, whose scripts and transactions use keys without a common hash tag.
 mod client;
 mod commands;
 mod recorder;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod workload;
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use rand::rngs::StdRng;
@@ -20,19 +23,23 @@ use tokio_util::sync::CancellationToken;
 
 use super::observer::FaultObserver;
 use crate::harness::setup::Setup;
-use client::ValueClient;
+use client::{NodeConnection, ValueClient};
 use recorder::Recorder;
 pub(super) use recorder::ValueCounts;
+use transactions::{TransactionClient, TransactionHistory};
 use workload::Workload;
 
-/// How many histories of each workload are written concurrently. Each has its own hash tag, so a fault on any node is
+/// How many histories of each workload are written concurrently. Each has its own database, so a fault on any node is
 /// likely to hit the owner of one and a follower of another.
 const SERIES_PER_WORKLOAD: usize = 3;
+/// The databases that have a history of transactions in each round.
+const TRANSACTION_DATABASES: Range<u8> = 0..3;
 
 /// The clients that operate on values, and their histories in the current round.
 pub(super) struct ValueTester {
     pub(super) observer: Rc<RefCell<FaultObserver>>,
     recorder: Rc<RefCell<Recorder>>,
+    transactions: Vec<Rc<RefCell<TransactionHistory>>>,
     nodes: usize,
     clients: JoinSet<anyhow::Result<()>>,
     stop: CancellationToken,
@@ -44,6 +51,7 @@ impl ValueTester {
         Self {
             observer: Rc::new(RefCell::new(FaultObserver::new(setup))),
             recorder: Rc::default(),
+            transactions: Vec::new(),
             nodes: setup.nodes,
             clients: JoinSet::new(),
             stop: CancellationToken::new(),
@@ -61,6 +69,16 @@ impl ValueTester {
                 self.clients.spawn_local(self.client(node).run(series, rng, self.stop.clone()));
             }
         }
+        self.transactions.clear();
+        for database in TRANSACTION_DATABASES {
+            let history = Rc::new(RefCell::new(TransactionHistory::new(database, &mut self.rng)));
+            for node in 0..self.nodes {
+                let rng = StdRng::seed_from_u64(self.rng.random());
+                let client = self.transaction_client(node, &history);
+                self.clients.spawn_local(client.run(rng, self.stop.clone()));
+            }
+            self.transactions.push(history);
+        }
     }
 
     /// Stops the clients, and waits until each has finished its last operation.
@@ -75,15 +93,32 @@ impl ValueTester {
     /// Reads all keys of the round on each node, to expose lost writes. Then checks and clears the histories. All nodes
     /// must be ready.
     pub(super) async fn check_round(&self) -> anyhow::Result<ValueCounts> {
-        let mut reads = Ok(());
-        for node in 0..self.nodes {
-            if reads.is_ok() {
-                reads = self.client(node).read_all().await;
-            }
+        let reads = self.read_all().await;
+        let mut counts = self.recorder.borrow_mut().check_round(&self.observer.borrow())?;
+        for history in &self.transactions {
+            counts.add(&history.borrow().check(&self.observer.borrow())?);
         }
-        let counts = self.recorder.borrow_mut().check_round(&self.observer.borrow())?;
         self.observer.borrow_mut().reset();
         reads.map(|()| counts)
+    }
+
+    async fn read_all(&self) -> anyhow::Result<()> {
+        for node in 0..self.nodes {
+            self.client(node).read_all().await?;
+            for history in &self.transactions {
+                self.transaction_client(node, history).read_all().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn transaction_client(
+        &self,
+        node: usize,
+        history: &Rc<RefCell<TransactionHistory>>,
+    ) -> TransactionClient {
+        let (history, observer) = (history.clone(), self.observer.clone());
+        TransactionClient { connection: NodeConnection::new(node), history, observer }
     }
 
     fn client(&self, node: usize) -> ValueClient {

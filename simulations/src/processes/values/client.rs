@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use orbweb_redis::resp::Resp;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,14 +24,45 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The timeout for connecting and authenticating.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may fail to answer a read after all nodes have agreed.
-const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before such a read is retried.
-const FINAL_READ_BACKOFF: Duration = Duration::from_millis(200);
+pub(super) const FINAL_READ_BACKOFF: Duration = Duration::from_millis(200);
+
+/// The histories are spread over this many databases, which have different owners.
+const DATABASES: usize = 16;
+
+/// A connection to a node that is replaced after a failure.
+pub(super) struct NodeConnection {
+    pub(super) node: usize,
+    client: Option<RedisClient>,
+}
+
+impl NodeConnection {
+    pub(super) fn new(node: usize) -> Self {
+        Self { node, client: None }
+    }
+
+    /// Connects, unless the connection is still open.
+    pub(super) async fn open(&mut self) -> anyhow::Result<()> {
+        if self.client.is_none() {
+            self.client = Some(timeout(CONNECT_TIMEOUT, RedisClient::connect(self.node)).await??);
+        }
+        Ok(())
+    }
+
+    /// Runs commands in a database. Unless all replies arrive, it closes the connection and returns `None`.
+    pub(super) async fn call(&mut self, database: u8, commands: &[String]) -> Option<Vec<Resp>> {
+        let mut client = self.client.take().expect("the caller has opened the connection");
+        let commands = [&[format!("SELECT {database}")], commands].concat();
+        let mut replies = timeout(REPLY_TIMEOUT, client.call(&commands)).await.ok()?.ok()?;
+        self.client = Some(client);
+        (replies.remove(0) == Resp::OK).then_some(replies)
+    }
+}
 
 /// A client that runs operations on values against one node.
 pub(super) struct ValueClient {
-    node: usize,
-    connection: Option<RedisClient>,
+    connection: NodeConnection,
     recorder: Rc<RefCell<Recorder>>,
     observer: Rc<RefCell<FaultObserver>>,
 }
@@ -41,7 +73,7 @@ impl ValueClient {
         recorder: Rc<RefCell<Recorder>>,
         observer: Rc<RefCell<FaultObserver>>,
     ) -> Self {
-        Self { node, connection: None, recorder, observer }
+        Self { connection: NodeConnection::new(node), recorder, observer }
     }
 
     /// Runs the workload of a series until it is stopped.
@@ -56,21 +88,25 @@ impl ValueClient {
             if stop.run_until_cancelled(sleep(delay)).await.is_none() {
                 return Ok(());
             }
-            let Ok(connection) = self.connect().await else { continue };
-            let (history, workload) = self.recorder.borrow_mut().current(series);
-            self.invoke(connection, history, workload.generate(&mut rng)).await?;
+            if self.connection.open().await.is_ok() {
+                let (history, workload) = self.recorder.borrow_mut().current(series);
+                self.invoke(history, workload.generate(&mut rng)).await?;
+            }
         }
     }
 
     /// Reads the keys of each history of the round. Fails if the node doesn't answer.
     pub(super) async fn read_all(mut self) -> anyhow::Result<()> {
-        let (histories, node) = (self.recorder.borrow().histories(), node_name(self.node));
+        let (histories, node) =
+            (self.recorder.borrow().histories(), node_name(self.connection.node));
         for (history, workload) in histories {
             let deadline = Instant::now() + FINAL_READ_TIMEOUT;
             loop {
-                let connection = self.connect().await;
-                let connection = connection.with_context(|| format!("the Redis port of {node}"))?;
-                if self.invoke(connection, history, workload.read()).await? {
+                self.connection
+                    .open()
+                    .await
+                    .with_context(|| format!("the Redis port of {node}"))?;
+                if self.invoke(history, workload.read()).await? {
                     break;
                 }
                 ensure!(
@@ -83,36 +119,18 @@ impl ValueClient {
         Ok(())
     }
 
-    /// The open connection, or a new one.
-    async fn connect(&mut self) -> anyhow::Result<RedisClient> {
-        match self.connection.take() {
-            Some(connection) => Ok(connection),
-            None => timeout(CONNECT_TIMEOUT, RedisClient::connect(self.node)).await?,
-        }
-    }
-
-    /// Runs and records an operation. Returns whether it was acknowledged. Keeps the connection only if all replies
-    /// arrived.
-    async fn invoke(
-        &mut self,
-        mut connection: RedisClient,
-        history: usize,
-        operation: Operation,
-    ) -> anyhow::Result<bool> {
-        let commands = commands::encode(history, &operation);
-        let call =
-            self.recorder.borrow_mut().invoke(history, self.node, now_us(), operation.clone());
-        let completion = match timeout(REPLY_TIMEOUT, connection.call(&commands)).await {
-            Ok(Ok(replies)) => {
-                self.connection = Some(connection);
-                commands::decode(&operation, &replies, now_us())
-                    .with_context(|| format!("{commands:?} at {}", node_name(self.node)))?
-            }
-            Ok(Err(_)) | Err(_) => Completion::Unknown,
+    /// Runs and records an operation. Returns whether it was acknowledged.
+    async fn invoke(&mut self, history: usize, operation: Operation) -> anyhow::Result<bool> {
+        let (node, commands) = (self.connection.node, commands::encode(history, &operation));
+        let call = self.recorder.borrow_mut().invoke(history, node, now_us(), operation.clone());
+        let completion = match self.connection.call((history % DATABASES) as u8, &commands).await {
+            Some(replies) => commands::decode(&operation, &replies, now_us())
+                .with_context(|| format!("{commands:?} at {}", node_name(node)))?,
+            None => Completion::Unknown,
         };
         let is_acknowledged = matches!(completion, Completion::Ok(..));
         if is_acknowledged {
-            self.observer.borrow_mut().observe_ack(self.node);
+            self.observer.borrow_mut().observe_ack(node);
         }
         self.recorder.borrow_mut().complete(history, call, completion);
         Ok(is_acknowledged)

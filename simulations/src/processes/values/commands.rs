@@ -23,7 +23,7 @@ pub(super) fn encode(history: usize, operation: &Operation) -> Vec<String> {
     }
 }
 
-fn transaction(commands: impl IntoIterator<Item = String>) -> Vec<String> {
+pub(super) fn transaction(commands: impl IntoIterator<Item = String>) -> Vec<String> {
     ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]).collect()
 }
 
@@ -37,9 +37,6 @@ pub(super) fn decode(
         [queued @ .., Resp::Array(results)] => (queued, &results[..]),
         _ => replies.split_at(replies.len().saturating_sub(1)),
     };
-    let is_error = |reply: &Resp| matches!(reply, Resp::Error(_));
-    let is_refusal =
-        |reply: &Resp| matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "));
     if queued.iter().chain(results).any(is_error) {
         let is_refused = !queued.iter().any(is_error) && results.iter().all(is_refusal);
         return Ok(if is_refused { Completion::Refused } else { Completion::Unknown });
@@ -58,6 +55,15 @@ pub(super) fn decode(
         _ => bail!("I18: {replies:?} is not a valid reply to {operation:?}"),
     };
     Ok(Completion::Ok(now_us, response))
+}
+
+pub(super) fn is_error(reply: &Resp) -> bool {
+    matches!(reply, Resp::Error(_))
+}
+
+/// Whether the error promises that nothing was written.
+pub(super) fn is_refusal(reply: &Resp) -> bool {
+    matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "))
 }
 
 fn number(reply: &Resp) -> anyhow::Result<Option<i64>> {

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::workload::Workload;
 use crate::checkers::linearizable::{Call, Completion, Operation, Response, ValueHistory};
+use crate::checkers::serializable::{Outcome, Transaction};
 use crate::harness::setup::node_name;
 use crate::processes::observer::FaultObserver;
 
@@ -45,6 +46,8 @@ pub(in crate::processes) struct ValueCounts {
     checked: usize,
     /// The checked operations that changed a value.
     checked_writes: BTreeMap<Workload, usize>,
+    /// The checked scripts and transactions that appended to lists more than once.
+    checked_transactions: usize,
 }
 
 impl Recorder {
@@ -129,11 +132,27 @@ impl fmt::Display for History {
 }
 
 impl ValueCounts {
+    /// The counts for a history of transactions, of which `required` was checked.
+    pub(super) fn of_transactions(all: &[Transaction], required: &[Transaction]) -> Self {
+        let count = |outcome| all.iter().filter(|it| it.outcome == outcome).count();
+        let (refused, unknown) = (count(Outcome::Refused), count(Outcome::Unknown));
+        let checked = required.iter().filter(|it| it.observations().is_some());
+        Self {
+            acknowledged: all.len() - refused - unknown,
+            refused,
+            unknown,
+            checked: checked.clone().count(),
+            checked_writes: BTreeMap::new(),
+            checked_transactions: checked.filter(|it| it.appends().count() > 1).count(),
+        }
+    }
+
     pub(in crate::processes) fn add(&mut self, other: &Self) {
         self.acknowledged += other.acknowledged;
         self.refused += other.refused;
         self.unknown += other.unknown;
         self.checked += other.checked;
+        self.checked_transactions += other.checked_transactions;
         for (workload, writes) in &other.checked_writes {
             *self.checked_writes.entry(*workload).or_default() += writes;
         }
@@ -148,6 +167,10 @@ impl ValueCounts {
                 "vacuous run: no write of {workload:?} was acknowledged and checked"
             );
         }
+        ensure!(
+            self.checked_transactions > 0,
+            "vacuous run: no transaction on lists was acknowledged and checked"
+        );
         Ok(())
     }
 

@@ -1,0 +1,162 @@
+//! Clients that run random scripts and transactions on lists with arbitrary names in one database. Their history must
+//! be strictly serializable.
+mod request;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use rand::Rng as _;
+use rand::rngs::StdRng;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::client::{FINAL_READ_BACKOFF, FINAL_READ_TIMEOUT, NodeConnection};
+use super::recorder::ValueCounts;
+use crate::checkers::serializable::{self, Element, Outcome, Step, Transaction};
+use crate::harness::setup::node_name;
+use crate::processes::observer::{FaultObserver, now_us};
+use request::{Form, Request};
+
+/// The lists of a history: few enough that concurrent transactions conflict.
+const LISTS: usize = 12;
+const STEPS_MAX: usize = 8;
+/// The clients of all nodes start a transaction at the same multiples of this time. At a rate that five nodes on two
+/// cores can take, transactions with random delays would hardly ever overlap.
+const PERIOD_US: u64 = 250_000;
+/// Beginnings of key names: plain ones, some with hash tags, and those of queue libraries.
+const PREFIXES: [&str; 8] = ["", "cart:", "订单:", "{a}", "{b}", "{}", "rq:", "shop_queues:"];
+
+/// The transactions of one round in one database.
+pub(super) struct TransactionHistory {
+    database: u8,
+    names: Vec<String>,
+    transactions: Vec<Transaction>,
+    /// The node and the form of each transaction.
+    origins: Vec<(usize, Form)>,
+    next_element: Element,
+}
+
+impl TransactionHistory {
+    pub(super) fn new(database: u8, rng: &mut StdRng) -> Self {
+        let name = |_| {
+            format!("{}{:x}", PREFIXES[rng.random_range(0..PREFIXES.len())], rng.random::<u64>())
+        };
+        let names = (0..LISTS).map(name).collect();
+        Self { database, names, transactions: Vec::new(), origins: Vec::new(), next_element: 0 }
+    }
+
+    /// Checks the part that the observer requires. Prints it if it fails.
+    pub(super) fn check(&self, observer: &FaultObserver) -> anyhow::Result<ValueCounts> {
+        let required = self.before(observer.serializable_until());
+        let decision = serializable::check(&required);
+        let title = format!("the transactions in database {}", self.database);
+        if decision.is_err() {
+            println!("{title}, in microseconds, on the lists {:?}:", self.names);
+            for (index, (it, (node, form))) in required.iter().zip(&self.origins).enumerate() {
+                println!("{index}: {form:?} at {}: {it:?}", node_name(*node));
+            }
+            println!("{observer:?}");
+        }
+        decision.context(title)?;
+        Ok(ValueCounts::of_transactions(&self.transactions, &required))
+    }
+
+    /// The history up to `time`. Transactions with later responses become unknown.
+    fn before(&self, time: u64) -> Vec<Transaction> {
+        let invoked = self.transactions.iter().take_while(|it| it.invoked < time);
+        let truncate = |it: &Transaction| match it.outcome {
+            Outcome::Committed(returned, _) if returned >= time => {
+                Transaction { outcome: Outcome::Unknown, ..it.clone() }
+            }
+            _ => it.clone(),
+        };
+        invoked.map(truncate).collect()
+    }
+
+    fn generate(&mut self, rng: &mut StdRng) -> Request {
+        let count = rng.random_range(1..=STEPS_MAX);
+        let step = |_| {
+            let list = rng.random_range(0..LISTS);
+            self.next_element += 1;
+            if rng.random_bool(0.6) {
+                Step::Append(list, self.next_element)
+            } else {
+                Step::Read(list)
+            }
+        };
+        let steps = (0..count).map(step).collect();
+        Request { form: Form::ALL[rng.random_range(0..Form::ALL.len())], steps }
+    }
+}
+
+/// A client of one node. It runs one transaction at a time, and records each.
+pub(super) struct TransactionClient {
+    pub(super) connection: NodeConnection,
+    pub(super) history: Rc<RefCell<TransactionHistory>>,
+    pub(super) observer: Rc<RefCell<FaultObserver>>,
+}
+
+impl TransactionClient {
+    pub(super) async fn run(
+        mut self,
+        mut rng: StdRng,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
+        loop {
+            let delay = Duration::from_micros(PERIOD_US - now_us() % PERIOD_US);
+            if stop.run_until_cancelled(sleep(delay)).await.is_none() {
+                return Ok(());
+            }
+            if self.connection.open().await.is_ok() {
+                let request = self.history.borrow_mut().generate(&mut rng);
+                self.invoke(&request).await?;
+            }
+        }
+    }
+
+    /// Reads all lists. Fails if the node doesn't answer.
+    pub(super) async fn read_all(mut self) -> anyhow::Result<()> {
+        let request = Request { form: Form::Multi, steps: (0..LISTS).map(Step::Read).collect() };
+        let (node, deadline) =
+            (node_name(self.connection.node), Instant::now() + FINAL_READ_TIMEOUT);
+        loop {
+            self.connection.open().await.with_context(|| format!("the Redis port of {node}"))?;
+            if self.invoke(&request).await? {
+                return Ok(());
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "I8: all nodes agree, but {node} answered no transaction for {FINAL_READ_TIMEOUT:?}"
+            );
+            sleep(FINAL_READ_BACKOFF).await;
+        }
+    }
+
+    /// Returns whether the transaction was acknowledged.
+    async fn invoke(&mut self, request: &Request) -> anyhow::Result<bool> {
+        let node = self.connection.node;
+        let (index, database, commands) = {
+            let (mut history, steps) = (self.history.borrow_mut(), request.steps.clone());
+            history.transactions.push(Transaction {
+                invoked: now_us(),
+                steps,
+                outcome: Outcome::Unknown,
+            });
+            history.origins.push((node, request.form));
+            (history.origins.len() - 1, history.database, request.encode(&history.names))
+        };
+        let Some(replies) = self.connection.call(database, &commands).await else {
+            return Ok(false);
+        };
+        let outcome = (request.decode(&replies, now_us()))
+            .with_context(|| format!("{commands:?} at {} got {replies:?}", node_name(node)))?;
+        let is_acknowledged = matches!(outcome, Outcome::Committed(..));
+        if is_acknowledged {
+            self.observer.borrow_mut().observe_ack(node);
+        }
+        self.history.borrow_mut().transactions[index].outcome = outcome;
+        Ok(is_acknowledged)
+    }
+}
