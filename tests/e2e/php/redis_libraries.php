@@ -5,7 +5,10 @@
 use Illuminate\Broadcasting\Broadcasters\RedisBroadcaster;
 use Illuminate\Cache\RedisStore;
 use Illuminate\Cache\Repository;
+use Illuminate\Container\Container;
+use Illuminate\Queue\RedisQueue;
 use Illuminate\Redis\RedisManager;
+use Symfony\Component\Cache\Adapter\RedisTagAwareAdapter;
 
 function connect(int $port): Redis
 {
@@ -100,6 +103,50 @@ function laravel(int ...$ports): void
     same($b->clear(), true);
     same($c->many(['x', 'n']), ['x' => null, 'n' => null]);
     same(connect($ports[2])->get('laravel:other'), 'stays');
+}
+
+/** Symfony's tag cache, from Debian's package. It invalidates one tag before a kill, and one right after it. */
+function symfony_tags(int ...$ports): void
+{
+    require_once 'Symfony/Component/Cache/autoload.php';
+    [$writer, $reader] = array_map(fn (int $port) => new RedisTagAwareAdapter(connect($port), 'shop'), $ports);
+    $pages = array_map(fn (int $number) => "page$number", range(0, 299));
+    foreach ($writer->getItems($pages) as $name => $item) {
+        $writer->saveDeferred($item->set($name)->tag('tag' . intdiv((int) substr($name, 4), 100)));
+    }
+    same($writer->commit(), true);
+    $cached = fn () => array_values(array_filter($pages, $reader->hasItem(...)));
+    same([$writer->invalidateTags(['tag0']), $cached()], [true, array_slice($pages, 100)]);
+    wait_for_kill();
+    same([$writer->invalidateTags(['tag1']), $cached()], [true, array_slice($pages, 200)]);
+}
+
+/** 10,000 delayed jobs of Laravel's queue, 15 MB in all, fall due. A worker finds them right after a kill. */
+function laravel_newsletter(int ...$ports): void
+{
+    foreach (['Container', 'Redis', 'Queue'] as $part) {
+        require_once "Illuminate/$part/autoload.php";
+    }
+    [$producer, $worker] = array_map(function (int $port): RedisQueue {
+        $server = ['host' => '127.0.0.1', 'port' => $port, 'read_timeout' => 60];
+        $queue = new RedisQueue(new RedisManager(null, 'phpredis', ['default' => $server]), 'mail');
+        $queue->setContainer(new Container());
+        return $queue;
+    }, $ports);
+    $redis = $producer->getConnection()->client();
+    foreach (array_chunk(range(1, 10_000), 250) as $numbers) {
+        $redis->pipeline();
+        foreach ($numbers as $number) {
+            $producer->later(new DateTime("@$number"), 'SendMail', [$number, str_repeat('x', 1400)]);
+        }
+        same($redis->exec(), array_fill(0, count($numbers), 1));
+    }
+    wait_for_kill();
+    foreach (range(1, 3) as $number) {
+        same($worker->pop()?->payload()['data'][0], $number);
+    }
+    same([$redis->zCard('queues:mail:delayed'), $redis->lLen('queues:mail')], [0, 9_997]);
+    same(json_decode($redis->lIndex('queues:mail', -1))->data[0], 10_000);
 }
 
 set_error_handler(fn (int $level, string $text) => throw new ErrorException($text), E_ALL & ~E_DEPRECATED);
