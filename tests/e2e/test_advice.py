@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import AsyncIterator
 
 import pytest
-from harness import Cluster, cluster, eventually
+from harness import Cluster, cluster
 from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.hosts import Host, hosts
 from harness.hosts import run as run_as_root
@@ -137,25 +137,42 @@ async def test_copies_mismatch_and_settings_mismatch() -> None:
         await restart(c[2])
 
 
-async def test_a_new_key_group_causes_a_settings_mismatch_until_all_nodes_have_it() -> None:
+async def test_another_layout_is_a_settings_mismatch_but_changes_no_value() -> None:
     async with nodes("DISK", "DISK", "DISK") as c:
         await c[0].call("value_set", key="shop:1", value="kept")
         without = list(c[2].args)
-        for node in c:
-            await restart(node, 'values.groups=["shop:*"]')
-            if node is not c[2]:
-                await advises(node, "`values` differs between nodes")
-                assert "error" in await node.post("value_get", key="shop:1")
-                assert (await c[2].call("value_get", key="shop:1"))["value"] == "kept"
-        assert (await eventually(lambda: c[0].call("value_get", key="shop:1")))["value"] == "kept"
-
-        c[2].kill()
-        with_group, c[2].args = c[2].args, without
-        c[2].launch()
-        await advises(c[2], "its `values.groups` doesn't begin with the patterns that the cluster uses")
-        assert "error" in await c[2].post("value_get", key="shop:1")
-        c[2].args = with_group
+        await restart(c[2], 'values.sharded=["*"]', 'values.groups=["shop:*"]')
+        await advises(c[0], "`values` differs between nodes")
+        assert (await c[2].call("value_get", key="shop:1"))["value"] == "kept"
+        assert not (await c[2].call("value_set", key="shop:1", value="another", if_absent=True))["done"]
+        c[2].args = without
         await restart(c[2])
+
+
+async def test_cross_slot() -> None:
+    async with nodes("", "", all_have=('values.sharded=["*"]',), start=False) as c:
+        open_redis(c[0])
+        await start_all(c)
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+            script = ["EVAL", "return redis.call('mset', KEYS[1], 1, KEYS[2], 2)", 2, "a", "b"]
+            assert await client(*script) == "OK"
+            await advises(c[0], "`orbweb layout --whole DATABASE`")
+            assert (await run(c[0], "layout", "--whole", "0"))[0] == 0
+            assert await client(*script) == "OK"
+        assert "orbweb layout" not in (await run(c[0], "doctor"))[1]
+
+
+async def test_large_database() -> None:
+    async with nodes("", "", "", "", all_have=("values.memory_max=16MiB",), start=False) as c:
+        open_redis(c[0])
+        await start_all(c)
+        await ends_healthy(c[0])
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+            for number in range(130):
+                assert await client("SET", f"page:{number}", b"x" * 100_000) == "OK"
+            await advises(c[0], "warning: database 0 uses", "`orbweb layout --shard 0:PREFIX`")
+            code, said = await run(c[0], "layout", "--shard", "0:page:")
+            assert code == 0 and await client("DBSIZE") == 130, said
 
 
 async def test_bootstrap_expect() -> None:

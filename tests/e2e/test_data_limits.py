@@ -163,11 +163,13 @@ async def test_data_at_every_limit_survives_a_copy_a_backup_and_a_restore() -> N
     data = Data(random.Random(SEED))
     # The frame with the name and the content is at the limit.
     name, content = b"n" * KEY_MAX, data.blob(VALUE_MAX - KEY_MAX - 200)
-    settings = ("--set", 'values.groups=["shop:*"]', "--set", "session.ttl=1h", *PORTS)
+    settings = ("--set", "session.ttl=1h", *PORTS)
+    # The backup moves the data from whole databases into sharded ones.
+    sharded = ("--set", 'values.sharded=["*"]', "--set", 'values.groups=["shop:*"]')
     async with (
         redis_server() as server,
         redis_cluster(2, args=("--set", "slots=64", *settings)) as old,
-        redis_cluster(1, mesh=False, args=("--set", "slots=16", *settings)) as (new,),
+        redis_cluster(1, mesh=False, args=("--set", "slots=16", *sharded, *settings)) as (new,),
     ):
         await enqueue(old[0], name, content)
         await asyncio.to_thread(write, server.port, data.commands())

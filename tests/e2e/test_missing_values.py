@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from harness import API_KEY, Cluster, Node, backup, eventually
+from harness.layouts import SHARDED
 from harness.node import orbweb
 from harness.redis import RedisClient, RedisError, redis_cluster
 
@@ -16,7 +17,7 @@ COMMAND = "orbweb give-up-values"
 
 
 async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned() -> None:
-    async with redis_cluster(5, peers=True, args=("--set", "partition=majority")) as c:
+    async with redis_cluster(5, peers=True, more=SHARDED, args=("--set", "partition=majority")) as c:
         queried, rest, stopped = c[0], c.nodes[:3], c.nodes[3:]
 
         async def all_written() -> bool:
@@ -68,7 +69,7 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned
 
 
 async def test_a_backup_replaces_the_values_of_lost_replicas(tmp_path: pathlib.Path) -> None:
-    async with redis_cluster(5, peers=True, more="slots = 256") as c:
+    async with redis_cluster(5, peers=True, more=SHARDED + "slots = 256") as c:
 
         async def all_written() -> bool:
             return await send(c[0], [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)

@@ -6,6 +6,8 @@ import random
 
 import pytest
 from harness import Cluster, backup, eventually
+from harness.advice import run
+from harness.layouts import SHARDED, in_both_layouts, in_both_versions_and_layouts
 from harness.programs import program
 from harness.redis import NEW_REDIS, RedisClient, RedisError, redis_cluster, redis_server, start_all
 from harness.redis_differential import CollectionCommands, ConnectionPair
@@ -28,9 +30,9 @@ async def blocked(client: RedisClient, count: int) -> None:
     await eventually(has_count)
 
 
-@pytest.mark.parametrize("version", [2, 3])
-async def test_commands_get_the_same_replies_as_from_redis(version: int) -> None:
-    async with redis_cluster(2, more=FEW_SLOTS) as c, redis_server("--hz", 500) as reference:
+@in_both_versions_and_layouts
+async def test_commands_get_the_same_replies_as_from_redis(version: int, layout: str) -> None:
+    async with redis_cluster(2, more=FEW_SLOTS + layout) as c, redis_server("--hz", 500) as reference:
         pair = [await ConnectionPair.connect(reference.port, node.redis_port, version) for node in c]
         commands = CollectionCommands(seed=version)
         for _ in range(1200):
@@ -63,8 +65,9 @@ async def test_a_change_of_a_member_aborts_a_transaction_that_watches_its_key() 
         assert await watcher("HGET", "stock", "left") == b"3"
 
 
-async def test_blocked_clients_are_served_in_order_and_one_that_has_left_takes_nothing() -> None:
-    async with redis_cluster(2) as c:
+@in_both_layouts
+async def test_blocked_clients_are_served_in_order_and_one_that_has_left_takes_nothing(layout: str) -> None:
+    async with redis_cluster(2, more=layout) as c:
         (observer, pusher), waiting = await connect(c), []
         for number in range(3):
             waiting.append(await RedisClient.connect(c[0].redis_port))
@@ -84,7 +87,7 @@ async def test_blocked_clients_are_served_in_order_and_one_that_has_left_takes_n
 
 @pytest.mark.parametrize("lists", [("{q}a", "{q}b"), ("waiting", "active")], ids=["one slot", "two slots"])
 async def test_concurrent_workers_move_each_element_once(lists: tuple[str, str]) -> None:
-    async with redis_cluster(3) as c:
+    async with redis_cluster(3, more=SHARDED) as c:
         workers = await connect(c)
         await workers[0]("RPUSH", lists[0], *range(90))
         moved = await asyncio.gather(*(it.pipeline([["BRPOPLPUSH", *lists, 0]] * 30) for it in workers))
@@ -93,8 +96,9 @@ async def test_concurrent_workers_move_each_element_once(lists: tuple[str, str])
         assert sorted(await workers[0]("LRANGE", lists[1], 0, -1)) == expected
 
 
-async def test_large_collections_are_read_moved_and_removed_in_steps_and_survive_each_node() -> None:
-    async with redis_cluster(3) as c:
+@in_both_layouts
+async def test_large_collections_are_read_moved_and_removed_in_steps_and_survive_each_node(layout: str) -> None:
+    async with redis_cluster(3, more=layout) as c:
         first, second, _ = await connect(c)
         names = [b"member:%020d" % n for n in range(30_000)]
         assert await first("ZADD", "z", *(arg for pair in enumerate(names) for arg in pair)) == len(names)
@@ -114,7 +118,7 @@ async def test_large_collections_are_read_moved_and_removed_in_steps_and_survive
 async def test_a_script_on_a_key_group_is_atomic() -> None:
     move = "local job = redis.call('lpop', KEYS[1]) redis.call('zadd', KEYS[2], 1, job) return redis.call('incr', KEYS[3])"
     keys = ["app_queues:default", "app_queues:default:reserved", "app_queues:default:count"]
-    async with redis_cluster(3) as c:
+    async with redis_cluster(3, more=SHARDED) as c:
         workers = await connect(c) + await connect(c)
         await workers[0]("RPUSH", keys[0], *range(300))
         counts = await asyncio.gather(*(it.pipeline([["EVAL", move, 3, *keys]] * 50) for it in workers))
@@ -155,15 +159,16 @@ async def test_expired_keys_are_announced_only_if_that_is_switched_on() -> None:
 
 async def test_collections_survive_a_restart_a_new_group_and_a_backup(tmp_path: pathlib.Path) -> None:
     file, count = tmp_path / "backup", 20_000
-    async with redis_cluster(2, on_disk=True, more=FEW_SLOTS) as c:
+    async with redis_cluster(2, on_disk=True, more=FEW_SLOTS + SHARDED) as c:
         client = (await connect(c))[0]
         await client.pipeline([*FILL, ["EXPIRE", "h", 600], ["RPUSH", "long", *(b"%80d" % n for n in range(count))]])
         for node in c:
             node.terminate()
         for node in c:
             await node.exit_code()
-            node.args += ["--set", 'values.groups=["h", "lo*"]']
         await start_all(c)
+        code, said = await run(c[0], "layout", "--group", "h", "--group", "lo*")
+        assert code == 0 and "groups   h lo*" in said, said
         client = (await connect(c))[1]
         assert await client.pipeline([*READ, ["LLEN", "long"], ["DBSIZE"]]) == [*FILLED, count, 5]
         (info,) = (await c[0].call("value_info", key="h"))["values"]

@@ -166,6 +166,7 @@ async def test_a_source_without_its_data_changes_nothing(tmp_path: pathlib.Path)
             await eventually(lambda: client(replica.port).info()["master_link_status"] == "up")
             done = await copy(url(replica.port, "?db=1"), url(node.redis_port, "?database=5"))
             assert done.stdout == "Copied 1 keys.\n" and client(node.redis_port, 5).get("one") == b"1", done
+        await eventually(lambda: "db5" in new.info("keyspace"), what="the target has counted its keys")
         done = await copy(url(primary.port), target, "--delete", "--match", "one")
         assert "db5 has 1 keys in the target and none in the source" in done.stdout, done
 

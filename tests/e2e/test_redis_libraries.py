@@ -18,7 +18,7 @@ from django.core.cache.backends.redis import RedisCache
 from harness import DEADLINE_S, Cluster, eventually
 from harness.js_client import MODULES
 from harness.node import free_port
-from harness.redis import redis_cluster
+from harness.redis import owner_first, redis_cluster
 from harness.subprocesses import run, run_through_fault
 
 # One process runs them all, in this order.
@@ -34,7 +34,10 @@ def nodes() -> Iterator[Cluster]:
     with asyncio.Runner() as runner:
         stack = contextlib.AsyncExitStack()
         # SCAN and FLUSHDB query every slot, which is slow in a test build.
-        yield runner.run(stack.enter_async_context(redis_cluster(3, more="slots = 256")))
+        nodes = runner.run(stack.enter_async_context(redis_cluster(3, more="slots = 256")))
+        # The last test kills the first node.
+        nodes.nodes = runner.run(owner_first(nodes))
+        yield nodes
         runner.run(stack.aclose())
 
 
@@ -209,7 +212,7 @@ async def test_libraries_fail_over_to_another_node_and_lose_no_value_after_a_kil
     lock = found.lock("kill:lock", timeout=600)
     assert lock.acquire(blocking=False)
     found.mset({f"kill:{n}": n for n in range(50)})
-    # The killed node owns some of these counters. The other nodes increment them, by command and by script.
+    # The killed node owns these counters. The other nodes increment them, by command and by script.
     counters, stop = [f"kill:count:{n}" for n in range(12)], False
     others = clients(ports[1:], retry=None)
     script = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"

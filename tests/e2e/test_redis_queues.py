@@ -9,6 +9,7 @@ import sys
 import pytest
 from channels_redis.core import RedisChannelLayer
 from harness import DEADLINE_S, Node, eventually
+from harness.layouts import in_both_layouts
 from harness.redis import owner_first, redis_cluster
 from harness.subprocesses import started
 
@@ -24,8 +25,8 @@ async def next_number(process: asyncio.subprocess.Process) -> int | None:
     raise AssertionError("the process has ended")
 
 
-async def assert_no_job_is_lost(key: str, *command: object) -> None:
-    async with redis_cluster(3) as c, contextlib.AsyncExitStack() as stack:
+async def assert_no_job_is_lost(key: str, *command: object, layout: str = "") -> None:
+    async with redis_cluster(3, more=layout) as c, contextlib.AsyncExitStack() as stack:
         owner, *others = await owner_first(c, key)
         producer = await stack.enter_async_context(started(*command, "push", others[0].redis_port))
         acknowledged, done = set(), []
@@ -53,8 +54,9 @@ async def assert_no_job_is_lost(key: str, *command: object) -> None:
             await asyncio.gather(*workers, return_exceptions=True)
 
 
-async def test_laravels_queue() -> None:
-    await assert_no_job_is_lost("queues:probe", "php", HERE / "php" / "laravel_queue.php")
+@in_both_layouts
+async def test_laravels_queue(layout: str) -> None:
+    await assert_no_job_is_lost("queues:probe", "php", HERE / "php" / "laravel_queue.php", layout=layout)
 
 
 async def test_rq() -> None:
@@ -68,10 +70,12 @@ async def test_workermans_queue(tmp_path: pathlib.Path) -> None:
 
 async def test_laravels_cache_tags() -> None:
     script = HERE / "php" / "laravel_queue.php"
-    async with redis_cluster(3) as c, started("php", script, "tags", c[0].redis_port) as process:
-        assert [await next_number(process) for _ in range(100)][-1] == 100
-        c[2].kill()
-        assert await asyncio.wait_for(process.wait(), 3 * DEADLINE_S) == 0
+    async with redis_cluster(3) as c:
+        owner, other, _ = await owner_first(c)
+        async with started("php", script, "tags", other.redis_port) as process:
+            assert [await next_number(process) for _ in range(100)][-1] == 100
+            owner.kill()
+            assert await asyncio.wait_for(process.wait(), 3 * DEADLINE_S) == 0
 
 
 async def test_the_default_layer_of_django_channels() -> None:

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from harness import DEADLINE_S, eventually, settings
+from harness.layouts import in_both_layouts
 from harness.redis import RedisClient, redis_cluster, redis_server
 
 # The scripts run in order, each with the keys {t}a and {t}b and the arguments "10" and "x".
@@ -91,6 +92,8 @@ SHEBANGS = [
     "#!lua name=library",
     "#!python",
 ]
+# A script may use 48 MiB on such a node.
+SMALL_NODE = 'memory_max = "256MiB"'
 ONE = "return 1"
 HASH = hashlib.sha1(ONE.encode()).hexdigest()
 COMMANDS = [
@@ -160,8 +163,9 @@ async def replies(port: int, protocol: int) -> list[bytes]:
         return [frame.raw for frame in await client.frames(len(COMMANDS))]
 
 
-async def test_scripts_get_the_same_replies_as_from_redis() -> None:
-    async with redis_cluster(1) as c, redis_server() as reference:
+@in_both_layouts
+async def test_scripts_get_the_same_replies_as_from_redis(layout: str) -> None:
+    async with redis_cluster(1, more=layout) as c, redis_server() as reference:
         for protocol in (2, 3):
             both = zip(
                 COMMANDS, await replies(c[0].redis_port, protocol), await replies(reference.port, protocol), strict=True
@@ -201,7 +205,7 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
         redis.call('mset', KEYS[1], n, KEYS[2], -n)
         return n"""
     torn = "return (redis.call('get', KEYS[1]) or 0) + (redis.call('get', KEYS[2]) or 0)"
-    async with redis_cluster(3) as c:
+    async with redis_cluster(3, more=SMALL_NODE) as c:
         clients = [
             redis.Redis(port=node.redis_port, host="127.0.0.1", socket_timeout=DEADLINE_S, retry=None) for node in c
         ]
@@ -219,9 +223,8 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
             assert sorted(n for numbers in pool.map(count, range(9)) for n in numbers) == list(range(1, 91))
         assert sorted(int(listener.get_message(timeout=DEADLINE_S)["data"]) for _ in range(90)) == list(range(1, 91))
         with pytest.raises(redis.ResponseError, match="nothing was written"):
-            clients[1].eval(
-                "redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) while true do end", 1, "{hot}up"
-            )
+            too_large = "local text = 'x' while true do text = text .. text end"
+            clients[1].eval(f"redis.call('del', KEYS[1]) redis.call('publish', 'counted', 0) {too_large}", 1, "{hot}up")
         clients[1].publish("counted", "end")
         assert listener.get_message(timeout=DEADLINE_S)["data"] == b"end"
         assert clients[2].get("{hot}up") == b"90"
@@ -230,7 +233,8 @@ async def test_scripts_of_three_nodes_on_one_key_count_and_publish_once() -> Non
 @pytest.mark.parametrize(
     "before", [[], [["INCR", "tries"]], [["SETNX", "n", 0]]], ids=["first", "after a write", "after a refused write"]
 )
-async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) -> None:
+@in_both_layouts
+async def test_a_watched_key_guards_the_script_of_a_transaction(before: list, layout: str) -> None:
     put = "redis.call('publish', 'put', ARGV[1]) return redis.call('set', KEYS[1], ARGV[1])"
 
     async def count(port: int) -> None:
@@ -238,12 +242,13 @@ async def test_a_watched_key_guards_the_script_of_a_transaction(before: list) ->
             for _ in range(10):
                 done = None
                 while not done or done[-1] != "OK":
-                    assert done is None or (before and "a watched key has changed" in done[-1].text), done
+                    # Only a transaction over several slots can end halfway.
+                    assert done is None or (layout and before and "a watched key has changed" in done[-1].text), done
                     _, seen = await client.pipeline([["WATCH", "n"], ["GET", "n"]])
                     script = ["EVAL", put, 1, "n", int(seen or 0) + 1]
                     done = (await client.pipeline([["MULTI"], *before, script, ["EXEC"]]))[-1]
 
-    async with redis_cluster(2) as c:
+    async with redis_cluster(2, more=layout) as c:
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as listener:
             await listener.pipeline([["SET", "n", 0], ["SUBSCRIBE", "put"]])
             await asyncio.gather(*(count(node.redis_port) for node in [*c, *c]))
@@ -285,13 +290,13 @@ async def test_large_watched_values_do_not_count_against_a_scripts_limit() -> No
             assert (await client.pipeline([["WATCH", *keys], ["MULTI"], script, ["EXEC"]]))[-1] == ["OK"]
 
 
-async def test_a_script_has_the_same_reply_size_limit_as_a_client() -> None:
+async def test_the_replies_to_a_script_count_against_its_memory() -> None:
     values = "return #redis.call('mget', unpack(KEYS))"
-    async with redis_cluster(1) as c:
+    async with redis_cluster(1, more=SMALL_NODE) as c:
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
             assert await client("SET", "k", b"v" * (3 << 20)) == "OK"
             assert await client("EVAL", values, 2, "k", "k") == 2
-            assert "the reply would exceed" in (await client("EVAL", values, 11, *["k"] * 11)).text
+            assert "needs more than 50331648 bytes" in (await client("EVAL", values, 17, *["k"] * 17)).text
 
 
 async def test_a_script_has_the_permissions_of_its_api_key() -> None:
