@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::{OwnedSlot, RemoteReply, RemoteRequest, Work, encode};
+use crate::offload::offload;
 use crate::resp::Resp;
 use crate::script::{CompiledScripts, ScriptLimits};
 use crate::values::{ValueOverlay, complete_interrupted_moves, run_parts};
@@ -77,7 +77,7 @@ impl RemoteRunner {
         let failed = |_| {
             RemoteReply::Failed(Resp::error("ERR the node couldn't run the script; see its log"))
         };
-        let finished = spawn_blocking(move || runner.execute(&input)).await.map_err(failed);
+        let finished = offload(move || runner.execute(&input)).await.map_err(failed);
         let mut finished = finished.flatten().unwrap_or_else(Finished::from);
         if let Some((layout, keys)) = &finished.used {
             let unmoved = self.store.unmoved_keys(layout, keys.iter()).await;

@@ -2,8 +2,8 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
+use crate::offload::offload;
 use crate::resp::Resp;
 
 /// Maximum number of scripts that run or compile concurrently.
@@ -25,7 +25,7 @@ impl LuaThreads {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Resp> {
         let permit = self.0.clone().acquire_owned().await;
-        let task = spawn_blocking(move || {
+        let task = offload(move || {
             let _permit = permit;
             work()
         });

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::task::spawn_blocking;
 
 use super::commit::{
     CONCURRENT_REQUESTS_MAX, StepResult, commit, partial_write_error, record_partial_write,
 };
 use super::{ConflictRetry, PartResult, PlanPart, ValueOverlay, ValuePlan, is_one_slot, run_parts};
 use crate::errors::{NO_MEMORY_FOR_REPLY, REPLY_BYTES_MAX, is_try_again, reply_too_large};
+use crate::offload::offload;
 use crate::remote::{RemoteReply, Work, run_at_owner};
 use crate::resp::Resp;
 use orbweb_client::store::{Store, StoreError};
@@ -178,7 +178,7 @@ impl PartGroup {
             };
             let failed = |_| Resp::error("ERR the node couldn't run the command; see its log");
             let (results, values) =
-                if is_small { run() } else { spawn_blocking(run).await.map_err(failed)? }?;
+                if is_small { run() } else { offload(run).await.map_err(failed)? }?;
             if values.commit(store).await? {
                 return Ok(Some(results));
             }
