@@ -18,6 +18,7 @@ use orbweb_config::{Config, PortAddress};
 use orbweb_gateway::Threads;
 use orbweb_gateway::socket::tls::{Certificate, TlsListener};
 use orbweb_membership::config::system_resolver;
+use orbweb_ports::PortListener;
 use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use orbweb_runtime::linger;
 use orbweb_runtime::tasks::Spawner;
@@ -40,6 +41,8 @@ pub struct Environment<L = TcpListener> {
     pub local_address: SocketAddr,
     /// The sockets for the mesh, the links to the other nodes; `None` for a standalone node.
     pub mesh: Option<MeshSockets>,
+    /// Ports for application processes, in addition to those that the node binds from its configuration.
+    pub ports: Vec<PortListener>,
     /// The maximum number of file descriptors for all clients together.
     pub client_files_max: usize,
     /// The clocks that the node reads.
@@ -100,6 +103,7 @@ impl Environment {
             admin,
             local_address,
             mesh,
+            ports,
             client_files_max,
             clocks,
             threads,
@@ -113,6 +117,7 @@ impl Environment {
             admin,
             local_address,
             mesh,
+            ports,
             client_files_max,
             clocks,
             threads,
@@ -228,6 +233,7 @@ impl NodeSockets {
             admin,
             local_address,
             mesh,
+            ports: Vec::new(),
             client_files_max,
             clocks,
             threads,

@@ -55,13 +55,14 @@ pub(super) struct PortSockets {
 }
 
 impl PortSockets {
-    pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
+    /// Adds the configured ports to `listeners`.
+    pub(super) fn bind(config: &Config, mut listeners: Vec<PortListener>) -> anyhow::Result<Self> {
         let bind = |(protocol, address): (PortProtocol, &PortAddress)| {
             PortListener::bind(protocol, address, &handover::current()).with_context(|| {
                 format!("`{}`: cannot serve processes on {address}", protocol.listen_key())
             })
         };
-        let mut listeners = config.ports.enabled().map(bind).collect::<Result<Vec<_>, _>>()?;
+        listeners.extend(config.ports.enabled().map(bind).collect::<Result<Vec<_>, _>>()?);
         let redis = listeners.iter_mut().find(|it| it.protocol == PortProtocol::Redis);
         let files = CertificateFiles::new("redis.tls", &config.ports.redis.tls);
         let Some((redis, files)) = redis.zip(files) else {

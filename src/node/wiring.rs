@@ -46,7 +46,7 @@ use orbweb_gatewayworker::GatewayWorker;
 use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_membership::Membership;
-use orbweb_ports::{PortSettings, Ports, RedisAddresses};
+use orbweb_ports::{PortListener, PortSettings, Ports, RedisAddresses};
 use orbweb_postgres as outbox_table;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::{Incarnation, NodeId};
@@ -98,7 +98,7 @@ pub(super) async fn start<L: Listener>(
     let mut tasks = TaskSet::new(environment.tasks.clone());
     let (shared, Receivers { mailbox, calls, notifications }) =
         create_shared(config, &environment, &mut tasks);
-    let Environment { listener, admin, local_address, mesh, storage, .. } = environment;
+    let Environment { listener, admin, local_address, mesh, ports, storage, .. } = environment;
     let (data, loaded_data) = open_data_dir(&shared, storage)?.unzip();
 
     // The engine needs all shards and the links.
@@ -106,7 +106,7 @@ pub(super) async fn start<L: Listener>(
     let (api_shard, store_shard, namespace_shard) = (shards.add(), shards.add(), shards.add());
     let state_machine = new_state_machine(&shared);
     let store = start_store(&shared, &state_machine, store_shard, &mut tasks);
-    let (sockets, member) = bind(&shared, mesh.as_ref(), loaded_data.as_ref(), &mut shards)?;
+    let (sockets, member) = bind(&shared, mesh.as_ref(), ports, loaded_data.as_ref(), &mut shards)?;
     let (joined, peer_events) = join(&shared, member, mesh, &mut tasks)?;
     let (peers, membership) = joined.unzip();
     let inputs = EngineInputs { state_machine, mailbox, calls, peer_events };
@@ -269,13 +269,14 @@ fn start_store(
 fn bind(
     shared: &SharedHandles,
     mesh: Option<&MeshSockets>,
+    ports: Vec<PortListener>,
     loaded_data: Option<&LoadedData>,
     shards: &mut ShardMailboxes,
 ) -> anyhow::Result<(ProcessSockets, LocalMember)> {
     let advertised = mesh.map(|mesh| mesh.advertise);
     let (gatewayworker, direct_links) =
         GatewayWorkerSetup::bind(shared, advertised, shards)?.unzip();
-    let ports = PortSockets::bind(&shared.config)?;
+    let ports = PortSockets::bind(&shared.config, ports)?;
     let redis = ports.redis_address(&shared.config, advertised.map(|address| address.ip()));
     let member = LocalMember {
         gatewayworker: gatewayworker.as_ref().map(GatewayWorkerSetup::address),

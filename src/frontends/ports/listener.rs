@@ -1,22 +1,26 @@
-//! A listener on a TCP address or a Unix socket. Accepted connections have one type for both.
+//! A listener on a TCP address, on a Unix socket, or in memory. Accepted connections have one type for all.
 use std::fs::{self, File, Permissions};
+use std::future::{pending, poll_fn};
 use std::io::{self, Read as _};
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{Access, Timespec, Timestamps, UTIME_NOW, access, futimens};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::mpsc;
 
 use super::{Handover, PortProtocol, PortTls};
 use orbweb_config::PortAddress;
+use orbweb_runtime::tasks::lock;
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 4_096;
@@ -78,6 +82,36 @@ impl<S: PlainSocket> PortSocket for S {
     }
 }
 
+impl PortSocket for DuplexStream {
+    fn read_now(&mut self, buffer: &mut [u8]) -> usize {
+        read_without_waiting(self, buffer)
+    }
+
+    fn close_now(&mut self, last_bytes: &[u8]) {
+        let _ignored =
+            Pin::new(self).poll_write(&mut Context::from_waker(Waker::noop()), last_bytes);
+    }
+
+    fn plain(&self) -> Option<SockRef<'_>> {
+        None
+    }
+
+    /// Only a connection of the previous process waits for this.
+    fn poll_readable(&self, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+}
+
+/// [`PortSocket::read_now`] for a stream that isn't the kernel's.
+pub(super) fn read_without_waiting(
+    stream: &mut (impl AsyncRead + Unpin),
+    buffer: &mut [u8],
+) -> usize {
+    let mut buffer = ReadBuf::new(buffer);
+    let _ignored = Pin::new(stream).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer);
+    buffer.filled().len()
+}
+
 /// A newly accepted connection.
 pub(super) struct AcceptedConnection {
     pub(super) socket: Box<dyn PortSocket>,
@@ -101,6 +135,7 @@ pub struct PortListener {
 enum ListeningSocket {
     Tcp(TcpListener),
     Unix(UnixListener),
+    Memory(Mutex<mpsc::Receiver<DuplexStream>>),
 }
 
 impl PortListener {
@@ -117,6 +152,17 @@ impl PortListener {
             PortAddress::Unix(_) => ListeningSocket::Unix(UnixListener::from_std(socket.into())?),
         };
         Ok(Self { protocol, address, tls: None, socket, handover: handover.clone() })
+    }
+
+    /// A listener for simulations. It binds nothing, and accepts the streams that it receives.
+    pub fn in_memory(
+        protocol: PortProtocol,
+        address: SocketAddr,
+        streams: mpsc::Receiver<DuplexStream>,
+    ) -> Self {
+        let (address, socket) =
+            (PortAddress::Tcp(address), ListeningSocket::Memory(streams.into()));
+        Self { protocol, address, tls: None, socket, handover: Handover::default() }
     }
 
     /// Checks, without side effects, that a Unix socket can be bound at `path`. An existing socket is not an error:
@@ -141,12 +187,20 @@ impl PortListener {
                 AcceptedConnection::tcp(socket, peer_address)
             }
             ListeningSocket::Unix(listener) => AcceptedConnection::unix(listener.accept().await?.0),
+            ListeningSocket::Memory(streams) => match poll_fn(|cx| lock(streams).poll_recv(cx))
+                .await
+            {
+                Some(stream) => {
+                    AcceptedConnection { socket: Box::new(stream), address: "memory".to_owned() }
+                }
+                None => pending().await,
+            },
         })
     }
 
     /// Accepts a connection that is in the backlog now. It bypasses tokio, which may not know of it yet.
     pub(super) fn accept_now(&self) -> Option<AcceptedConnection> {
-        let (socket, peer_address) = self.raw().accept().ok()?;
+        let (socket, peer_address) = self.raw()?.accept().ok()?;
         socket.set_nonblocking(true).ok()?;
         Some(match peer_address.as_socket() {
             Some(address) => {
@@ -161,23 +215,26 @@ impl PortListener {
     pub(super) fn mark_served(&self) {
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         // If this fails, the next process assumes a long wait.
-        let _ignored =
-            futimens(&*self.raw(), &Timestamps { last_access: now, last_modification: now });
+        if let Some(socket) = self.raw() {
+            let _ignored =
+                futimens(&*socket, &Timestamps { last_access: now, last_modification: now });
+        }
     }
 
     /// The longest time that a request in an inherited socket can have waited. `None` if the socket isn't inherited.
     pub fn time_unserved(&self) -> Option<Duration> {
-        self.handover.is_inherited(&self.address).then(|| {
-            let file = self.raw().as_fd().try_clone_to_owned().map(File::from);
+        self.raw().filter(|_| self.handover.is_inherited(&self.address)).map(|socket| {
+            let file = socket.as_fd().try_clone_to_owned().map(File::from);
             let marked = file.and_then(|file| file.metadata()?.modified()).unwrap_or(UNIX_EPOCH);
             marked.elapsed().unwrap_or_default()
         })
     }
 
-    fn raw(&self) -> SockRef<'_> {
+    fn raw(&self) -> Option<SockRef<'_>> {
         match &self.socket {
-            ListeningSocket::Tcp(listener) => listener.into(),
-            ListeningSocket::Unix(listener) => listener.into(),
+            ListeningSocket::Tcp(listener) => Some(listener.into()),
+            ListeningSocket::Unix(listener) => Some(listener.into()),
+            ListeningSocket::Memory(_) => None,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use socket2::SockRef;
-use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::io::AsyncWrite as _;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio_rustls::LazyConfigAcceptor;
@@ -14,7 +14,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::listener::PortSocket;
+use super::listener::{PortSocket, read_without_waiting};
 
 /// Maximum handshakes that compute a signature in one turn of the scheduler. A signature may take a millisecond.
 const CONCURRENT_SIGNATURES_MAX: usize = 4;
@@ -57,10 +57,7 @@ impl fmt::Debug for PortTls {
 
 impl PortSocket for TlsStream<Box<dyn PortSocket>> {
     fn read_now(&mut self, buffer: &mut [u8]) -> usize {
-        let mut buffer = ReadBuf::new(buffer);
-        let _ignored =
-            Pin::new(self).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer);
-        buffer.filled().len()
+        read_without_waiting(self, buffer)
     }
 
     fn plain(&self) -> Option<SockRef<'_>> {
