@@ -7,6 +7,7 @@
 //! - `state_machines` runs the state machines of a cluster.
 //! - `whole_nodes` runs whole nodes. Both kinds use the simulated `disk`.
 //! - [`processes`] is the third kind, with its own entry point: real processes of the production binary.
+//! - `value_clients` has the Redis clients that whole nodes and real processes share.
 //! - `checkers` has one file for each guarantee.
 //! - `harness` has the records that the checkers read, and the clients and parameters that whole nodes and real
 //!   processes share.
@@ -26,4 +27,5 @@ pub mod simulate;
 mod state_machines;
 #[cfg(test)]
 mod tests;
+mod value_clients;
 mod whole_nodes;

@@ -4,9 +4,8 @@
 //!
 //! In reading order: `options` is the command line, and `unshare` isolates the run in its own namespaces. `schedule`
 //! generates `fault`s from the seed, and `setup` the parameters. `hosts` is the network, `node` is a process, and
-//! `status_client` queries it. `endpoints` and `balancer` route clients to nodes, and `sdk` is a real client. `values`
-//! exercises and checks values through the client in `redis`, and `observer` tracks the faults that weaken their
-//! guarantees. `cluster` ties all of these together, `inject` injects faults, and `convergence` waits for recovery.
+//! `status_client` queries it. `endpoints` and `balancer` route clients to nodes, and `sdk` is a real client.
+//! `cluster` ties all of these together, `inject` injects faults, and `convergence` waits for recovery.
 //! `run` executes the schedule, and `summary` reports the result.
 mod balancer;
 mod cluster;
@@ -16,9 +15,7 @@ mod fault;
 mod hosts;
 mod inject;
 mod node;
-mod observer;
 mod options;
-mod redis;
 mod run;
 mod schedule;
 mod sdk;
@@ -26,7 +23,6 @@ mod setup;
 mod status_client;
 mod summary;
 mod unshare;
-mod values;
 
 use std::process::ExitCode;
 

@@ -92,6 +92,10 @@ pub(crate) enum Scenario {
     HotChannel,
     /// Whole nodes: the owners of user attributes lose power or leave.
     Records,
+    /// Whole nodes: Redis clients run scripts and transactions under kills, pauses and partitions.
+    Databases,
+    /// Whole nodes: the same, while databases are sharded and made whole again.
+    Conversion,
     /// Whole nodes: clocks are skewed and jump.
     Clocks,
     /// Whole nodes: a foreign cluster runs on the same network.
@@ -123,7 +127,7 @@ impl Scenario {
         Self::Bus,
     ];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 38] = [
+    pub(crate) const WHOLE_NODE: [Self; 40] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -154,6 +158,8 @@ impl Scenario {
         Self::ZoneLoss,
         Self::HotChannel,
         Self::Records,
+        Self::Databases,
+        Self::Conversion,
         Self::Clocks,
         Self::Strangers,
         Self::Misfits,
@@ -183,6 +189,8 @@ impl Scenario {
                 | Self::Pause
                 | Self::Starvation
                 | Self::SlowNode
+                | Self::Databases
+                | Self::Conversion
         )
     }
 

@@ -1,12 +1,14 @@
-//! Checks I18 with real processes: clients of all nodes use values through the Redis port, and their histories must be
-//! linearizable. Each round uses new keys.
+//! Checks I18 with whole nodes and with real processes: clients of all nodes use values through the Redis port, and
+//! their histories must be linearizable. Each round uses new keys.
 //!
-//! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them. `recorder`
-//! stores and checks the histories. The [`FaultObserver`] decides which part of them must be linearizable.
-//! `transactions` has further clients, whose scripts and transactions use keys without a common hash tag.
+//! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them through `redis`.
+//! `recorder` stores and checks the histories. `transactions` has further clients, whose scripts and transactions use
+//! keys without a common hash tag. The `observer` decides which part of the histories must be linearizable.
 mod client;
 mod commands;
+mod observer;
 mod recorder;
+mod redis;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -21,25 +23,33 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::observer::FaultObserver;
 use crate::harness::setup::Setup;
 use client::{NodeConnection, ValueClient};
+pub(crate) use observer::{FaultObserver, now_us};
 use recorder::Recorder;
-pub(super) use recorder::ValueCounts;
+pub(crate) use recorder::ValueCounts;
+pub(crate) use redis::{Dialer, Dialing, Stream};
 use transactions::{TransactionClient, TransactionHistory};
 use workload::Workload;
 
-/// How many histories of each workload are written concurrently. Each has its own database, so a fault on any node is
-/// likely to hit the owner of one and a follower of another.
-const SERIES_PER_WORKLOAD: usize = 3;
 /// The databases that have a history of transactions in each round.
 const TRANSACTION_DATABASES: Range<u8> = 0..3;
 
+/// The counters, locks and accounts that clients use.
+pub(crate) struct ValueLoad {
+    /// How many histories of each workload are written concurrently.
+    pub(crate) series_per_workload: usize,
+    /// The databases of these histories. They may be sharded, because each history has one hash tag.
+    pub(crate) series_databases: Range<u8>,
+}
+
 /// The clients that operate on values, and their histories in the current round.
-pub(super) struct ValueTester {
-    pub(super) observer: Rc<RefCell<FaultObserver>>,
+pub(crate) struct ValueTester {
+    pub(crate) observer: Rc<RefCell<FaultObserver>>,
     recorder: Rc<RefCell<Recorder>>,
     transactions: Vec<Rc<RefCell<TransactionHistory>>>,
+    load: ValueLoad,
+    dialer: Dialer,
     nodes: usize,
     clients: JoinSet<anyhow::Result<()>>,
     stop: CancellationToken,
@@ -47,11 +57,13 @@ pub(super) struct ValueTester {
 }
 
 impl ValueTester {
-    pub(super) fn new(setup: &Setup, seed: u64) -> Self {
+    pub(crate) fn new(setup: &Setup, seed: u64, load: ValueLoad, dialer: Dialer) -> Self {
         Self {
             observer: Rc::new(RefCell::new(FaultObserver::new(setup))),
             recorder: Rc::default(),
             transactions: Vec::new(),
+            load,
+            dialer,
             nodes: setup.nodes,
             clients: JoinSet::new(),
             stop: CancellationToken::new(),
@@ -60,9 +72,9 @@ impl ValueTester {
     }
 
     /// Starts one client for each node and series, so that an unresponsive slot doesn't block the others.
-    pub(super) fn start_clients(&mut self) {
+    pub(crate) fn start_clients(&mut self) {
         self.stop = CancellationToken::new();
-        for workload in Workload::ALL.repeat(SERIES_PER_WORKLOAD) {
+        for workload in Workload::ALL.repeat(self.load.series_per_workload) {
             let series = self.recorder.borrow_mut().add_series(workload);
             for node in 0..self.nodes {
                 let rng = StdRng::seed_from_u64(self.rng.random());
@@ -82,7 +94,7 @@ impl ValueTester {
     }
 
     /// Stops the clients, and waits until each has finished its last operation.
-    pub(super) async fn stop_clients(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn stop_clients(&mut self) -> anyhow::Result<()> {
         self.stop.cancel();
         while let Some(result) = self.clients.join_next().await {
             result??;
@@ -92,7 +104,7 @@ impl ValueTester {
 
     /// Reads all keys of the round on each node, to expose lost writes. Then checks and clears the histories. All nodes
     /// must be ready.
-    pub(super) async fn check_round(&self) -> anyhow::Result<ValueCounts> {
+    pub(crate) async fn check_round(&self) -> anyhow::Result<ValueCounts> {
         let reads = self.read_all().await;
         let mut counts = self.recorder.borrow_mut().check_round(&self.observer.borrow())?;
         for history in &self.transactions {
@@ -118,10 +130,19 @@ impl ValueTester {
         history: &Rc<RefCell<TransactionHistory>>,
     ) -> TransactionClient {
         let (history, observer) = (history.clone(), self.observer.clone());
-        TransactionClient { connection: NodeConnection::new(node), history, observer }
+        TransactionClient {
+            connection: NodeConnection::new(node, self.dialer.clone()),
+            history,
+            observer,
+        }
     }
 
     fn client(&self, node: usize) -> ValueClient {
-        ValueClient::new(node, self.recorder.clone(), self.observer.clone())
+        ValueClient {
+            connection: NodeConnection::new(node, self.dialer.clone()),
+            databases: self.load.series_databases.clone(),
+            recorder: self.recorder.clone(),
+            observer: self.observer.clone(),
+        }
     }
 }

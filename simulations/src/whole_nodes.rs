@@ -5,6 +5,7 @@
 //! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes, [`disks`] stores
 //! their data, and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
 //! runs nodes that don't belong to the cluster. [`sessions`] adds devices that come and go, and their backend.
+//! [`redis_ports`] connects Redis clients.
 //! [`watcher`] records their status, and [`convergence`] waits for
 //! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it,
 //! and [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`]
@@ -17,6 +18,7 @@ mod foreign_nodes;
 mod network;
 mod pause_switch;
 mod plan;
+mod redis_ports;
 mod report;
 mod run;
 mod run_spec;
@@ -57,6 +59,7 @@ use crate::harness::{clock, history};
 use disks::Disks;
 use network::Network;
 use pause_switch::PauseSwitch;
+use redis_ports::RedisPorts;
 use udp_socket::VirtualSocket;
 
 /// The accept backlog of a node's client listener.
@@ -100,6 +103,7 @@ pub(crate) struct Cluster {
     pub(crate) rng: StdRng,
     nodes: Nodes,
     endpoints: MemoryEndpoints,
+    redis_ports: RedisPorts,
     disks: RefCell<Disks>,
     /// The switches that pause nodes, by machine.
     pause_switches: RefCell<BTreeMap<usize, PauseSwitch>>,
@@ -125,6 +129,7 @@ impl Cluster {
             rng: StdRng::seed_from_u64(seed),
             nodes: Nodes::default(),
             endpoints: MemoryEndpoints::default(),
+            redis_ports: RedisPorts::default(),
             disks: RefCell::new(Disks::new(seed)),
             pause_switches: RefCell::default(),
             paused_nodes: watch::Sender::default(),
@@ -184,6 +189,12 @@ impl Cluster {
             admin: None,
             local_address: client_address(machine),
             mesh: Some(mesh),
+            ports: self
+                .setup
+                .redis_port
+                .then(|| self.redis_ports.open(machine))
+                .into_iter()
+                .collect(),
             client_files_max: usize::MAX,
             clocks: clock::clocks(machine),
             threads: Threads::Shared,

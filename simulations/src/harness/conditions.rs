@@ -2,6 +2,9 @@
 //! machines. This is plain data that the virtual network applies.
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Up to this percentage of packet loss, no node is declared dead.
+pub(crate) const TOLERATED_LOSS_PERCENT: u64 = 3;
+
 /// Impairments that apply to every datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct NetworkQuality {

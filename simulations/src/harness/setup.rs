@@ -23,6 +23,8 @@ const FOREIGN_SECRET: &str = "YW5vdGhlciB3ZWIsIGluIGFub3RoZXIgb2xkIGJhcm4=";
 pub(crate) const TOKEN_KEY: &str = "who are you, and who says so beside you?";
 /// The key of the server API.
 pub(crate) const API_KEY: &str = "all-the-threads-lead-here";
+/// The password of the Redis port.
+pub(crate) const REDIS_PASSWORD: &str = "one-history-for-each-slot";
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
 /// The maximum time from the end of a fault until clients are served again.
@@ -63,6 +65,8 @@ pub(crate) struct Setup {
     pub(crate) history_ttl: Duration,
     /// Whether clients set attributes of their users.
     pub(crate) attributes: bool,
+    /// Whether nodes have a Redis port.
+    pub(crate) redis_port: bool,
     /// The data directory, if nodes have disks. Such nodes acknowledge only synced writes.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) network_quality: NetworkQuality,
@@ -98,6 +102,7 @@ impl Setup {
             history_size: HISTORY_SIZE,
             history_ttl: HISTORY_TTL,
             attributes: false,
+            redis_port: false,
             data_dir: None,
             network_quality: NetworkQuality {
                 latency_ms: (latency_ms_min, latency_ms_min + rng.random_range(0..=4)),
@@ -161,6 +166,19 @@ impl Setup {
     /// Makes clients set user attributes.
     pub(crate) fn with_attributes(self) -> Self {
         Self { attributes: true, ..self }
+    }
+
+    /// Gives each node a Redis port, on which values are linearizable under all faults. The run spends little on
+    /// channels, and on the fences that a conversion writes to each slot.
+    pub(crate) fn with_redis_port(self) -> Self {
+        Self {
+            redis_port: true,
+            partition: Partition::Majority,
+            slots: 32,
+            publish_interval_ms: 500,
+            ..self
+        }
+        .resized(None, Some(5))
     }
 
     /// Gives each node a disk.
@@ -274,6 +292,7 @@ impl Setup {
         }
         config.token.hmac_secret = Some(SecretString::new(TOKEN_KEY));
         config.api.keys = vec![SecretString::new(API_KEY)].into();
+        config.ports.redis.password = self.redis_port.then(|| SecretString::new(REDIS_PASSWORD));
         config.session.offline_messages = true;
         config.session.ttl = HISTORY_TTL;
         config.channels.inbox = inbox;

@@ -1,5 +1,6 @@
 //! The node processes of a run, with their hosts and clients.
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -11,18 +12,20 @@ use tokio::task::{JoinHandle, spawn_local};
 
 use super::balancer;
 use super::endpoints::TcpEndpoints;
-use super::hosts::Hosts;
+use super::hosts::{Hosts, dial_redis};
 use super::node::{Installation, Node};
-use super::observer::now_us;
 use super::options::{self, Arguments};
 use super::sdk::SdkClient;
 use super::setup;
-use super::values::ValueTester;
 use crate::harness::client::{self, Activity, Client};
 use crate::harness::history;
 use crate::harness::setup::{Setup, inbox, node_name};
 use crate::harness::trace::Trace;
+use crate::value_clients::{ValueLoad, ValueTester, now_us};
 
+/// The series are spread over all databases, so a fault on any node is likely to hit the owner of one and a follower of
+/// another.
+const VALUE_LOAD: ValueLoad = ValueLoad { series_per_workload: 3, series_databases: 0..16 };
 /// A cluster of real processes.
 pub(super) struct ProcessCluster {
     pub(super) setup: Setup,
@@ -48,7 +51,7 @@ impl ProcessCluster {
     /// Creates the hosts, without starting any node.
     pub(super) async fn new(arguments: &Arguments, seed: u64) -> anyhow::Result<Self> {
         let setup = setup::generate(seed, arguments.partition());
-        let values = ValueTester::new(&setup, seed);
+        let values = ValueTester::new(&setup, seed, VALUE_LOAD, Rc::new(dial_redis));
         Ok(Self {
             hosts: Hosts::create(setup.nodes, values.observer.clone()).await?,
             endpoints: TcpEndpoints::new(setup.nodes),

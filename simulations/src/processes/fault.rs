@@ -3,10 +3,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use crate::harness::conditions::Direction;
-
-/// Up to this percentage of packet loss, no node is declared dead.
-pub(super) const TOLERATED_LOSS_PERCENT: u64 = 3;
+use crate::harness::conditions::{Direction, TOLERATED_LOSS_PERCENT};
 
 /// The classes of faults, as the summary counts them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]

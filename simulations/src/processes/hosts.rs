@@ -8,10 +8,11 @@ use std::rc::Rc;
 
 use anyhow::{Context as _, ensure};
 use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 use tokio::process::Command;
 
-use super::observer::{FaultObserver, now_us};
 use crate::harness::conditions::{Conditions, DirectedLink, Direction};
+use crate::value_clients::{Dialing, FaultObserver, Stream, now_us};
 
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
@@ -153,8 +154,17 @@ pub(super) fn mesh_address(node: usize) -> SocketAddr {
     (address(node), MESH_PORT).into()
 }
 
-pub(super) fn redis_address(node: usize) -> SocketAddr {
+fn redis_address(node: usize) -> SocketAddr {
     (address(node), REDIS_PORT).into()
+}
+
+/// Connects to the Redis port of a node.
+pub(super) fn dial_redis(node: usize) -> Dialing {
+    Box::pin(async move {
+        let stream = TcpStream::connect(redis_address(node)).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream) as Box<dyn Stream>)
+    })
 }
 
 /// Runs a command line that is split at spaces. Fails if the command does.

@@ -6,10 +6,7 @@ use rand::{Rng, SeedableRng};
 
 use super::hosts::REDIS_PORT;
 use crate::harness::conditions::NetworkQuality;
-use crate::harness::setup::{API_KEY, HISTORY_SIZE, HISTORY_TTL, Setup, TOKEN_KEY};
-
-/// The password of the Redis port.
-pub(super) const REDIS_PASSWORD: &str = "one-history-for-each-slot";
+use crate::harness::setup::{API_KEY, HISTORY_SIZE, HISTORY_TTL, REDIS_PASSWORD, Setup, TOKEN_KEY};
 
 /// Generates the setup. The publish rate is low enough for a two-core machine that also runs five nodes. A client that
 /// was offline for the longest fault must still be able to recover all that it missed.
@@ -30,6 +27,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
         history_size: HISTORY_SIZE,
         history_ttl: HISTORY_TTL,
         attributes: false,
+        redis_port: true,
         data_dir: None,
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
         clock_skew: false,

@@ -9,10 +9,10 @@ use serde::Serialize;
 use super::cluster::ProcessCluster;
 use super::fault::FaultClass;
 use super::options;
-use super::values::ValueCounts;
 use crate::checkers::delivery;
 use crate::checkers::positions::PositionChecker;
 use crate::harness::clock;
+use crate::value_clients::ValueCounts;
 
 /// The counters of a run so far.
 #[derive(Default)]

@@ -1,5 +1,6 @@
 //! A client of one node. It runs one operation at a time, and records each.
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use super::commands;
 use super::recorder::Recorder;
 use crate::checkers::linearizable::{Completion, Operation};
 use crate::harness::setup::node_name;
-use crate::processes::observer::{FaultObserver, now_us};
-use crate::processes::redis::RedisClient;
+use crate::value_clients::observer::{FaultObserver, now_us};
+use crate::value_clients::redis::{Dialer, RedisClient};
 
 /// The maximum delay between operations. All these clients together cause about as much load as the publishers.
 const DELAY_MS_MAX: u64 = 600;
@@ -28,24 +29,24 @@ pub(super) const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before such a read is retried.
 pub(super) const FINAL_READ_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The histories are spread over this many databases, which have different owners.
-const DATABASES: usize = 16;
-
 /// A connection to a node that is replaced after a failure.
 pub(super) struct NodeConnection {
     pub(super) node: usize,
+    dialer: Dialer,
     client: Option<RedisClient>,
 }
 
 impl NodeConnection {
-    pub(super) fn new(node: usize) -> Self {
-        Self { node, client: None }
+    pub(super) fn new(node: usize, dialer: Dialer) -> Self {
+        Self { node, dialer, client: None }
     }
 
     /// Connects, unless the connection is still open.
     pub(super) async fn open(&mut self) -> anyhow::Result<()> {
         if self.client.is_none() {
-            self.client = Some(timeout(CONNECT_TIMEOUT, RedisClient::connect(self.node)).await??);
+            self.client = Some(
+                timeout(CONNECT_TIMEOUT, RedisClient::connect((self.dialer)(self.node))).await??,
+            );
         }
         Ok(())
     }
@@ -62,20 +63,14 @@ impl NodeConnection {
 
 /// A client that runs operations on values against one node.
 pub(super) struct ValueClient {
-    connection: NodeConnection,
-    recorder: Rc<RefCell<Recorder>>,
-    observer: Rc<RefCell<FaultObserver>>,
+    pub(super) connection: NodeConnection,
+    /// The histories take turns among these.
+    pub(super) databases: Range<u8>,
+    pub(super) recorder: Rc<RefCell<Recorder>>,
+    pub(super) observer: Rc<RefCell<FaultObserver>>,
 }
 
 impl ValueClient {
-    pub(super) fn new(
-        node: usize,
-        recorder: Rc<RefCell<Recorder>>,
-        observer: Rc<RefCell<FaultObserver>>,
-    ) -> Self {
-        Self { connection: NodeConnection::new(node), recorder, observer }
-    }
-
     /// Runs the workload of a series until it is stopped.
     pub(super) async fn run(
         mut self,
@@ -123,7 +118,8 @@ impl ValueClient {
     async fn invoke(&mut self, history: usize, operation: Operation) -> anyhow::Result<bool> {
         let (node, commands) = (self.connection.node, commands::encode(history, &operation));
         let call = self.recorder.borrow_mut().invoke(history, node, now_us(), operation.clone());
-        let completion = match self.connection.call((history % DATABASES) as u8, &commands).await {
+        let database = self.databases.start + (history % self.databases.len()) as u8;
+        let completion = match self.connection.call(database, &commands).await {
             Some(replies) => commands::decode(&operation, &replies, now_us())
                 .with_context(|| format!("{commands:?} at {}", node_name(node)))?,
             None => Completion::Unknown,

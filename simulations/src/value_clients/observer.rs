@@ -6,15 +6,14 @@ use std::collections::BTreeSet;
 
 use orbweb_config::Partition;
 
-use super::fault::TOLERATED_LOSS_PERCENT;
 use crate::checkers::linearizable::ValueHistory;
 use crate::harness::clock;
-use crate::harness::conditions::{Conditions, DirectedLink};
+use crate::harness::conditions::{Conditions, DirectedLink, TOLERATED_LOSS_PERCENT};
 use crate::harness::setup::Setup;
 
 /// Tracks the faults of a round. All times use the clock of the histories.
 #[derive(Debug)]
-pub(super) struct FaultObserver {
+pub(crate) struct FaultObserver {
     nodes: usize,
     copies: usize,
     partition: Partition,
@@ -38,13 +37,13 @@ struct RoundState {
 }
 
 impl FaultObserver {
-    pub(super) fn new(setup: &Setup) -> Self {
+    pub(crate) fn new(setup: &Setup) -> Self {
         let (nodes, copies) = (setup.nodes, usize::from(setup.copies));
         Self { nodes, copies, partition: setup.partition, round: RoundState::default() }
     }
 
     /// Records that a node is about to be killed. Nodes have no disks.
-    pub(super) fn observe_kill(&mut self, node: usize, now_us: u64) {
+    pub(crate) fn observe_kill(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.killed.insert(node);
         if self.round.killed.len() >= self.copies {
@@ -53,27 +52,27 @@ impl FaultObserver {
     }
 
     /// Records that a node is about to be paused.
-    pub(super) fn observe_pause(&mut self, node: usize, now_us: u64) {
+    pub(crate) fn observe_pause(&mut self, node: usize, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.paused.insert(node);
     }
 
     /// Records the network conditions that are about to be applied.
-    pub(super) fn observe_network(&mut self, conditions: &Conditions, now_us: u64) {
+    pub(crate) fn observe_network(&mut self, conditions: &Conditions, now_us: u64) {
         self.round.first_fault_at.get_or_insert(now_us);
         self.round.blocked.extend(&conditions.blocked);
         self.round.is_lossy |= u64::from(conditions.quality.loss) > 100 * TOLERATED_LOSS_PERCENT;
     }
 
     /// Records that a node has acknowledged an operation.
-    pub(super) fn observe_ack(&mut self, node: usize) {
+    pub(crate) fn observe_ack(&mut self, node: usize) {
         if self.partition == Partition::Serve && self.may_fork(node) {
             self.round.unchecked_since = self.round.first_fault_at;
         }
     }
 
     /// The prefix of a history that must be linearizable, with the data losses that it may show.
-    pub(super) fn linearizable_prefix(&self, history: &ValueHistory) -> ValueHistory {
+    pub(crate) fn linearizable_prefix(&self, history: &ValueHistory) -> ValueHistory {
         let mut history = history.before(self.round.unchecked_since.unwrap_or(u64::MAX));
         let started_at = history.calls().first().map_or(u64::MAX, |call| call.invoked);
         self.round
@@ -85,13 +84,13 @@ impl FaultObserver {
     }
 
     /// The time until which transactions must be strictly serializable. Their checker knows no loss of data.
-    pub(super) fn serializable_until(&self) -> u64 {
+    pub(crate) fn serializable_until(&self) -> u64 {
         let ends = self.round.data_loss_times.iter().chain(&self.round.unchecked_since);
         ends.copied().min().unwrap_or(u64::MAX)
     }
 
     /// Starts a new round. All nodes must agree, and all slots must be fully replicated.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.round = RoundState::default();
     }
 
@@ -115,6 +114,6 @@ impl FaultObserver {
 }
 
 /// The clock of the histories: microseconds since the start of the run.
-pub(super) fn now_us() -> u64 {
+pub(crate) fn now_us() -> u64 {
     clock::elapsed().as_micros() as u64
 }

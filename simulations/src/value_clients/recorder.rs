@@ -10,7 +10,7 @@ use super::workload::Workload;
 use crate::checkers::linearizable::{Call, Completion, Operation, Response, ValueHistory};
 use crate::checkers::serializable::{Outcome, Transaction};
 use crate::harness::setup::node_name;
-use crate::processes::observer::FaultObserver;
+use crate::value_clients::observer::FaultObserver;
 
 /// A history with this many calls gets no new ones, except for the final reads.
 pub(super) const CALLS_MAX: usize = 300;
@@ -38,7 +38,7 @@ struct History {
 
 /// Counts of operations on values.
 #[derive(Clone, Default, Debug, Serialize)]
-pub(in crate::processes) struct ValueCounts {
+pub(crate) struct ValueCounts {
     acknowledged: usize,
     refused: usize,
     unknown: usize,
@@ -147,7 +147,7 @@ impl ValueCounts {
         }
     }
 
-    pub(in crate::processes) fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.acknowledged += other.acknowledged;
         self.refused += other.refused;
         self.unknown += other.unknown;
@@ -160,7 +160,7 @@ impl ValueCounts {
 
     /// Fails unless each workload has a write that was acknowledged and checked. Without one, its histories prove
     /// nothing.
-    pub(in crate::processes) fn check_coverage(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_coverage(&self) -> anyhow::Result<()> {
         for workload in Workload::ALL {
             ensure!(
                 self.checked_writes.contains_key(&workload),

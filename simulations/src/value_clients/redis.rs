@@ -1,21 +1,31 @@
 //! A RESP2 client for a node's Redis port. It never retries a command.
+use std::io;
+use std::rc::Rc;
+
 use anyhow::{Context as _, bail, ensure};
 use bytes::BytesMut;
+use futures_util::future::LocalBoxFuture;
 use orbweb_redis::resp::{Resp, RespVersion};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 
-use super::hosts::redis_address;
-use super::setup::REDIS_PASSWORD;
+use crate::harness::setup::REDIS_PASSWORD;
+
+/// A connection over TCP or in memory.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
+
+/// An attempt to connect.
+pub(crate) type Dialing = LocalBoxFuture<'static, io::Result<Box<dyn Stream>>>;
+/// Connects to the Redis port of the node with this number.
+pub(crate) type Dialer = Rc<dyn Fn(usize) -> Dialing>;
 
 /// An authenticated connection.
-pub(super) struct RedisClient(BufReader<TcpStream>);
+pub(super) struct RedisClient(BufReader<Box<dyn Stream>>);
 
 impl RedisClient {
-    pub(super) async fn connect(node: usize) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(redis_address(node)).await?;
-        stream.set_nodelay(true)?;
-        let mut client = Self(BufReader::new(stream));
+    pub(super) async fn connect(dialing: Dialing) -> anyhow::Result<Self> {
+        let mut client = Self(BufReader::new(dialing.await?));
         let replies = client.call(&[format!("AUTH {REDIS_PASSWORD}")]).await?;
         ensure!(replies == [Resp::OK], "AUTH got {replies:?}");
         Ok(client)

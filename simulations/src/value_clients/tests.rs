@@ -7,7 +7,6 @@ use super::recorder::{CALLS_MAX, UNKNOWN_WRITES_MAX};
 use super::{FaultObserver, Recorder, Setup, ValueCounts, Workload};
 use crate::checkers::linearizable::{Completion, Operation};
 use crate::harness::conditions::{Conditions, Direction};
-use crate::processes::setup;
 
 /// A time between the two increments of [`run_counter`].
 const FAULT_AT: u64 = 15;
@@ -16,7 +15,7 @@ const UNKNOWN: Resp = Resp::static_error("ERR the outcome is unknown");
 
 /// An observer for five nodes with a replication factor of 2.
 fn observer(partition: Partition) -> FaultObserver {
-    FaultObserver::new(&Setup { copies: 2, ..setup::generate(1, partition) })
+    FaultObserver::new(&Setup { copies: 2, partition, ..Setup::generate(1) })
 }
 
 fn after_partition(partition: Partition, side: &[usize]) -> FaultObserver {

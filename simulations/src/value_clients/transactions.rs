@@ -16,7 +16,7 @@ use super::client::{FINAL_READ_BACKOFF, FINAL_READ_TIMEOUT, NodeConnection};
 use super::recorder::ValueCounts;
 use crate::checkers::serializable::{self, Element, Outcome, Step, Transaction};
 use crate::harness::setup::node_name;
-use crate::processes::observer::{FaultObserver, now_us};
+use crate::value_clients::observer::{FaultObserver, now_us};
 use request::{Form, Request};
 
 /// The lists of a history: few enough that concurrent transactions conflict.

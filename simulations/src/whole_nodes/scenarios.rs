@@ -3,6 +3,7 @@
 mod aftermath;
 mod bridge;
 mod clocks;
+mod databases;
 mod disks;
 mod disorder;
 mod fifty;
@@ -107,6 +108,8 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::ZoneLoss => zone_loss::run(cluster).await,
         Scenario::HotChannel => hot_channel::run(cluster).await,
         Scenario::Records => records::run(cluster).await,
+        Scenario::Databases => databases::run(cluster, false).await,
+        Scenario::Conversion => databases::run(cluster, true).await,
         Scenario::Clocks => clocks::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,
         Scenario::Misfits => misfits::run(cluster).await,

@@ -3,7 +3,7 @@ use anyhow::{bail, ensure};
 use orbweb_redis::resp::Resp;
 
 use crate::checkers::serializable::{Observation, Outcome, Step};
-use crate::processes::values::commands::{is_error, is_refusal, transaction};
+use crate::value_clients::commands::{is_error, is_refusal, transaction};
 
 /// Runs the steps in `ARGV`: pairs of a list and an element, or `read`. Line breaks separate its words, because spaces
 /// separate the arguments of a command.
