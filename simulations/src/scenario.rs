@@ -96,6 +96,8 @@ pub(crate) enum Scenario {
     Databases,
     /// Whole nodes: the same, while databases are sharded and made whole again.
     Conversion,
+    /// Whole nodes: writes and moves of keys arrive late in a conversion.
+    LateMoves,
     /// Whole nodes: clocks are skewed and jump.
     Clocks,
     /// Whole nodes: a foreign cluster runs on the same network.
@@ -127,7 +129,7 @@ impl Scenario {
         Self::Bus,
     ];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 40] = [
+    pub(crate) const WHOLE_NODE: [Self; 41] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -160,6 +162,7 @@ impl Scenario {
         Self::Records,
         Self::Databases,
         Self::Conversion,
+        Self::LateMoves,
         Self::Clocks,
         Self::Strangers,
         Self::Misfits,

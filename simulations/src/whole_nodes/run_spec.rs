@@ -42,7 +42,9 @@ impl RunSpec {
             Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
             Scenario::SlowNode => generated.with_disks(),
             Scenario::ZoneLoss => Setup { nodes: 6, copies: 2, ..generated },
-            Scenario::Databases | Scenario::Conversion => generated.with_redis_port(),
+            Scenario::Databases | Scenario::Conversion | Scenario::LateMoves => {
+                generated.with_redis_port()
+            }
             Scenario::Clocks => generated.with_clock_skew(),
             Scenario::Strangers => generated.with_foreign_cluster(),
             Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {

@@ -17,6 +17,7 @@ mod kill_claimant;
 mod kill_gateway;
 mod kill_leaving;
 mod kill_owner;
+mod late_moves;
 mod loss;
 mod misfits;
 mod narrow_links;
@@ -110,6 +111,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Records => records::run(cluster).await,
         Scenario::Databases => databases::run(cluster, false).await,
         Scenario::Conversion => databases::run(cluster, true).await,
+        Scenario::LateMoves => late_moves::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,
         Scenario::Misfits => misfits::run(cluster).await,

@@ -110,7 +110,7 @@ async fn start_conversion(cluster: &mut Cluster, layout: &Layout) -> anyhow::Res
 }
 
 /// Waits until each node has learned by itself that the conversion is finished.
-async fn wait_for_conversion(cluster: &Cluster, layout: &Layout) -> anyhow::Result<()> {
+pub(super) async fn wait_for_conversion(cluster: &Cluster, layout: &Layout) -> anyhow::Result<()> {
     let deadline = Instant::now() + CONVERSION_TIMEOUT;
     for node in cluster.running() {
         let store = cluster.with_node(node, Node::store)?;
