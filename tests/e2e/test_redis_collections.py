@@ -112,7 +112,14 @@ async def test_large_collections_are_read_moved_and_removed_in_steps_and_survive
             node.kill()
             await node.start()
             await c.wait_healthy()
-        assert await (await connect(c))[0]("ZREVRANGE", "{elsewhere}2", 0, -1) == names[::-1]
+        reader = (await connect(c))[0]
+
+        # After two departures within seconds, a new owner waits a while for their replicas.
+        async def read() -> list[object] | None:
+            reply = await reader("ZREVRANGE", "{elsewhere}2", 0, -1)
+            return None if isinstance(reply, RedisError) and reply.text.startswith("TRYAGAIN") else [reply]
+
+        assert await eventually(read) == [names[::-1]]
 
 
 async def test_a_script_on_a_key_group_is_atomic() -> None:
