@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rustix::param::clock_ticks_per_second;
+use tokio::time::{Instant, sleep};
 
 use super::REPORTED_VERSION;
 use crate::commands;
@@ -33,6 +34,9 @@ pub(super) const SECTIONS: [(&str, Section); 9] = [
     // Tools that read this must treat a node as a single Redis. Cluster clients send `CLUSTER` without asking.
     ("Cluster", |_| "cluster_enabled:0\r\n".into()),
 ];
+/// Keys can't be counted while a slot registers its replicas or changes its owner. `INFO` waits this long for that.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+const COUNT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The rate of commands is an average over at least this time.
 const RATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
@@ -167,7 +171,15 @@ fn command_stats(RedisSession { service, .. }: &RedisSession) -> String {
 
 /// The keys of the whole cluster. Empty if a node doesn't respond, because clients use `INFO` to test a connection.
 pub(super) async fn keyspace(service: &RedisService) -> String {
-    let counts = service.context.store.key_counts().await.unwrap_or_default();
+    let (store, deadline) = (&service.context.store, Instant::now() + COUNT_TIMEOUT);
+    let counts = loop {
+        match store.key_counts().await {
+            None if store.is_serving() && Instant::now() < deadline => {
+                sleep(COUNT_RETRY_INTERVAL).await
+            }
+            counts => break counts.unwrap_or_default(),
+        }
+    };
     let line = |database| {
         let count = counts.get(&KeySpace::Database(database)).filter(|count| count.keys > 0)?;
         Some(format!("db{database}:keys={},expires={},avg_ttl=0\r\n", count.keys, count.with_ttl))
