@@ -35,12 +35,14 @@ use workload::Workload;
 /// The databases that have a history of transactions in each round.
 const TRANSACTION_DATABASES: Range<u8> = 0..3;
 
-/// The counters, locks and accounts that clients use.
+/// How much the clients do, and where.
 pub(crate) struct ValueLoad {
     /// How many histories of each workload are written concurrently.
     pub(crate) series_per_workload: usize,
     /// The databases of these histories. They may be sharded, because each history has one hash tag.
     pub(crate) series_databases: Range<u8>,
+    /// The time between two transactions of a client.
+    pub(crate) transaction_interval_ms: u64,
 }
 
 /// The clients that operate on values, and their histories in the current round.
@@ -87,7 +89,11 @@ impl ValueTester {
             for node in 0..self.nodes {
                 let rng = StdRng::seed_from_u64(self.rng.random());
                 let client = self.transaction_client(node, &history);
-                self.clients.spawn_local(client.run(rng, self.stop.clone()));
+                self.clients.spawn_local(client.run(
+                    self.load.transaction_interval_ms,
+                    rng,
+                    self.stop.clone(),
+                ));
             }
             self.transactions.push(history);
         }

@@ -24,8 +24,9 @@ use crate::harness::trace::Trace;
 use crate::value_clients::{ValueLoad, ValueTester, now_us};
 
 /// The series are spread over all databases, so a fault on any node is likely to hit the owner of one and a follower of
-/// another.
-const VALUE_LOAD: ValueLoad = ValueLoad { series_per_workload: 3, series_databases: 0..16 };
+/// another. More transactions would overload five unoptimised nodes on two cores.
+const VALUE_LOAD: ValueLoad =
+    ValueLoad { series_per_workload: 3, series_databases: 0..16, transaction_interval_ms: 1_000 };
 /// A cluster of real processes.
 pub(super) struct ProcessCluster {
     pub(super) setup: Setup,

@@ -22,9 +22,6 @@ use request::{Form, Request};
 /// The lists of a history: few enough that concurrent transactions conflict.
 const LISTS: usize = 12;
 const STEPS_MAX: usize = 8;
-/// The clients of all nodes start a transaction at the same multiples of this time. At a rate that five nodes on two
-/// cores can take, transactions with random delays would hardly ever overlap.
-const PERIOD_US: u64 = 250_000;
 /// Beginnings of key names: plain ones, some with hash tags, and those of queue libraries.
 const PREFIXES: [&str; 8] = ["", "cart:", "订单:", "{a}", "{b}", "{}", "rq:", "shop_queues:"];
 
@@ -99,13 +96,16 @@ pub(super) struct TransactionClient {
 }
 
 impl TransactionClient {
+    /// The clients of all nodes start a transaction at the same multiples of `interval_ms`. At a rate that five nodes
+    /// on two cores can take, transactions with random delays would hardly ever overlap.
     pub(super) async fn run(
         mut self,
+        interval_ms: u64,
         mut rng: StdRng,
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         loop {
-            let delay = Duration::from_micros(PERIOD_US - now_us() % PERIOD_US);
+            let delay = Duration::from_millis(interval_ms - now_us() / 1_000 % interval_ms);
             if stop.run_until_cancelled(sleep(delay)).await.is_none() {
                 return Ok(());
             }

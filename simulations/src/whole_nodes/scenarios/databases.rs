@@ -16,7 +16,8 @@ use crate::value_clients::{ValueCounts, ValueLoad, ValueTester};
 use crate::whole_nodes::{Cluster, STABLE_AFTER};
 
 /// Many series with rare operations, so that clients meet keys in every stage of their move.
-const LOAD: ValueLoad = ValueLoad { series_per_workload: 6, series_databases: 3..5 };
+const LOAD: ValueLoad =
+    ValueLoad { series_per_workload: 6, series_databases: 3..5, transaction_interval_ms: 250 };
 /// How long a conversion may take to start on a healthy cluster, and to finish after a fault.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
