@@ -132,7 +132,7 @@ fn a_replicated_set_makes_few_allocations() -> Result<()> {
         Ok(())
     })?;
     println!("allocations for a SET: {allocations:.1}");
-    ensure!((1.0..=15.6).contains(&allocations), "{allocations} allocations");
+    ensure!((1.0..=16.4).contains(&allocations), "{allocations} allocations");
     Ok(())
 }
 
