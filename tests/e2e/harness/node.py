@@ -75,6 +75,9 @@ def thread_settings(one_thread):
 class Node:
     """A node, running or not. Each start is a new incarnation."""
 
+    # Set by `open_redis`.
+    redis_port: int
+
     def __init__(
         self,
         name,

@@ -108,7 +108,7 @@ async def wait_until_serving(port: int, may_load: bool = False) -> None:
 
 def open_redis(node: Node) -> Node:
     """Gives a node a Redis port, `node.redis_port`, effective at its next start."""
-    port = vars(node)["redis_port"] = free_port()
+    port = node.redis_port = free_port()
     node.args += ["--set", f"redis.listen=127.0.0.1:{port}"]
     return node
 
