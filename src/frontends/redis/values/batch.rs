@@ -200,7 +200,7 @@ async fn run_steps(
         && steps.iter().all(|step| step.edit == ValueEdit::ReadOnly)
     {
         let needs_bytes = steps.iter().any(|step| step.return_previous);
-        match store.read_many(keys().cloned().collect(), needs_bytes).await {
+        match read_together(store, keys().cloned().collect(), needs_bytes).await {
             Ok(states) => {
                 let to_result = |(step, mut state): (&ValueStep, ValueState)| {
                     PartResult::Step(step.run(&mut state.value))
@@ -227,6 +227,37 @@ async fn run_steps(
             Some(result.map(|results| results.map(|it| it.into_iter().map(to_result).collect())))
         }
     }
+}
+
+/// Reads keys of one slot at one moment. If one response can't carry their values, these are read one by one. That
+/// still fails with [`StoreError::TooLarge`] if one of them changes meanwhile.
+async fn read_together(
+    store: &Store,
+    keys: Vec<ValueKey>,
+    needs_bytes: bool,
+) -> Result<Vec<ValueState>, StoreError> {
+    let mut states = match store.read_many(keys.clone(), needs_bytes).await {
+        Err(StoreError::TooLarge) if needs_bytes => store.read_many(keys.clone(), false).await?,
+        result => return result,
+    };
+    let is_string = |state: &ValueState| state.value.as_ref().is_some_and(|it| it.kind().is_none());
+    let mut omitted: Vec<_> =
+        keys.into_iter().zip(&mut states).filter(|(_, it)| is_string(it)).collect();
+    let bytes = omitted.iter().filter_map(|(_, it)| it.omitted_bytes).map(u64::from);
+    if bytes.sum::<u64>() > REPLY_BYTES_MAX as u64 {
+        return Err(StoreError::TooLarge);
+    }
+    for chunk in omitted.chunks_mut(CONCURRENT_REQUESTS_MAX) {
+        let reads: Vec<_> = chunk.iter().map(|(key, _)| store.read(key.clone())).collect();
+        for (read, (_, state)) in reads.into_iter().zip(chunk) {
+            let with_bytes = read.await?;
+            if with_bytes.version.has_changed_since(&state.version) {
+                return Err(StoreError::TooLarge);
+            }
+            **state = with_bytes;
+        }
+    }
+    Ok(states)
 }
 
 /// The results of all parts, in order.
