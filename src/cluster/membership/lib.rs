@@ -98,7 +98,7 @@ pub enum Command {
     Saved(orbweb_protocol::membership::Membership),
     /// All missing members are gone for good, so the live ones are the whole cluster.
     Recover,
-    /// Gossips this text as [`MemberMetadata::layout`].
+    /// Gossips this text as the `layout` of this node's metadata.
     AnnounceLayout(String),
 }
 
