@@ -63,9 +63,13 @@ async def test_devices_and_pages_share_a_group(uses_tls: bool, tmp_path: pathlib
                 assert await receive(page) == "hello"
                 long = "x" * 500_000
                 await client.call("sendToClient", who, long)
+                # Each call has its own connection, so the next one could overtake it.
+                first = encode(b"hello") + encode(long.encode())
+                assert await reader.readexactly(len(first)) == first
                 await client.call("sendToClient", who, "as it is", True)
+                assert await reader.readexactly(8) == b"as it is"
                 await client.call("closeClient", who, "bye")
-                assert await reader.read() == encode(b"hello") + encode(long.encode()) + b"as it is" + encode(b"bye")
+                assert await reader.read() == encode(b"bye")
             await app.events("onClose")
 
 
