@@ -149,9 +149,9 @@ async def test_a_move_between_slots_shows_each_job_once_and_doctor_names_the_cur
 
 
 async def test_a_script_at_a_limit_writes_nothing_and_is_logged_and_counted() -> None:
-    async with redis_cluster(1) as c:
+    async with redis_cluster(1, args=setting("memory_max=256MiB")) as c:
         client = await RedisClient.connect(c[0].redis_port)
-        reply = await client("EVAL", "redis.call('SET', 'half', 1) return #string.rep('x', 2^30)", 0)
+        reply = await client("EVAL", "redis.call('SET', 'half', 1) local s = 'x' while true do s = s .. s end", 0)
         assert isinstance(reply, RedisError) and "nothing was written" in reply.text, reply
         assert await client("EXISTS", "half") == 0
         await c[0].wait_for_log("redis.script_limit")
