@@ -1,6 +1,7 @@
 """Hashes, sets, lists and sorted sets at the Redis port."""
 
 import asyncio
+import itertools
 import pathlib
 import random
 
@@ -83,6 +84,21 @@ async def test_blocked_clients_are_served_in_order_and_one_that_has_left_takes_n
         await blocked(observer, 1)
         c[0].terminate()
         assert await waiting[1].next() is None
+
+
+@in_both_layouts
+async def test_a_blocking_pop_keeps_its_place_in_a_pipeline(layout: str) -> None:
+    async with redis_cluster(2, more=layout) as c:
+        for worker, pusher in itertools.permutations(await connect(c)):
+            jobs = [str(number).encode() for number in range(300)]
+            pairs = [command for job in jobs for command in (["LPUSH", "jobs", job], ["BRPOP", "jobs", 0])]
+            assert await worker.pipeline(pairs) == [reply for job in jobs for reply in (1, [b"jobs", job])]
+            *_, error = await worker.pipeline([["SET", "text", 1], ["BRPOP", "text", 0]])
+            assert "WRONGTYPE" in str(error)
+            worker.send([["DEL", "jobs"], ["BRPOP", "jobs", 0], ["LPUSH", "jobs", "later"], ["RPOP", "jobs"]])
+            assert await worker.next() == 0
+            assert await pusher("LPUSH", "jobs", "first") == 1
+            assert [await worker.next() for _ in range(3)] == [[b"jobs", b"first"], 1, b"later"]
 
 
 @pytest.mark.parametrize("lists", [("{q}a", "{q}b"), ("waiting", "active")], ids=["one slot", "two slots"])

@@ -1,11 +1,13 @@
 //! Pipelining: the commands of one connection that are in flight together form a *batch*. The store keeps no order
 //! between slots, or between reads and writes. So a batch has only reads, only unconditional `SET`s, or only writes to
-//! one slot. Any other command waits until the batch completes.
+//! one slot. A blocking pop may be the last of these writes. Any other command waits until the batch completes.
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::context::RedisContext;
+use super::errors::is_layout_changed;
 use super::resp::{Resp, RespVersion};
-use super::values::{ReplyKind, read_pages};
+use super::values::{Pop, ReplyKind, read_pages};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError, StoreFuture};
 use orbweb_protocol::ids::Slot;
@@ -26,6 +28,8 @@ const BATCH_BYTES: usize = 2 << 20;
 pub(super) struct RedisPipeline {
     /// In request order.
     in_flight: VecDeque<InFlightCommand>,
+    /// A blocking pop that follows these commands. Nothing may overtake it, because it may block.
+    last_pop: Option<Box<(StoreFuture<StepOutcome>, Arc<Pop>)>>,
     /// The property that all in-flight commands share.
     kind: BatchKind,
     len_max: usize,
@@ -35,7 +39,7 @@ pub(super) struct RedisPipeline {
 
 #[derive(Debug)]
 enum InFlightCommand {
-    Read(StoreFuture<StepOutcome>, ValueStep, ReplyKind),
+    Read(StoreFuture<StepOutcome>, Slot, ValueStep, ReplyKind),
     /// A read whose result waits for the client.
     Completed(Result<StepOutcome, StoreError>, ValueStep, ReplyKind),
     /// A read whose result was dropped. It is repeated when the client is ready.
@@ -86,7 +90,8 @@ impl BatchKind {
 impl Default for RedisPipeline {
     fn default() -> Self {
         let in_flight = VecDeque::new();
-        Self { in_flight, kind: BatchKind::Reads, len_max: BATCH_LEN_MIN, needs_sync: false }
+        let (kind, len_max) = (BatchKind::Reads, BATCH_LEN_MIN);
+        Self { in_flight, last_pop: None, kind, len_max, needs_sync: false }
     }
 }
 
@@ -114,18 +119,40 @@ impl RedisPipeline {
             if self.in_flight.is_empty() { Some(step_kind) } else { self.kind.merge(step_kind) };
         let Some(kind) = kind.filter(|_| !self.needs_sync) else { return false };
         self.kind = kind;
-        let previous_read = match self.in_flight.back() {
-            Some(InFlightCommand::Read(read, ..)) => Some(read),
-            _ => None,
-        };
         let started = match kind {
             BatchKind::Reads => {
-                InFlightCommand::Read(store.read_step(previous_read, &step), step, reply_kind)
+                let slot = store.slot(&step.key);
+                let previous = self.in_flight.iter().rev().find_map(|command| match command {
+                    InFlightCommand::Read(read, its_slot, ..) if *its_slot == slot => Some(read),
+                    _ => None,
+                });
+                InFlightCommand::Read(store.read_step(previous, &step), slot, step, reply_kind)
             }
             BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
         };
         self.in_flight.push_back(started);
         true
+    }
+
+    /// Starts a blocking pop at the end of a batch of writes to its slot, if possible. In any case, the request must wait
+    /// until the batch completes, and then gets its reply from [`Self::finish_pop`].
+    pub(super) fn try_start_pop(&mut self, store: &Store, pop: Arc<Pop>) {
+        let Some(step) = pop.single_step().filter(|_| !self.in_flight.is_empty()) else { return };
+        if self.kind.merge(BatchKind::of_step(&step, store)).is_some() {
+            self.last_pop = Some(Box::new((store.run_step(step), pop)));
+        }
+    }
+
+    /// Whether a blocking pop was started, and has no reply yet.
+    pub(super) fn has_pop(&self) -> bool {
+        self.last_pop.is_some()
+    }
+
+    /// Waits for the pop that was started. `None` if it has changed nothing, so that it must run again.
+    pub(super) async fn finish_pop(&mut self) -> Option<Resp> {
+        let (started, pop) = *self.last_pop.take()?;
+        let reply = started.await.map_err(Resp::from).and_then(|outcome| pop.step_reply(outcome));
+        reply.unwrap_or_else(Some).filter(|reply| !is_layout_changed(reply))
     }
 
     /// Returns whether subscriptions may change. They may not while key-value commands are in flight.
@@ -145,7 +172,7 @@ impl RedisPipeline {
     pub(super) async fn drop_large_values(&mut self) {
         let mut kept_bytes = 0;
         for command in &mut self.in_flight {
-            if let InFlightCommand::Read(read, step, reply_kind) = command {
+            if let InFlightCommand::Read(read, _, step, reply_kind) = command {
                 let result = read.await;
                 kept_bytes += result.as_ref().map_or(0, StepOutcome::returned_bytes);
                 // All later reads are repeated, too, so that none returns an older value than an earlier one.
@@ -169,7 +196,7 @@ impl RedisPipeline {
             InFlightCommand::Deferred(step, kind) => {
                 (store.read_step(None, &step).await, Some(step.key), kind)
             }
-            InFlightCommand::Read(read, step, kind) => (read.await, Some(step.key), kind),
+            InFlightCommand::Read(read, _, step, kind) => (read.await, Some(step.key), kind),
             InFlightCommand::Write(write, kind) => (write.await, None, kind),
         };
         let outcome = match result {

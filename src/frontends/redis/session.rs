@@ -134,6 +134,11 @@ impl RedisSession {
         args: &[&[u8]],
         out: &mut BytesMut,
     ) -> Result<(RequestOutcome, Option<Resp>), ConnectionError> {
+        if self.pipeline.has_pop()
+            && let Some(result) = Box::pin(self.finish_pop(args)).await
+        {
+            return Ok(result);
+        }
         let command = match self.check_request(args) {
             Ok(command) => command,
             Err(_) if !self.pipeline.is_idle() => return Ok((RequestOutcome::WaitForBatch, None)),
@@ -152,10 +157,27 @@ impl RedisSession {
             return Ok((RequestOutcome::WaitForBatch, None));
         }
         if matches!(outcome, RequestOutcome::Accepted | RequestOutcome::Blocked(_)) {
-            self.unreported_commands += 1;
-            self.service.command_counts.increment(command);
+            self.count_command(command);
         }
         Ok((outcome, reply))
+    }
+
+    fn count_command(&mut self, command: &RedisCommand) {
+        self.unreported_commands += 1;
+        self.service.command_counts.increment(command);
+    }
+
+    /// Handles a blocking pop that the pipeline has started. `None` if it has found nothing, and must run as usual.
+    async fn finish_pop(&mut self, args: &[&[u8]]) -> Option<(RequestOutcome, Option<Resp>)> {
+        if !self.pipeline.is_idle() {
+            return Some((RequestOutcome::WaitForBatch, None));
+        }
+        let reply = self.pipeline.finish_pop().await;
+        self.has_blocked = reply.is_none();
+        if let Some(command) = commands::lookup(args).ok().filter(|_| reply.is_some()) {
+            self.count_command(command);
+        }
+        reply.map(|reply| (RequestOutcome::Accepted, Some(reply)))
     }
 
     fn check_request(&self, args: &[&[u8]]) -> Result<&'static RedisCommand, Rejection> {
@@ -222,7 +244,12 @@ impl RedisSession {
                             reply_kind,
                         ));
                     }
-                    _ if !is_idle => return RequestOutcome::WaitForBatch,
+                    plan if !is_idle => {
+                        if let Some(pop) = plan.ok().and_then(|plan| plan.pop()) {
+                            self.pipeline.try_start_pop(&context.store, pop);
+                        }
+                        return RequestOutcome::WaitForBatch;
+                    }
                     Ok(plan) => {
                         let memory = context.memory.tracker(MemoryCategory::Ports);
                         return Box::pin(self.run_plan(plan, memory, reply)).await;

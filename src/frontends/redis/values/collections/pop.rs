@@ -13,12 +13,13 @@ use crate::errors::SYNTAX;
 use crate::resp::Resp;
 use crate::values::moves::{Place, move_member};
 use crate::values::{
-    ConflictRetry, PlanResult, Procedure, ValueCall, ValueOverlay, ValuePlan, decimal, run_op,
+    ConflictRetry, OpResult, PlanResult, Procedure, ValueCall, ValueOverlay, ValuePlan, decimal,
+    run_op,
 };
 use orbweb_client::store::Store;
 use orbweb_protocol::collection::CollectionKind::{self, List};
 use orbweb_protocol::collection::{CollectionOp, End, ListOp, MemberOp, Pair, Search};
-use orbweb_protocol::value::ValueKey;
+use orbweb_protocol::value::{StepOutcome, ValueKey, ValueStep};
 
 /// Each key of a blocked client is a pending request of its node.
 const BLOCKING_KEYS_MAX: usize = 1024;
@@ -76,6 +77,21 @@ impl Pop {
     pub(crate) async fn lacks_sources(&self, store: &Store) -> bool {
         let reads = self.sources.iter().map(|key| store.read_after(None, key.clone(), false));
         try_join_all(reads).await.is_ok_and(|states| states.iter().all(|it| !it.version.exists))
+    }
+
+    /// The step that takes the member, if the command needs no other.
+    pub(crate) fn single_step(&self) -> Option<ValueStep> {
+        match (&self.sources[..], &self.action) {
+            ([source], PopAction::One) => {
+                Some(ValueStep::new(source.clone(), self.removal().into()))
+            }
+            _ => None,
+        }
+    }
+
+    /// The reply for the outcome of [`Self::single_step`]. `None` if it has found no member.
+    pub(crate) fn step_reply(&self, outcome: StepOutcome) -> Result<Option<Resp>, Resp> {
+        Ok(self.reply(&self.sources[0], OpResult::try_from(outcome)?.members()))
     }
 
     fn removal(&self) -> CollectionOp {
