@@ -5,8 +5,8 @@ All keys are in one database, and so in one slot unless it is sharded. The nodes
 Bytes for a key: the growth of the nodes' anonymous resident memory, divided by the number of replicas, beside that of
 one Redis with the same keys. Longest write: clients of three nodes keep writing pipelines of random keys, and retry
 failed requests. Meanwhile the cluster is backed up; then the fourth node, which owns the database, drains, joins again
-without its data, and is killed. Start: the time from starting four killed nodes until all are ready and a sample of
-the keys has been read.
+without its data, is killed, returns with its data, and fails silently. Start: the time from starting four killed nodes
+until all are ready and a sample of the keys has been read.
 """
 
 import argparse
@@ -100,7 +100,18 @@ async def longest_writes_ms(nodes: Cluster, keys: int, value: bytes, idle: int) 
         await nodes.wait_healthy(STEP_TIMEOUT_S)
 
     async def kill() -> None:
-        nodes.nodes.pop().kill()
+        # The kernel takes a while to free the memory of a large process, and the clients must write meanwhile.
+        await asyncio.to_thread(nodes.nodes.pop().kill)
+        await nodes.wait_healthy(STEP_TIMEOUT_S)
+
+    async def fail() -> None:
+        """As when its machine loses power, nothing closes the node's connections."""
+        nodes.nodes.pop().pause()
+        await nodes.wait_healthy(STEP_TIMEOUT_S)
+        await asyncio.to_thread(owner.kill)
+
+    async def restart() -> None:
+        nodes.nodes.append(await owner.start(STEP_TIMEOUT_S))
         await nodes.wait_healthy(STEP_TIMEOUT_S)
 
     events: dict[str, Callable[[], Awaitable[object]]] = {
@@ -109,6 +120,8 @@ async def longest_writes_ms(nodes: Cluster, keys: int, value: bytes, idle: int) 
         "in a drain": drain,
         "in a join": join,
         "in a kill": kill,
+        "in a return": restart,
+        "in a failure": fail,
     }
     found = {}
     for name, event in events.items():
@@ -116,8 +129,7 @@ async def longest_writes_ms(nodes: Cluster, keys: int, value: bytes, idle: int) 
         print(f"{keys:,} keys, {name}: {found[name]} ms", file=sys.stderr)
         await asyncio.sleep(idle)
     await expect_keys(nodes, keys, value)
-    nodes.nodes.append(await owner.start(STEP_TIMEOUT_S))
-    await nodes.wait_healthy(STEP_TIMEOUT_S)
+    await restart()
     return found
 
 
