@@ -274,7 +274,7 @@ fn status_warns_of_missing_replicas() {
     degraded["missing"] = json!(["n2", "n4"]); // n2 is back, but not yet up
     let mut repairing = report("n2", "up", "aa");
     repairing["slots_under_replicated"] = 9.into();
-    repairing["slots_unrepaired"] = 2.into();
+    repairing["slots_unrepaired"] = 2.into(); // The others wait for their registration.
     let mut orphaned = report("n3", "up", "aa");
     orphaned["slots_astray"] = 5.into();
     for (node, copies) in [(&mut degraded, 3), (&mut repairing, 2), (&mut orphaned, 3)] {
@@ -291,7 +291,7 @@ fn status_warns_of_missing_replicas() {
          warning: n3 may have the only replica of data in 5 slots: don't stop it yet\n\
          warning: n1 is degraded: it acknowledges with fewer replicas\n\
          warning: n1 has too few replicas of 7 slots: add nodes\n\
-         warning: n2 has too few replicas of 9 slots: repairing 2 slots\n\
+         warning: n2 has too few replicas of 9 slots: repairing 9 slots\n\
          warning: nodes have different values of `copies`, and the smallest applies: 2 on n2; 3 on n1, n3\n"
     );
 }

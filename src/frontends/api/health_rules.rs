@@ -194,7 +194,9 @@ fn fewer_replicas(node: &NodeReport, serving: ServingState) -> Option<Problem> {
 fn under_replicated(node: &NodeReport) -> Option<Problem> {
     let (name, count) = (&node.name, node.slots_under_replicated);
     let slots = format_slots(count)?;
-    let (next, remedy) = match format_slots(node.slots_unrepaired) {
+    // With enough nodes, the other slots only wait until their replica sets are registered.
+    let repairing = if node.serving == ServingState::Full { count } else { node.slots_unrepaired };
+    let (next, remedy) = match format_slots(repairing) {
         None => {
             ("add nodes".to_owned(), "start more nodes: there are fewer than `copies` requires")
         }

@@ -12,6 +12,10 @@ pub(super) fn no_quorum(nodes: &[NodeReport]) -> Vec<Problem> {
     };
     let missing = MissingMember::all(nodes);
     let (description, remedy) = match quorum.bootstrap_expect.filter(|_| missing.is_empty()) {
+        Some(expected) if nodes.len() >= expected as usize => (
+            format!("the {} nodes haven't formed a quorum yet", nodes.len()),
+            "wait a few seconds; if it lasts, check that all of them can reach each other",
+        ),
         Some(expected) => (
             format!("{} of the {expected} nodes of `bootstrap_expect` have started", nodes.len()),
             "start the others; or to serve without them, run `orbweb recover`",

@@ -56,7 +56,8 @@ const RULE_FORMATS = {
   copies_mismatch: () => ["Nodes have different values of `copies`, and the smallest applies"],
   under_replicated: (nodes) => {
     const slots = pluralize(nodes.reduce((sum, node) => sum + node.slots_under_replicated, 0), "slot");
-    return [`There are too few replicas of ${slots}: ${nodes.some((node) => node.slots_unrepaired) ? "repair is in progress" : "add nodes"}`];
+    const isRepairing = nodes.some((node) => node.slots_unrepaired || node.serving === "full");
+    return [`There are too few replicas of ${slots}: ${isRepairing ? "repair is in progress" : "add nodes"}`];
   },
   settings_mismatch: (_, texts) => texts,
   view_mismatch: () => ["The nodes disagree on the cluster membership. If this persists, check the network between them"],
