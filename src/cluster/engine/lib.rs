@@ -43,11 +43,6 @@ const EVENT_BATCH_SIZE: usize = 256;
 const TIME_SLICE_MS: u64 = 2;
 /// Ticks between two status updates.
 const STATUS_INTERVAL_TICKS: u64 = 4;
-/// While all slots are fully replicated, one replication report is skipped for every this many slots that have data.
-/// A report visits each of them, and messages wait meanwhile.
-const SLOTS_PER_SKIPPED_REPORT: u64 = 32;
-/// The maximum number of reports that are skipped in a row: about three seconds.
-const SKIPPED_REPORTS_MAX: u64 = 16;
 
 /// The node's progress in joining or leaving the cluster, as reported by the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -203,7 +198,8 @@ impl Engine {
                 self.update_memory_accounting();
             }
             if view_changed || tick_due && ticks.is_multiple_of(STATUS_INTERVAL_TICKS) {
-                self.update_status(if view_changed { 0 } else { ticks / STATUS_INTERVAL_TICKS });
+                let status = self.state_machine.read().update_status(&self.status.load());
+                self.status.store(Arc::new(status));
             }
             self.busy_time.add(started_at.elapsed());
             // Shards may share this thread, and need time to drain their mailboxes.
@@ -303,26 +299,6 @@ impl Engine {
         self.memory.set_used(MemoryCategory::Pending, usage.queued_bytes);
         self.memory.set_headroom(usage.headroom);
         machine.set_memory_limit(self.memory.storage_capacity());
-    }
-
-    /// Publishes a new status. `number` counts the periodic updates; 0 forces a complete one.
-    fn update_status(&self, number: u64) {
-        let (machine, previous) = (self.state_machine.read(), self.status.load());
-        let (slots_with_data, _) = machine.ownership().sizes();
-        // This node's roles in the slots are recomputed after each promise.
-        let same_roles = Arc::ptr_eq(&previous.owned_ranges, &machine.ownership().roles().ranges);
-        let is_stable = same_roles
-            && previous.replication.is_fully_replicated()
-            && previous.slots_claiming == 0
-            && !machine.ownership().is_moving_replicas();
-        let skipped = SKIPPED_REPORTS_MAX.min(slots_with_data as u64 / SLOTS_PER_SKIPPED_REPORT);
-        let is_due = !is_stable || number.is_multiple_of(1 + skipped);
-        let status = if is_due {
-            machine.status()
-        } else {
-            machine.status_with_report(previous.replication)
-        };
-        self.status.store(Arc::new(status));
     }
 }
 

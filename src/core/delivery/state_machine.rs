@@ -1,6 +1,7 @@
 //! `StateMachine` combines a node's ownership and delivery state machines. The engine and the simulator drive it: events go in,
 //! actions come out. It handles frames from this node to itself immediately.
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
 use super::event::{Action, Event, Request, StateMachineStatus};
@@ -270,10 +271,18 @@ impl StateMachine {
         self.status_with_report(self.ownership.replication_report())
     }
 
-    /// Returns the status with an earlier replication report. Computing a new report scans every slot that has data.
-    pub fn status_with_report(&self, report: ReplicationReport) -> StateMachineStatus {
+    /// Returns the current status. Unlike [`Self::status`], it visits no slots while the cluster is stable.
+    pub fn update_status(&self, previous: &StateMachineStatus) -> StateMachineStatus {
+        // The roles are counted anew after each promise, and for each cluster state.
+        if !Arc::ptr_eq(&previous.owned_ranges, &self.ownership.roles().ranges) {
+            return self.status();
+        }
+        self.status_with_report(self.ownership.update_replication_report(&previous.replication))
+    }
+
+    fn status_with_report(&self, report: ReplicationReport) -> StateMachineStatus {
         let roles = self.ownership.roles();
-        let ((_, parked), usage) = (self.ownership.sizes(), self.ownership.usage());
+        let (parked, usage) = (self.ownership.parked_len(), self.ownership.usage());
         StateMachineStatus {
             view_hash: self.ownership.cluster_state().view.hash(),
             slots_owned: roles.owned,

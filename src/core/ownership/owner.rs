@@ -157,7 +157,8 @@ impl Ownership {
         self.announce_non_preferred(now, out);
         self.report_orphans(now, out);
         let cx = &mut self.node.context(now, out);
-        self.slots.expire_some(cx);
+        self.slots.scan(cx);
+        self.slots.remove_due_values(cx);
         self.slots.fire_offline_timers(cx);
         self.slots.recheck_connections(cx);
         self.dispatch_webhooks(now, out);
@@ -362,10 +363,14 @@ impl Ownership {
         self.slots.roles(|slot| cluster.placement.preferred_owner(slot) == Some(*me))
     }
 
-    /// The number of slots with data on this node, and the number of requests that are parked (queued) until a claim
-    /// finishes.
-    pub fn sizes(&self) -> (usize, u64) {
-        (self.node.slots_with_data.len(), self.node.parked.len() as u64)
+    /// The number of requests that are parked (queued) until a claim finishes.
+    pub fn parked_len(&self) -> u64 {
+        self.node.parked.len() as u64
+    }
+
+    /// The number of slots that the periodic scan has yet to visit.
+    pub fn active_slots(&self, now: Millis) -> usize {
+        self.slots.active(now).count()
     }
 
     /// The counters of this node's slots since it started.

@@ -30,6 +30,19 @@ impl SlotSet {
         self.index[word / WORD_BITS] |= bit(word);
     }
 
+    /// Adds the first `count` slots.
+    pub fn insert_all(&mut self, count: usize) {
+        for word in 0..count.div_ceil(WORD_BITS) {
+            self.insert(Slot((word * WORD_BITS) as u16));
+            self.words[word] |= u64::MAX >> ((word + 1) * WORD_BITS).saturating_sub(count);
+        }
+    }
+
+    /// Whether the set has a slot.
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.words.get(slot.index() / WORD_BITS).is_some_and(|bits| bits & bit(slot.index()) != 0)
+    }
+
     /// Removes a slot if the set has it.
     pub fn remove(&mut self, slot: Slot) {
         let word = slot.index() / WORD_BITS;
@@ -93,6 +106,15 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn it_can_hold_all_slots() {
+        for count in [0, 1, 63, 64, 65, 16_384] {
+            let mut set = SlotSet::default();
+            set.insert_all(count.into());
+            assert!(set.iter().eq((0..count).map(Slot)));
+        }
+    }
+
     proptest! {
         #[test]
         fn it_behaves_like_a_sorted_set(
@@ -108,6 +130,7 @@ mod tests {
                     model.remove(&Slot(slot));
                 }
                 prop_assert_eq!(set.is_empty(), model.is_empty());
+                prop_assert_eq!(set.contains(Slot(slot)), inserts);
             }
             prop_assert!(set.iter().eq(model.iter().copied()));
             prop_assert!(set.take().into_iter().eq(model));

@@ -19,6 +19,9 @@ pub const PARKED_TIMEOUT_MS: u64 = 5_000;
 pub struct Millis(pub u64);
 
 impl Millis {
+    /// A deadline that never passes.
+    pub const NEVER: Self = Self(u64::MAX);
+
     /// Milliseconds from `earlier` to `self`; 0 if `earlier` is later.
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

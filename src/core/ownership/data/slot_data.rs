@@ -41,6 +41,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChannelInterest, LastPosition};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_protocol::value::ValueCounts;
 pub(crate) use parts::SnapshotParts;
 use ranges::ChangeRanges;
 pub use ranges::RANGES_MAX;
@@ -94,7 +95,6 @@ impl PartialEq for SlotData {
     }
 }
 
-// Queries.
 /// The memory usage of a slot's data in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DataSize {
@@ -103,7 +103,26 @@ pub(crate) struct DataSize {
     pub(crate) values: usize,
 }
 
+/// A slot's share of the totals that a node reports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct DataCounts {
+    pub(crate) streams: u64,
+    pub(crate) stream_bytes: u64,
+    pub(crate) user_bytes: u64,
+    pub(crate) values: ValueCounts,
+}
+
+// Queries.
 impl SlotData {
+    pub(crate) fn counts(&self) -> DataCounts {
+        DataCounts {
+            streams: self.streams.len() as u64,
+            stream_bytes: self.streams.bytes() as u64,
+            user_bytes: self.users.bytes() as u64,
+            values: self.values.total_counts(),
+        }
+    }
+
     pub(crate) fn size(&self) -> DataSize {
         DataSize { total: self.bytes(), values: self.values.bytes() }
     }
@@ -141,11 +160,6 @@ impl SlotData {
         }
         let operations = self.applied.bytes() + self.keys.bytes();
         self.streams.bytes() + self.users.bytes() + operations + detached + optional
-    }
-
-    /// The memory usage of the streams and of the user records. Both are included in `bytes()`.
-    pub fn stream_and_user_bytes(&self) -> [usize; 2] {
-        [self.streams.bytes(), self.users.bytes()]
     }
 
     /// Whether the memory accounting is correct. Slow: meant for tests and checkers.
@@ -213,6 +227,16 @@ impl SlotData {
         let users = channels.iter().filter_map(|channel| self.users.get(channel)?.epoch());
         let values = Some(self.values.epoch()).filter(|epoch| *epoch != Epoch::NONE);
         streams.map(|stream| stream.position().epoch.epoch).chain(users).chain(values).max()
+    }
+
+    /// Before this time, no data expires. `session_ttl_ms` is the TTL of users without a connection.
+    pub(crate) fn next_expiry(&self, session_ttl_ms: u64, now: Millis) -> Millis {
+        if !(self.keys.is_empty() && self.removed.is_empty() && self.detached.is_empty()) {
+            return now;
+        }
+        let streams = self.streams.iter().map(|(_, stream)| stream.next_expiry());
+        let users = self.users.iter().map(|(_, record)| record.next_expiry(session_ttl_ms, now));
+        streams.chain(users).fold(self.values.next_expiry(), Millis::min)
     }
 
     /// Empty streams that no client can resume any more, each with its last position.

@@ -323,6 +323,12 @@ impl Stream {
         self.entries.is_empty() && now.since(self.touched_at) >= self.options.history_ttl_ms * 2
     }
 
+    /// When the oldest publication expires, or the empty stream becomes idle.
+    pub(crate) fn next_expiry(&self) -> Millis {
+        let idle_at = self.touched_at + self.options.history_ttl_ms * 2;
+        self.entries.front().map_or(idle_at, |entry| entry.expires_at)
+    }
+
     /// Records that there is still interest in the stream.
     pub fn touch(&mut self, now: Millis) {
         self.touched_at = now;

@@ -120,16 +120,22 @@ impl Ownership {
         let (mut needs_handoff, served) = (false, self.pulls.served.slots_in_flight(now));
         let NodeState { me, cluster, slots_with_data, .. } = &self.node;
         for slot in slots_with_data.iter().copied() {
-            let state = &mut self.slots[slot];
+            if !self.orphans.leaving && self.slots.is_idle(slot, now) {
+                continue;
+            }
+            let state = &self.slots[slot];
             let Some(preferred_owner) = state.remote_preferred_owner(&self.node) else { continue };
-            let data = state.data().filter(|data| state.owner().is_none() && !data.is_empty());
-            let Some(mut digest) = data.map(SlotData::digest) else { continue };
+            let is_orphan = state.needs_handoff(&self.node)
+                || self.orphans.leaving
+                || !cluster.is_designated_replica(*me, slot);
+            let data = state.data().filter(|_| is_orphan && state.owner().is_none());
+            let Some(mut digest) = data.filter(|it| !it.is_empty()).map(SlotData::digest) else {
+                continue;
+            };
             if state.needs_handoff(&self.node) {
                 needs_handoff = true;
-                digest = state.handoff_mut().report(digest);
-            } else if state.handoff().needs_no_report(digest, self.orphans.leaving)
-                || !self.orphans.leaving && cluster.is_designated_replica(*me, slot)
-            {
+                digest = self.slots[slot].handoff_mut().report(digest);
+            } else if state.handoff().needs_no_report(digest, self.orphans.leaving) {
                 continue;
             }
             // A replica that is being sent to the preferred owner isn't reported.

@@ -4,6 +4,9 @@ use crate::slot::node_state::NodeState;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 
+/// With at most this many slots with data, each report is computed anew. That takes less than 0.1 ms.
+const FEW_SLOTS: usize = 256;
+
 /// Whether the slots that a node owns have enough replicas, and whether other nodes may need its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicationReport {
@@ -32,43 +35,61 @@ impl ReplicationReport {
     pub fn is_fully_replicated(&self) -> bool {
         self.under_replicated == 0 && self.pending_handoff == 0
     }
+
+    /// Counts the missing replicas of a slot, and its handoff.
+    pub(crate) fn add_slot(&mut self, slot: &SlotState, node: &NodeState) {
+        self.pending_handoff += u32::from(slot.has_data() && slot.needs_handoff(node));
+        let Some(log) = slot.log() else { return };
+        let (replicas, wanted) = (log.committed_replicas(), node.cluster.replication_factor());
+        let awaits_replicas = slot.owner().is_some_and(|it| it.awaits_replicas(node));
+        let lacks_zone = !log.is_committed_in_zones(node);
+        self.under_replicated += u32::from(replicas < wanted || lacks_zone || awaits_replicas);
+        self.repairable += u32::from(replicas < node.cluster.view.len().min(wanted) || lacks_zone);
+    }
 }
 
 impl Ownership {
     /// Counts the replicas of this node's slots, and the slots that need a handoff.
     pub fn replication_report(&self) -> ReplicationReport {
-        let NodeState { cluster, slots_with_data, .. } = &self.node;
-        let replication_factor = cluster.replication_factor();
-        let slots_with_data = slots_with_data.iter().filter_map(|slot| self.slots.get(*slot));
-        let mut report = ReplicationReport {
-            required: cluster.required_replicas() as u32,
-            replication_factor: replication_factor as u32,
-            configured: self.configured_replication_factor.into(),
-            pending_snapshots: self.pending_snapshots.len() as u32,
-            ..ReplicationReport::default()
-        };
-        let reachable = cluster.view.len().min(replication_factor);
-        for slot in slots_with_data {
-            report.pending_handoff += u32::from(slot.needs_handoff(&self.node) && slot.has_data());
+        let mut report = self.report_without_slots();
+        for slot in self.node.slots_with_data.iter().filter_map(|slot| self.slots.get(*slot)) {
+            report.add_slot(slot, &self.node);
             report.only_replicas +=
                 u32::from(self.orphans.is_leaving() && slot.may_be_only_replica(&self.node));
-            let Some(log) = slot.log() else { continue };
-            let replicas = log.committed_replicas();
-            let awaits_replicas = slot.owner().is_some_and(|it| it.awaits_replicas(&self.node));
-            let lacks_zone = !log.is_committed_in_zones(&self.node);
-            report.under_replicated +=
-                u32::from(replicas < replication_factor || lacks_zone || awaits_replicas);
-            report.repairable += u32::from(replicas < reachable || lacks_zone);
-            report.uncommitted += log.uncommitted_len() as u64;
         }
         report
     }
 
-    /// Whether this node is leaving, or snapshots are due. Drains and readiness then need a current report.
-    pub fn is_moving_replicas(&self) -> bool {
-        self.orphans.is_leaving()
+    /// Like [`Self::replication_report`], but reuses the counts of the previous report while the scan of the slots
+    /// confirms them. The roles and the view must not have changed since.
+    pub fn update_replication_report(&self, previous: &ReplicationReport) -> ReplicationReport {
+        // Drains and readiness need a current report.
+        let is_moving_replicas = self.orphans.is_leaving()
             || !self.node.pending.needs_snapshot.is_empty()
-            || self.pending_snapshots.len() > 0
+            || self.pending_snapshots.len() > 0;
+        if is_moving_replicas
+            || self.node.slots_with_data.len() <= FEW_SLOTS
+            || !self.slots.confirms(previous)
+        {
+            return self.replication_report();
+        }
+        ReplicationReport {
+            under_replicated: previous.under_replicated,
+            ..self.report_without_slots()
+        }
+    }
+
+    fn report_without_slots(&self) -> ReplicationReport {
+        let NodeState { cluster, pending, .. } = &self.node;
+        let logs = pending.unacked.iter().filter_map(|slot| self.slots.get(slot)?.log());
+        ReplicationReport {
+            required: cluster.required_replicas() as u32,
+            replication_factor: cluster.replication_factor() as u32,
+            configured: self.configured_replication_factor.into(),
+            uncommitted: logs.map(|log| log.uncommitted_len() as u64).sum(),
+            pending_snapshots: self.pending_snapshots.len() as u32,
+            ..ReplicationReport::default()
+        }
     }
 
     /// Describes the replicas of an owned slot, for debugging.

@@ -1,11 +1,12 @@
 //! All slots of a node, and the work that is due for many of them at once.
+mod scan;
+
 use std::ops::{Index, IndexMut};
 use std::sync::{Arc, OnceLock};
 
 use crate::cluster::departures::MissingDataWindow;
 use crate::cluster::ranges::{ranges, ranges_by_term};
 use crate::data::slot_data::SlotData;
-use crate::slot::headroom::MemoryBreakdown;
 use crate::slot::log::Log;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::output::Output;
@@ -17,15 +18,10 @@ use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{CacheRule, GroupId, KeySpace};
+use scan::Scan;
 
 /// How often the memory usage is measured. Changes of data in between are accounted for at once.
 const MEASURE_INTERVAL_MS: u64 = 500;
-/// While half of the memory is free, one measurement of the data is skipped per this many slots with data.
-const SLOTS_PER_SKIP: usize = 2_048;
-/// The maximum number of slots that one tick scans for expired data.
-const EXPIRY_SLOTS_PER_TICK: usize = 160;
-/// A scan of all slots takes this many ticks, unless there are too many slots.
-const EXPIRY_TICKS: usize = 20;
 /// How many expired values and tombstones one tick removes: about 160,000 per second.
 const REMOVED_KEYS_PER_TICK: usize = 8_192;
 
@@ -40,7 +36,7 @@ pub struct Roles {
     pub ranges: Arc<[SlotRange]>,
 }
 
-/// The states of all slots of a node.
+/// The states of all slots of a node. Each mutable access marks the slot for the [`Scan`].
 #[derive(Debug)]
 pub(crate) struct Slots {
     states: Vec<SlotState>,
@@ -48,10 +44,7 @@ pub(crate) struct Slots {
     generation: u64,
     /// The last count of the roles, if no role has changed since.
     cached_roles: OnceLock<Roles>,
-    /// The slot at which the next expiry scan starts.
-    expire_from: Slot,
-    /// How many consecutive measurements of the data were skipped.
-    skipped_measurements: usize,
+    scan: Scan,
     /// When the connections that couldn't be recorded were last rechecked.
     pub(super) connections_rechecked_at: Millis,
 }
@@ -60,14 +53,12 @@ impl Slots {
     /// Creates `slots` empty slots without promises.
     pub(crate) fn new(slots: u16) -> Self {
         let states = (0..slots).map(|slot| SlotState::new(Slot(slot))).collect();
-        let (expire_from, connections_rechecked_at) = (Slot(0), Millis(0));
         Self {
             states,
             generation: 0,
             cached_roles: OnceLock::new(),
-            expire_from,
-            skipped_measurements: 0,
-            connections_rechecked_at,
+            scan: Scan::new(slots),
+            connections_rechecked_at: Millis(0),
         }
     }
 
@@ -77,7 +68,7 @@ impl Slots {
     }
 
     pub(crate) fn get_mut(&mut self, slot: Slot) -> Option<&mut SlotState> {
-        self.states.get_mut(slot.index())
+        self.states.get_mut(slot.index()).inspect(|_| self.scan.mark_changed(slot))
     }
 
     /// All slots, in order.
@@ -86,6 +77,7 @@ impl Slots {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut SlotState> {
+        self.scan.mark_all_changed();
         self.states.iter_mut()
     }
 
@@ -101,7 +93,7 @@ impl Slots {
 
     /// All slots that this node owns, in order.
     pub(crate) fn all_owned(&mut self) -> impl Iterator<Item = OwnedSlot<'_>> {
-        self.states.iter_mut().filter_map(SlotState::owned)
+        self.iter_mut().filter_map(SlotState::owned)
     }
 
     /// The replication logs of all slots, in order.
@@ -135,6 +127,7 @@ impl Index<Slot> for Slots {
 
 impl IndexMut<Slot> for Slots {
     fn index_mut(&mut self, slot: Slot) -> &mut SlotState {
+        self.scan.mark_changed(slot);
         &mut self.states[slot.index()]
     }
 }
@@ -143,12 +136,12 @@ impl IndexMut<Slot> for Slots {
 impl Slots {
     /// Promises an epoch unless a higher one was promised. A promise to a node other than `me` ends this node's role.
     pub(crate) fn promise(&mut self, slot: Slot, epoch: Epoch, me: Incarnation) -> PromiseResult {
-        let Some(state) = self.states.get_mut(slot.index()) else {
+        let Some(state) = self.get_mut(slot) else {
             return PromiseResult::Refused(Epoch::NONE);
         };
         let before = state.promised();
         let promised = state.promise(epoch, me);
-        self.generation += u64::from(state.promised() != before);
+        self.generation += u64::from(self.promised(slot) != before);
         if matches!(promised, PromiseResult::Granted { .. }) {
             self.invalidate_roles();
         }
@@ -239,7 +232,9 @@ impl Slots {
         cx: &mut SlotContext<'_>,
     ) {
         let compared = slots.iter().filter_map(|remote| {
-            Some(self.owned(remote.slot)?.compare_interest(requester, remote.digest, cx))
+            // This only reads the slot, so it isn't marked for the scan.
+            let owned = self.states.get_mut(remote.slot.index())?.owned()?;
+            Some(owned.compare_interest(requester, remote.digest, cx))
         });
         let slots: Vec<_> = compared.collect();
         if !slots.is_empty() {
@@ -247,21 +242,8 @@ impl Slots {
         }
     }
 
-    /// Drops the expired data of the next few slots.
-    pub(crate) fn expire_some(&mut self, cx: &mut SlotContext<'_>) {
-        let limit = cx.node.slots_with_data.len().div_ceil(EXPIRY_TICKS).min(EXPIRY_SLOTS_PER_TICK);
-        // The scan wraps around after the last slot.
-        let mut rest = cx.node.slots_with_data.range(self.expire_from..).copied();
-        let slots: Vec<Slot> = rest.by_ref().take(limit).collect();
-        self.expire_from = rest.next().unwrap_or(Slot(0));
-        for slot in slots {
-            self[slot].expire(cx);
-        }
-        self.remove_due_values(cx);
-    }
-
     /// Removes expired values and old tombstones, up to a limit. The next tick continues.
-    fn remove_due_values(&mut self, cx: &mut SlotContext<'_>) {
+    pub(crate) fn remove_due_values(&mut self, cx: &mut SlotContext<'_>) {
         let mut removed = 0;
         // Each round visits every slot once, so that one slot with many keys delays no other.
         while !cx.node.pending.due_values.is_empty() {
@@ -299,14 +281,6 @@ impl Slots {
         let usage = &mut node.memory.usage;
         if now.since(usage.measured_at) >= MEASURE_INTERVAL_MS {
             usage.measured_at = now;
-            let mut presence = 0;
-            node.pending.with_subscribers.retain(|slot| {
-                let subscribers = self.get(*slot).and_then(SlotState::subscribers);
-                presence += subscribers.map_or(0, Subscribers::bytes) as u64;
-                subscribers.is_some()
-            });
-            usage.stored_bytes = usage.stored_bytes - usage.breakdown.presence + presence;
-            usage.breakdown.presence = presence;
             let logs = node.pending.unacked.iter().filter_map(|slot| self.get(slot)?.log());
             usage.queued_bytes = (logs.map(Log::bytes).sum::<usize>() + node.parked.bytes()) as u64;
             let spares = node.large_slots.iter().filter(|slot| {
@@ -315,15 +289,7 @@ impl Slots {
             usage.spare_bytes =
                 spares.filter_map(|slot| self.data(*slot)).map(|it| it.values.bytes() as u64).sum();
             usage.largest_database = self.largest_database(&node.memory.value_settings.caches);
-            let is_half_free = usage.stored_bytes + usage.queued_bytes < usage.max_bytes / 2;
-            if is_half_free
-                && self.skipped_measurements < node.slots_with_data.len() / SLOTS_PER_SKIP
-            {
-                self.skipped_measurements += 1;
-            } else {
-                self.skipped_measurements = 0;
-                self.measure_data(node);
-            }
+            self.assert_memory_usage(node);
         }
         node.memory.usage.update_headroom(&node.cluster, node.memory.value_settings.bytes_max);
     }
@@ -343,49 +309,14 @@ impl Slots {
         sizes.max_by_key(|(_, bytes)| *bytes)
     }
 
-    fn measure_data(&self, node: &mut NodeState) {
-        let usage = &mut node.memory.usage;
-        let mut breakdown =
-            MemoryBreakdown { presence: usage.breakdown.presence, ..MemoryBreakdown::default() };
-        (usage.streams, usage.value_counts) = Default::default();
-        let data_bytes =
-            node.slots_with_data.iter().filter_map(|slot| self.data(*slot)).map(|data| {
-                usage.streams += data.stream_count() as u64;
-                let [streams, users] = data.stream_and_user_bytes();
-                breakdown.streams += streams as u64;
-                breakdown.users += users as u64;
-                data.values.add_counts_to(&mut usage.value_counts);
-                breakdown.values += data.values.bytes() as u64;
-                data.bytes() as u64
-            });
-        let data_bytes: u64 = data_bytes.sum();
-        debug_assert_eq!(usage.stored_bytes, data_bytes + breakdown.presence, "stored bytes");
-        debug_assert_eq!(usage.breakdown.values, breakdown.values, "bytes of values");
-        usage.breakdown = breakdown;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::slot::presence::SessionSettings;
-
-    #[test]
-    fn the_expiry_scan_wraps_around() {
-        let (mut slots, mut out) = (Slots::new(8), Output::default());
-        let mut node = NodeState::new(Incarnation(1), SessionSettings::default());
-        let with_data = [1, 3, 6].map(Slot);
-        let mut visited = Vec::new();
-        for _ in 0..4 {
-            for slot in with_data {
-                if slots.data(slot).is_none() {
-                    slots.states[slot.index()].restore_data(SlotData::default(), &mut node);
-                }
-            }
-            slots.expire_some(&mut node.context(Millis(1), &mut out));
-            visited
-                .extend(with_data.into_iter().filter(|slot| !node.slots_with_data.contains(slot)));
-        }
-        assert_eq!(visited, [1, 3, 6, 1].map(Slot), "the scan drops empty slot data");
+    /// Asserts that the running totals are the sums over all slots.
+    fn assert_memory_usage(&self, node: &NodeState) {
+        let usage = &node.memory.usage;
+        let sum = |bytes: fn(&SlotData) -> usize| -> u64 {
+            let data = node.slots_with_data.iter().filter_map(|slot| self.data(*slot));
+            data.map(|data| bytes(data) as u64).sum()
+        };
+        debug_assert_eq!(usage.stored_bytes, sum(SlotData::bytes) + usage.breakdown.presence);
+        debug_assert_eq!(usage.breakdown.values, sum(|data| data.values.bytes()));
     }
 }

@@ -33,6 +33,10 @@ impl Exports {
         page
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn expire(&mut self, now: Millis) {
         self.0.retain(|(_, read_at)| now.since(*read_at) < IDLE_MS_MAX);
         self.0.shrink_to_fit();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::state::ClusterState;
-use crate::data::slot_data::DataSize;
+use crate::data::slot_data::{DataCounts, DataSize};
 use crate::slot::node_state::NodeState;
 use crate::slot::owned::OwnerState;
 use crate::slot::values::Growth;
@@ -22,11 +22,11 @@ const VALUES_SHARE: u64 = 3;
 pub struct MemoryUsage {
     /// Streams, values, user records with their metadata, and the clients in presence.
     pub stored_bytes: u64,
-    /// The largest kinds of stored data, measured periodically.
+    /// The largest kinds of stored data. The scan of the slots measures all but the values.
     pub breakdown: MemoryBreakdown,
-    /// The number of streams at the last measurement.
+    /// The number of streams that the scan has found.
     pub streams: u64,
-    /// The values at the last measurement.
+    /// The values that the scan has found.
     pub value_counts: ValueCounts,
     /// The replication logs of this node's slots, including committed changes that followers still need, and the parked
     /// requests.
@@ -88,6 +88,27 @@ impl MemoryUsage {
     pub(crate) fn record_resize(&mut self, before: DataSize, after: DataSize) {
         self.stored_bytes = self.stored_bytes + after.total as u64 - before.total as u64;
         self.breakdown.values = self.breakdown.values + after.values as u64 - before.values as u64;
+    }
+
+    /// Accounts for slot data that the scan has measured again.
+    pub(crate) fn record_counts(&mut self, before: &DataCounts, after: &DataCounts) {
+        let update = |total: &mut u64, count: &dyn Fn(&DataCounts) -> u64| {
+            *total = *total + count(after) - count(before);
+        };
+        update(&mut self.streams, &|it| it.streams);
+        update(&mut self.breakdown.streams, &|it| it.stream_bytes);
+        update(&mut self.breakdown.users, &|it| it.user_bytes);
+        update(&mut self.value_counts.all, &|it| it.values.all);
+        for (kind, total) in self.value_counts.collections.iter_mut().enumerate() {
+            update(&mut total.keys, &|it| it.values.collections[kind].keys);
+            update(&mut total.members, &|it| it.values.collections[kind].members);
+        }
+    }
+
+    /// Accounts for the clients in a slot's presence, whose size has changed.
+    pub(crate) fn record_presence(&mut self, before: u64, after: u64) {
+        self.stored_bytes = self.stored_bytes + after - before;
+        self.breakdown.presence = self.breakdown.presence + after - before;
     }
 
     /// Recomputes the headroom.

@@ -90,13 +90,16 @@ impl Log {
         }
     }
 
-    /// Releases unused capacity, if no change was appended since the last call and all changes are committed.
-    pub(crate) fn shrink(&mut self) {
+    /// Releases unused capacity, if no change was appended since the last call and all changes are committed. Returns
+    /// whether that was so.
+    pub(crate) fn shrink(&mut self) -> bool {
         let last = self.last();
-        let idle = std::mem::replace(&mut self.last_at_shrink, last) == last;
-        if idle && self.uncommitted.is_empty() {
+        let is_idle = std::mem::replace(&mut self.last_at_shrink, last) == last
+            && self.uncommitted.is_empty();
+        if is_idle {
             self.changes.shrink_to_fit();
         }
+        is_idle
     }
 
     /// The index of the last change; 0 = none.

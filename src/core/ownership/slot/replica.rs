@@ -16,7 +16,7 @@ use super::log::{Waiters, change_bytes};
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use super::state::SlotState;
-use crate::data::slot_data::{ChangeSource, Committed, DataSize, SlotData};
+use crate::data::slot_data::{ChangeSource, Committed, DataCounts, DataSize, SlotData};
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::peer::{Change, ChangeLink, ChannelInterest, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
@@ -34,6 +34,10 @@ struct AccountedData {
     data: SlotData,
     /// The size that the node's memory usage includes.
     size: DataSize,
+    /// The counts that the node's memory usage includes.
+    counts: DataCounts,
+    /// Whether this node was the owner or a designated replica at the last expiry.
+    was_replica: bool,
 }
 
 impl AccountedData {
@@ -164,6 +168,14 @@ impl SlotState {
             self.apply_buffered(Some(2 * received), cx.node);
             self.replica
                 .update(&mut cx.node.memory.usage, |data| data.values.trim_buffer(bytes_max));
+        }
+    }
+
+    /// Updates this slot's share of the node's counts.
+    pub(crate) fn measure_data(&mut self, usage: &mut MemoryUsage) {
+        if let Some(AccountedData { data, counts, .. }) = self.replica.0.as_deref_mut() {
+            let before = std::mem::replace(counts, data.counts());
+            usage.record_counts(&before, counts);
         }
     }
 

@@ -104,7 +104,7 @@ impl SlotState {
             log.assert_accounting();
             assert!(!log.followers.contains_key(&node.me), "{id:?} follows itself");
             assert!(
-                log.uncommitted_len() == 0 || node.pending.unacked.iter().any(|it| it == *id),
+                log.uncommitted_len() == 0 || node.pending.unacked.contains(*id),
                 "{id:?} is never retried"
             );
 

@@ -97,6 +97,28 @@ fn expired_and_deleted_keys_leave_nothing_behind() {
 }
 
 #[test]
+fn a_slot_is_visited_only_after_a_change_or_at_its_next_deadline() {
+    let mut mesh = Mesh::new();
+    let active_slots = |mesh: &Mesh| -> usize {
+        mesh.machines.values().map(|it| it.ownership().active_slots(Millis(mesh.now))).sum()
+    };
+    let node = mesh.any_node();
+    mesh.connect(node, 1);
+    mesh.set_attribute(node, "name", "Alice");
+    mesh.publish(node, "hello");
+    for number in 0..100 {
+        let ttl = if number == 0 { Ttl::Ms(40_000) } else { Ttl::Infinite };
+        mesh.run_steps([set(number, 1, ttl)]).expect("stored");
+    }
+    mesh.start_request(node, alice(), request(vec![], [set(1, 2, Ttl::Infinite)]));
+    assert_eq!(active_slots(&mesh), 2, "the owner and the follower");
+    mesh.run(30_000);
+    assert_eq!((active_slots(&mesh), mesh.entry_count()), (0, 200));
+    mesh.run(15_000);
+    assert_eq!((active_slots(&mesh), mesh.entry_count()), (0, 198));
+}
+
+#[test]
 fn keys_that_expire_together_are_removed_in_steps() {
     let mut mesh = Mesh::new();
     mesh.run_steps((0..20_000).map(|n| set(format!("{{a}}{n}"), 1, Ttl::Ms(300)))).expect("stored");

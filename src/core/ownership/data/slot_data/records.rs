@@ -118,7 +118,8 @@ impl SlotData {
         self.invalidate_digest();
     }
 
-    /// Resets the staleness timer of records and values, because this node is the slot's owner or a designated replica.
+    /// Resets the staleness timer of records and values, because this node was the slot's owner or a designated replica
+    /// until now.
     pub fn touch(&mut self, now: Millis) {
         if let Some(values) = self.values.existing_mut() {
             values.touch(now);

@@ -44,6 +44,25 @@ impl UserRecord {
             .max()
     }
 
+    /// The next time at which a field reaches one of its TTLs. `session_ttl_ms` is the TTL without a connection.
+    pub(crate) fn next_expiry(&self, session_ttl_ms: u64, now: Millis) -> Millis {
+        let deadlines = self.fields.iter().flat_map(|state| {
+            let ttls_ms = match &state.last.change {
+                UserChange::Online => [None, None],
+                UserChange::Offline { ago_ms } => {
+                    [Some(session_ttl_ms.saturating_sub(*ago_ms)), Some(2 * self.ttl_ms)]
+                }
+                change if change.is_tombstone() => [Some(2 * self.ttl_ms), None],
+                change => {
+                    let revocation = TokenRevocation::from_change(change).map(|(_, ttl_ms)| ttl_ms);
+                    [Some(session_ttl_ms), revocation.or_else(|| self.position_ttl_ms(change))]
+                }
+            };
+            ttls_ms.into_iter().flatten().map(|ms| state.updated_at + ms)
+        });
+        deadlines.filter(|at| *at > now).fold(Millis::NEVER, Millis::min)
+    }
+
     /// Purges tombstones up to a stamp.
     pub fn purge_tombstones(&mut self, up_to: Stamp) {
         self.retain(|last| !last.change.is_tombstone() || last.stamp > up_to);

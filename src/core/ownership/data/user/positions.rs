@@ -23,14 +23,19 @@ impl UserRecord {
         existing.filter(|it| !it.change.is_tombstone()).map_or(change, |it| it.change.clone())
     }
 
+    /// The TTL of the position that a change stores, if it stores one.
+    pub(super) fn position_ttl_ms(&self, change: &UserChange) -> Option<u64> {
+        let field = PositionField::of(change)?;
+        Some(if field.is_inbox() { self.ttl_ms } else { START_GRACE_MS })
+    }
+
     /// The changes that delete the starts of ended subscriptions, and an inbox position that is older than all
     /// publications in the inbox.
     pub fn expired_positions(&self, now: Millis) -> Vec<UserChange> {
         let stored = self.fields.iter().filter(|state| !state.last.change.is_tombstone());
         let old = stored.filter_map(|state| {
-            let field = PositionField::of(&state.last.change)?;
-            let ttl_ms = if field.is_inbox() { self.ttl_ms } else { START_GRACE_MS };
-            (now.since(state.updated_at) >= ttl_ms).then_some(field)
+            let ttl_ms = self.position_ttl_ms(&state.last.change)?;
+            PositionField::of(&state.last.change).filter(|_| now.since(state.updated_at) >= ttl_ms)
         });
         let mut old: BTreeSet<PositionField> = old.collect();
         if !old.is_empty() {

@@ -21,14 +21,15 @@ impl ValueTable {
         self.collection(key).is_some_and(|it| it.kind() == kind) && !self.has_expired(key, now)
     }
 
-    /// Adds this table's values to a node's totals.
-    pub(crate) fn add_counts_to(&self, total: &mut ValueCounts) {
+    /// Counts the values and the collections.
+    pub(crate) fn total_counts(&self) -> ValueCounts {
         let layout_keys = self.counts.get(&KeySpace::LAYOUT).map_or(0, |count| count.keys);
-        total.all += self.live.len() as u64 - layout_keys;
+        let mut total =
+            ValueCounts { all: self.live.len() as u64 - layout_keys, ..ValueCounts::default() };
         for (kind, count) in &self.collection_counts {
-            total.collections[*kind as usize].keys += count.keys;
-            total.collections[*kind as usize].members += count.members;
+            total.collections[*kind as usize] = *count;
         }
+        total
     }
 
     /// Counts an entry of `live` that was added, or with `is_added = false` removed.

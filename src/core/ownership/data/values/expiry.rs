@@ -20,6 +20,15 @@ impl ValueTable {
         self.expire_recent(now);
     }
 
+    /// Before this time, no value, tombstone, reply or recent change expires.
+    pub(crate) fn next_expiry(&self) -> Millis {
+        if !self.tombstones.is_empty() || self.recent.is_some() {
+            return Millis(0);
+        }
+        let value = self.expiry_index.keys().next().map_or(Millis::NEVER, |(at, _)| *at);
+        value.min(self.replies.next_expiry())
+    }
+
     /// The keys whose values have expired, oldest first.
     pub fn expired_keys(&self, now: Millis) -> impl Iterator<Item = &ValueKey> {
         self.expiry_index.keys().take_while(move |(at, _)| *at <= now).map(|(_, key)| key)

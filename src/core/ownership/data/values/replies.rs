@@ -42,6 +42,10 @@ impl ReplyCache {
         self.by_operation.is_empty()
     }
 
+    pub(super) fn next_expiry(&self) -> Millis {
+        self.by_operation.values().map(|it| it.expires_at).fold(Millis::NEVER, Millis::min)
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

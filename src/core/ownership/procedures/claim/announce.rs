@@ -72,7 +72,7 @@ impl Ownership {
         }
         self.claims.announced_at = now;
         let mut by_preferred_owner: BTreeMap<Incarnation, Vec<Slot>> = BTreeMap::new();
-        for slot in self.slots.iter().filter(|slot| slot.owner().is_some()) {
+        for slot in self.slots.active(now).filter(|slot| slot.owner().is_some()) {
             if let Some(preferred_owner) = slot.remote_preferred_owner(&self.node) {
                 by_preferred_owner.entry(preferred_owner).or_default().push(slot.id);
             }

@@ -1,20 +1,23 @@
 //! Drops the expired data of a slot: publications, idle streams, values, tombstones, and the slot data itself once it
 //! is empty. Only the owner decides which streams and tombstones are deleted, and it replicates that to its followers.
-use crate::data::slot_data::{DataSize, IDEMPOTENCY_TTL_MS};
-use crate::data::values::REPLY_TTL_MS;
+use crate::data::slot_data::{DataCounts, DataSize, IDEMPOTENCY_TTL_MS};
+use crate::data::values::{REPLY_TTL_MS, TOMBSTONE_TTL_MS};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::{Role, SlotState};
 use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, PurgedKey};
+use orbweb_protocol::time::Millis;
 
 /// After a requester has been gone for this long, none of its operations is in flight or has a stored reply.
 const REQUESTER_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
+/// How often a slot extends the TTL of its tombstones while replicas are unreachable.
+const KEEP_TOMBSTONES_INTERVAL_MS: u64 = TOMBSTONE_TTL_MS / 8;
 
 impl SlotState {
-    /// Drops what has expired.
-    pub(crate) fn expire(&mut self, cx: &mut SlotContext<'_>) {
+    /// Drops what has expired. Returns when to call this again, unless the slot or the cluster changes earlier.
+    pub(crate) fn expire(&mut self, cx: &mut SlotContext<'_>) -> Millis {
         self.assert_invariants(cx.node);
 
         // A follower keeps streams and tombstones until the owner deletes them. A claimant decides nothing before it
@@ -28,9 +31,10 @@ impl SlotState {
         // A live owner keeps this replica up to date, and decides what is deleted.
         let is_follower = self.follower().is_some() && cluster.is_live(self.promised().owner);
         let must_keep = is_claimant || is_follower;
+        let mut is_log_idle = true;
         if let Some(log) = self.owner_mut().and_then(|owned| owned.log.as_deref_mut()) {
             log.retain_requesters(|requester| cluster.is_live(requester));
-            log.shrink();
+            is_log_idle = log.shrink();
         }
         if let Some((follower, _)) = self.follower_mut() {
             follower.shrink();
@@ -48,12 +52,14 @@ impl SlotState {
             self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
         let may_keep_tombstones =
             cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
+        let was_replica = (self.replica.0.as_deref_mut())
+            .is_some_and(|it| std::mem::replace(&mut it.was_replica, is_replica));
         let dropped = self.replica.update(&mut cx.node.memory.usage, |data| {
             data.expire(cx.now, is_owner);
             data.prune_requesters(|requester| cluster.is_live(requester));
-            if is_replica {
+            if was_replica && !is_replica {
                 data.touch(cx.now);
-            } else if handoff.is_safe_to_drop(data.digest()) {
+            } else if !is_replica && handoff.is_safe_to_drop(data.digest()) {
                 let before = data.digest();
                 data.discard_stale(cx.now);
                 data.clear_events();
@@ -61,12 +67,12 @@ impl SlotState {
             }
             false
         });
-        let (Some(dropped), Some(data)) = (dropped, self.data()) else { return };
+        let (Some(dropped), Some(data)) = (dropped, self.data()) else { return Millis::NEVER };
         // Buffered changes wait for a snapshot, and the owner won't send them again.
         let empty = data.is_empty() && data.values.buffered_epoch() != Some(promised);
-        let keeps_tombstones = must_keep || awaits_unreachable_replicas && may_keep_tombstones;
-        let tombstones =
-            if keeps_tombstones { vec![] } else { data.purgeable_user_tombstones(cx.now) };
+        let keeps_tombstones = awaits_unreachable_replicas && may_keep_tombstones;
+        let tombstones = if must_keep { vec![] } else { data.purgeable_user_tombstones(cx.now) };
+        let has_old_tombstones = !tombstones.is_empty();
         let idle = data.idle_streams(cx.now);
         if dropped {
             cx.node.journal.mark_for_rewrite(self.id);
@@ -85,15 +91,35 @@ impl SlotState {
                 self.delete(Change::DeleteStream { channel, position }, cx);
             }
         }
-        for (user, up_to) in tombstones {
+        for (user, up_to) in tombstones.into_iter().filter(|_| !keeps_tombstones) {
             self.delete(Change::PurgeUserTombstones { user, up_to }, cx);
         }
+        let mut deadline = Millis::NEVER;
         if let Some(mut owned) = self.owned() {
-            owned.expire_requesters(cx);
+            deadline = owned.expire_requesters(cx);
             owned.presence().sync_all(cx);
             owned.presence().expire_sessions(cx);
         } else if empty {
             self.drop_data(cx.node);
+        }
+        let is_settled = is_replica && (is_owner || is_follower) && !has_old_tombstones;
+        if is_settled && is_log_idle { deadline.min(self.next_expiry(cx)) } else { cx.now }
+    }
+
+    /// The next deadline of a slot that this node owns, or follows as a designated replica.
+    fn next_expiry(&self, cx: &SlotContext<'_>) -> Millis {
+        let Some(data) = self.data() else { return Millis::NEVER };
+        let has_timers = self.owner().is_some_and(|owned| {
+            let is_waiting = !owned.can_append(cx.node) || owned.may_miss_replica(cx.now);
+            is_waiting || owned.workers.is_some() || !owned.exports.is_empty()
+        });
+        if has_timers || data.values.is_large() {
+            return cx.now;
+        }
+        let deadline = data.next_expiry(cx.node.sessions.ttl_ms, cx.now);
+        match cx.node.needs_tombstones(self.id, cx.now) {
+            true => deadline.min(cx.now + KEEP_TOMBSTONES_INTERVAL_MS),
+            false => deadline,
         }
     }
 
@@ -118,6 +144,7 @@ impl SlotState {
             node.slots_with_data.remove(&self.id);
             node.large_slots.remove(&self.id);
             node.memory.usage.record_resize(stored.size, DataSize::default());
+            node.memory.usage.record_counts(&stored.counts, &DataCounts::default());
             node.journal.mark_for_rewrite(self.id);
             self.reset_report();
         }
@@ -178,25 +205,30 @@ impl SlotState {
 
 impl OwnedSlot<'_> {
     /// Deletes the deduplication state of requesters that are gone, once their publications and idempotency keys have
-    /// expired. Each restart of a node leaves such a requester behind in every slot.
-    fn expire_requesters(&mut self, cx: &mut SlotContext<'_>) {
+    /// expired. Each restart of a node leaves such a requester behind in every slot. Returns the next deadline.
+    fn expire_requesters(&mut self, cx: &mut SlotContext<'_>) -> Millis {
         let can_append = self.state.can_append(cx.node);
-        let Some(data) = self.data().filter(|_| can_append) else { return };
+        let Some(data) = self.data().filter(|_| can_append) else { return cx.now };
         let known = data.applied().last_operations().map(|last| last.requester);
         let mut requesters: Vec<_> = known.filter(|it| !cx.node.cluster.is_live(*it)).collect();
         if requesters.is_empty() {
-            return;
+            return Millis::NEVER;
         }
         let ttls = data.streams().map(|(_, stream)| stream.options().history_ttl_ms);
         let longest_ms = ttls
             .chain((!data.idempotency_keys().is_empty()).then_some(IDEMPOTENCY_TTL_MS))
             .max()
             .unwrap_or(0);
+        let mut deadline = Millis::NEVER;
         requesters.retain(|it| {
-            cx.node.departures.absent_ms(*it, cx.now) >= REQUESTER_EXPIRY_MS + longest_ms
+            let absent_ms = cx.node.departures.absent_ms(*it, cx.now);
+            let left_ms = (REQUESTER_EXPIRY_MS + longest_ms).saturating_sub(absent_ms);
+            deadline = deadline.min(cx.now + left_ms);
+            left_ms == 0
         });
         if !requesters.is_empty() {
             self.propose(Change::ForgetRequesters { requesters }, cx);
         }
+        deadline
     }
 }

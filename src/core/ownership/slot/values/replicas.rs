@@ -119,7 +119,7 @@ impl OwnerState {
     /// Whether this owner has the values, but no registered replica set that could commit them. It may still wait for
     /// missing nodes, too.
     pub(crate) fn awaits_replicas(&self, node: &NodeState) -> bool {
-        self.value_phase(node, Millis(u64::MAX)) == ValuePhase::Registering
+        self.value_phase(node, Millis::NEVER) == ValuePhase::Registering
     }
 
     /// The index up to which all registered replicas have the replication log. `None` unless a majority has registered
