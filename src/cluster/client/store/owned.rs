@@ -42,20 +42,14 @@ impl Store {
         let _ignored = self.inner.engine.push(Event::ScriptFinished((job, result).into())).await;
     }
 
-    /// Some keys of a key space from each slot that this node serves.
-    pub fn owned_keys(&self, space: KeySpace) -> Vec<ValueKey> {
+    /// Some keys of [`KeySpace::MOVES`] from each slot that this node serves. It may take a few seconds to find one.
+    pub fn owned_moves(&self) -> Vec<ValueKey> {
         let Some(LocalReader { state_machine, clock }) = &self.inner.local else {
             return Vec::new();
         };
-        let summary = state_machine.read().ownership().key_summary(space, clock());
-        let slots =
-            (0..self.inner.slots).map(Slot).take_while(|_| summary.counts.contains_key(&space));
-        let slots = slots
-            .filter(|slot| summary.with_keys.contains(*slot) && summary.served.contains(*slot));
-        slots
-            .filter_map(|slot| self.keys_for_script(slot, space, 0))
-            .flat_map(|(keys, _)| keys)
-            .collect()
+        let slots = state_machine.read().ownership().slots_with_moves(clock());
+        let pages = slots.into_iter().filter_map(|it| self.keys_for_script(it, KeySpace::MOVES, 0));
+        pages.flat_map(|(keys, _)| keys).collect()
     }
 
     /// The memory that values use on this node.

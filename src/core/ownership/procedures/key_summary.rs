@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use crate::data::values::SpaceUsage;
 use crate::owner::Ownership;
+use crate::slot::state::SlotState;
 use crate::slot::values::ValuePhase;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
@@ -17,16 +18,7 @@ const USAGE_STEP_SIZE: usize = 8_192;
 impl Ownership {
     /// Summarises this node's keys. The work doesn't depend on their number.
     pub fn key_summary(&self, space: KeySpace, now: Millis) -> KeySummary {
-        let is_serving = self.node.cluster.required_replicas() > 0;
-        let served = self.slots.iter().filter(|slot| {
-            slot.owner().is_some_and(|owned| {
-                is_serving
-                    && matches!(
-                        owned.value_phase(&self.node, now),
-                        ValuePhase::Unused | ValuePhase::Serving
-                    )
-            })
-        });
+        let served = self.slots.iter().filter(|slot| self.serves_values(slot, now));
         let mut summary =
             KeySummary { served: served.map(|slot| slot.id).collect(), ..KeySummary::default() };
         let (mut with_keys, mut budget) = (Vec::new(), EXPIRED_KEYS_MAX);
@@ -49,6 +41,17 @@ impl Ownership {
         counts.retain(|_, count| count.keys > 0);
         (summary.with_keys, summary.counts) = (with_keys.into_iter().collect(), counts);
         summary
+    }
+
+    /// The served slots that have recently had keys of [`KeySpace::MOVES`].
+    pub fn slots_with_moves(&self, now: Millis) -> Vec<Slot> {
+        self.slots.with_moves().filter(|slot| self.serves_values(&self.slots[*slot], now)).collect()
+    }
+
+    fn serves_values(&self, slot: &SlotState, now: Millis) -> bool {
+        let phase = slot.owner().map(|owned| owned.value_phase(&self.node, now));
+        self.node.cluster.required_replicas() > 0
+            && matches!(phase, Some(ValuePhase::Unused | ValuePhase::Serving))
     }
 
     /// Adds the keys and the memory of each key space, for some of the owned slots from `first` on. Returns the slot

@@ -119,10 +119,11 @@ impl Ownership {
         let mut by_preferred_owner: BTreeMap<Incarnation, Vec<SlotDigest>> = BTreeMap::new();
         let (mut needs_handoff, served) = (false, self.pulls.served.slots_in_flight(now));
         let NodeState { me, cluster, slots_with_data, .. } = &self.node;
-        for slot in slots_with_data.iter().copied() {
-            if !self.orphans.leaving && self.slots.is_idle(slot, now) {
-                continue;
-            }
+        let slots: Vec<Slot> = match self.orphans.leaving {
+            true => slots_with_data.iter().copied().collect(),
+            false => self.slots.active(now).map(|slot| slot.id).collect(),
+        };
+        for slot in slots {
             let state = &self.slots[slot];
             let Some(preferred_owner) = state.remote_preferred_owner(&self.node) else { continue };
             let is_orphan = state.needs_handoff(&self.node)

@@ -11,6 +11,7 @@ use crate::slot::subscribers::Subscribers;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::KeySpace;
 
 /// A round over all slots takes this many ticks, unless too many of them need a visit.
 const ROUND_TICKS: usize = 20;
@@ -31,6 +32,8 @@ pub(super) struct Scan {
     under_replicated: u32,
     /// The slots that needed a handoff or a repair at their last visit.
     need_repair: u32,
+    /// The slots that held members which are being moved to other slots.
+    with_moves: SlotSet,
 }
 
 /// The result of a slot's last visit.
@@ -41,6 +44,7 @@ struct LastVisit {
     presence_bytes: u32,
     is_under_replicated: bool,
     needs_repair: bool,
+    has_moves: bool,
 }
 
 impl Scan {
@@ -50,9 +54,17 @@ impl Scan {
             presence_bytes: 0,
             is_under_replicated: false,
             needs_repair: false,
+            has_moves: false,
         };
         let (changed, visits) = (SlotSet::default(), vec![visit; slots.into()]);
-        Self { next: 0, changed, visits, under_replicated: 0, need_repair: 0 }
+        Self {
+            next: 0,
+            changed,
+            visits,
+            under_replicated: 0,
+            need_repair: 0,
+            with_moves: SlotSet::default(),
+        }
     }
 
     pub(super) fn mark_changed(&mut self, slot: Slot) {
@@ -70,6 +82,10 @@ impl Scan {
     fn record(&mut self, slot: Slot, visit: LastVisit, node: &mut NodeState) {
         let before = std::mem::replace(&mut self.visits[slot.index()], visit);
         self.changed.remove(slot);
+        match visit.has_moves {
+            true => self.with_moves.insert(slot),
+            false => self.with_moves.remove(slot),
+        }
         self.under_replicated += u32::from(visit.is_under_replicated);
         self.under_replicated -= u32::from(before.is_under_replicated);
         self.need_repair += u32::from(visit.needs_repair);
@@ -102,15 +118,15 @@ impl Slots {
         }
     }
 
-    /// Whether a slot is known to have no work: it hasn't changed, and the ring assigns it to this node as it is.
-    pub(crate) fn is_idle(&self, slot: Slot, now: Millis) -> bool {
-        !self.scan.is_due(slot, now)
-    }
-
-    /// The slots that aren't [idle](Self::is_idle), in order.
+    /// The slots that the scan will visit, in order. The others have the role that the ring assigns to this node.
     pub(crate) fn active(&self, now: Millis) -> impl Iterator<Item = &SlotState> {
         let states = (0..=u16::MAX).map(Slot).zip(&self.states);
-        states.filter(move |(slot, _)| !self.is_idle(*slot, now)).map(|(_, state)| state)
+        states.filter(move |(slot, _)| self.scan.is_due(*slot, now)).map(|(_, state)| state)
+    }
+
+    /// The slots in which the last visit has found keys of [`KeySpace::MOVES`].
+    pub(crate) fn with_moves(&self) -> impl Iterator<Item = Slot> {
+        self.scan.with_moves.iter()
     }
 
     /// Whether the last visits have found the same replicas as this report, and none that a node could add.
@@ -136,6 +152,8 @@ fn visit(state: &mut SlotState, cx: &mut SlotContext<'_>) -> LastVisit {
             as u32,
         is_under_replicated: report.under_replicated > 0,
         needs_repair,
+        has_moves: (state.data().and_then(|data| data.values.counts().get(&KeySpace::MOVES)))
+            .is_some_and(|count| count.keys > 0),
     }
 }
 
