@@ -95,7 +95,6 @@ async def longest_writes_ms(nodes: Cluster, keys: int, value: bytes, idle: int) 
         await nodes.wait_healthy(STEP_TIMEOUT_S)
 
     async def join() -> None:
-        await asyncio.to_thread(shutil.rmtree, nodes.directory / owner.name)
         nodes.nodes.append(await owner.start(STEP_TIMEOUT_S))
         await nodes.wait_healthy(STEP_TIMEOUT_S)
 
@@ -108,11 +107,6 @@ async def longest_writes_ms(nodes: Cluster, keys: int, value: bytes, idle: int) 
         """As when its machine loses power, nothing closes the node's connections."""
         nodes.nodes.pop().pause()
         await nodes.wait_healthy(STEP_TIMEOUT_S)
-        await asyncio.to_thread(owner.kill)
-
-    async def restart() -> None:
-        nodes.nodes.append(await owner.start(STEP_TIMEOUT_S))
-        await nodes.wait_healthy(STEP_TIMEOUT_S)
 
     events: dict[str, Callable[[], Awaitable[object]]] = {
         "at rest": lambda: asyncio.sleep(idle),
@@ -120,16 +114,19 @@ async def longest_writes_ms(nodes: Cluster, keys: int, value: bytes, idle: int) 
         "in a drain": drain,
         "in a join": join,
         "in a kill": kill,
-        "in a return": restart,
+        "in a return": join,
         "in a failure": fail,
     }
     found = {}
     for name, event in events.items():
         found[name] = await longest_write_ms([node.redis_port for node in others], keys, value, event)
         print(f"{keys:,} keys, {name}: {found[name]} ms", file=sys.stderr)
+        if event is drain:
+            shutil.rmtree(nodes.directory / owner.name)
         await asyncio.sleep(idle)
+    owner.kill()
     await expect_keys(nodes, keys, value)
-    await restart()
+    await join()
     return found
 
 
