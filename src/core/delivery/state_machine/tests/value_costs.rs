@@ -107,7 +107,7 @@ fn a_slot_is_visited_only_after_a_change_or_at_its_next_deadline() {
     mesh.set_attribute(node, "name", "Alice");
     mesh.publish(node, "hello");
     for number in 0..100 {
-        let ttl = if number == 0 { Ttl::Ms(40_000) } else { Ttl::Infinite };
+        let ttl = if number == 0 { Ttl::Ms(45_000) } else { Ttl::Infinite };
         mesh.run_steps([set(number, 1, ttl)]).expect("stored");
     }
     mesh.start_request(node, alice(), request(vec![], [set(1, 2, Ttl::Infinite)]));
