@@ -4,7 +4,7 @@ use crate::slot::node_state::NodeState;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 
-/// With at most this many slots with data, each report is computed anew. That takes less than 0.1 ms.
+/// With at most this many slots with data, each report is computed anew.
 const FEW_SLOTS: usize = 256;
 
 /// Whether the slots that a node owns have enough replicas, and whether other nodes may need its data.

@@ -17,7 +17,7 @@ use orbweb_protocol::value::KeySpace;
 const ROUND_TICKS: usize = 20;
 /// The maximum number of slots with data or subscribers that one tick visits.
 const VISITS_PER_TICK: usize = 160;
-/// One tick may pass at least this many slots.
+/// One tick checks up to this many slots for a due visit, or more if a round needs that.
 const SLOTS_PER_TICK_MIN: usize = 256;
 
 /// The progress of the scan, and what it has found.
@@ -129,7 +129,8 @@ impl Slots {
         self.scan.with_moves.iter()
     }
 
-    /// Whether the last visits have found the same replicas as this report, and none that a node could add.
+    /// Whether the last visits found as many under-replicated slots as this report, and no slot needs a repair or a
+    /// handoff.
     pub(crate) fn confirms(&self, report: &ReplicationReport) -> bool {
         self.scan.under_replicated == report.under_replicated
             && self.scan.need_repair + report.repairable + report.pending_handoff == 0
