@@ -126,14 +126,14 @@ impl Ownership {
         for slot in slots {
             let state = &self.slots[slot];
             let Some(preferred_owner) = state.remote_preferred_owner(&self.node) else { continue };
-            let is_orphan = state.needs_handoff(&self.node)
-                || self.orphans.leaving
-                || !cluster.is_designated_replica(*me, slot);
+            let is_handoff = state.needs_handoff(&self.node);
+            let is_orphan =
+                is_handoff || self.orphans.leaving || !cluster.is_designated_replica(*me, slot);
             let data = state.data().filter(|_| is_orphan && state.owner().is_none());
             let Some(mut digest) = data.filter(|it| !it.is_empty()).map(SlotData::digest) else {
                 continue;
             };
-            if state.needs_handoff(&self.node) {
+            if is_handoff {
                 needs_handoff = true;
                 digest = self.slots[slot].handoff_mut().report(digest);
             } else if state.handoff().needs_no_report(digest, self.orphans.leaving) {
