@@ -84,3 +84,33 @@ fn a_write_waiting_for_a_replica_is_acknowledged_when_the_factor_is_lowered() {
     mesh.run(100);
     assert_eq!(mesh.replies.get(&number), Some(&Reply::Changed { copies: 2 }));
 }
+
+#[test]
+fn the_reused_report_of_a_node_with_many_slots_is_current_after_a_scan() {
+    let mut mesh = Mesh::with_settings(Settings { slots: 1024, ..SETTINGS }, OPTIONS);
+    let [node, second, third] = mesh.roles();
+    mesh.kill(second);
+    mesh.kill(third);
+    let publish = |mesh: &mut Mesh, users: std::ops::Range<u32>| {
+        for user in users {
+            let inbox = Channel::inbox(&user.to_string()).expect("a valid name");
+            mesh.start_request(node, inbox, publication("m"));
+        }
+    };
+    publish(&mut mesh, 0..1_500);
+    mesh.run(1_000);
+    let previous = mesh.machines[&node].status();
+    let counted = |mesh: &Mesh| mesh.report(node).under_replicated;
+    let updated =
+        |mesh: &Mesh| mesh.machines[&node].update_status(&previous).replication.under_replicated;
+
+    publish(&mut mesh, 1_500..1_700);
+    assert!(counted(&mesh) > previous.replication.under_replicated);
+    assert_eq!(
+        updated(&mesh),
+        previous.replication.under_replicated,
+        "no slot is visited for the report"
+    );
+    mesh.run(1_000);
+    assert_eq!(updated(&mesh), counted(&mesh));
+}
