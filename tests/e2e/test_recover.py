@@ -177,6 +177,20 @@ async def test_nodes_with_disks_start_again_in_any_order(fault: str) -> None:
         await ends_healthy(c[0])
 
 
+async def test_two_nodes_serve_after_the_cluster_has_shrunk_to_one() -> None:
+    async with with_values(3, *MAJORITY, disks=True) as c:
+        await ends_healthy(c[0])
+        await stop(c[1])
+        await stop(c[2])
+        await start(c[2])
+        await ends_healthy(c[0])
+        code, said = await run(c[0], "members")
+        assert code == 0 and re.search(r"n2 +missing +yes", said), said
+        c[2].kill()
+        await start(c[1])
+        assert await kept(c[1]) == len(KEYS)
+
+
 async def test_a_forgotten_seed_delays_no_restart() -> None:
     async with with_values(3, "partition=majority", disks=True, peers=True) as c:
         c[2].kill()

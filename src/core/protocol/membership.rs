@@ -39,6 +39,9 @@ pub struct Membership {
     pub committed: u64,
     /// That set, and those that were proposed since. Empty if the node remembers nothing.
     pub sets: BTreeSet<MemberSet>,
+    /// The members that the commit of that set has removed. They don't count.
+    #[serde(default)]
+    pub removed: Names,
 }
 
 /// A member, and where a node last saw it.

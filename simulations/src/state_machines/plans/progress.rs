@@ -25,7 +25,12 @@ impl ProgressOracle {
         self.intact.remove(&number);
     }
 
-    pub(super) fn record_replacement(&mut self, number: usize) {
+    /// Records that a new node takes the role of this one. `running` are the other nodes that run.
+    pub(super) fn record_replacement(&mut self, number: usize, running: &BTreeSet<usize>) {
+        // If the cluster has shrunk to one node, nothing tells it whom the new node replaces, and who may return.
+        if !self.successors.is_empty() {
+            self.intact.retain(|it| running.contains(it));
+        }
         self.record_wipe(number);
         self.has_new_names = true;
     }

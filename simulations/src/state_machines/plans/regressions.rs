@@ -33,6 +33,10 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "3 majority disks one-seed: stop a 15s late; +kill b 1s nobody; +start a 15s late",
     ),
     (
+        "second_drained_node_does_not_count",
+        "3 majority disks one-seed: stop bc 15s late; +start c 15s late; +replace c 15s late",
+    ),
+    (
         "node_that_finds_only_itself_ignores_majority",
         "3 majority one-seed: cut c 1s nobody; +crash c 15s both",
     ),

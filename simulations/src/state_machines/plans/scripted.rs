@@ -263,7 +263,7 @@ impl ScriptedWorld {
     /// Gives the role of a node to one with a new name, which starts soon.
     fn replace(&mut self, number: usize) {
         self.wipe(number);
-        self.oracle.record_replacement(number);
+        self.oracle.record_replacement(number, &self.running());
         self.exited.remove(&number);
         let new = self.roles.iter().max().map_or(0, |last| last + 1);
         self.roles.iter_mut().filter(|it| **it == number).for_each(|it| *it = new);

@@ -3,10 +3,11 @@ use std::collections::BTreeSet;
 
 use super::{MetadataError, encode_list, invalid_value, parse_list};
 use orbweb_ownership::quorum::{
-    Durability, MemberSet, Membership, NAMES_MAX, NameHash, Names, QuorumState, SETS_MAX,
+    Durability, MemberSet, Membership, NAMES_MAX, NameHash, Names, QuorumState, REMOVED_MAX,
+    SETS_MAX,
 };
 
-/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…`, with hexadecimal numbers.
+/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED`, with hexadecimal numbers.
 pub(super) const MEMBERSHIP: &str = "members";
 /// Gossip key of the sets without their versions, for release 0.4: `NAMES,…`.
 pub(super) const UNVERSIONED_SETS: &str = "stable";
@@ -18,15 +19,16 @@ const DURABILITIES: [(Durability, &str); 3] = [
 
 /// Encodes the state. Gossip delivers keys in this order, so no peer mistakes this node for one of release 0.4.
 pub(crate) fn encode(state: &QuorumState) -> [(&'static str, String); 2] {
-    let Membership { committed, sets } = &state.membership;
+    let Membership { committed, sets, removed } = &state.membership;
     let names = |set: &MemberSet| encode_list(set.names.iter().map(|name| name.0));
     let versioned: Vec<_> =
         sets.iter().map(|set| format!("{:x}:{}", set.version, names(set))).collect();
     let durability =
         DURABILITIES.iter().find(|(it, _)| *it == state.durability).map_or("", |(_, text)| text);
     let former_name = encode_list(state.former_name.map(|name| name.0).into_iter());
+    let (versioned, removed) = (versioned.join(","), encode_list(removed.iter().map(|it| it.0)));
     [
-        (MEMBERSHIP, format!("{committed:x};{durability};{former_name};{}", versioned.join(","))),
+        (MEMBERSHIP, format!("{committed:x};{durability};{former_name};{versioned};{removed}")),
         (UNVERSIONED_SETS, sets.iter().map(names).collect::<Vec<_>>().join(",")),
     ]
 }
@@ -59,8 +61,9 @@ fn parse_versioned(text: &str) -> Option<QuorumState> {
     let (durability, former_name) = (fields.next()?, fields.next()?);
     let sets: BTreeSet<_> =
         fields.next()?.split_terminator(',').map(parse_set).collect::<Option<_>>()?;
-    (sets.len() <= SETS_MAX).then_some(QuorumState {
-        membership: Membership { committed, sets },
+    let removed = parse_list(MEMBERSHIP, fields.next().unwrap_or(""), NameHash).ok()?;
+    (sets.len() <= SETS_MAX && removed.len() <= REMOVED_MAX).then_some(QuorumState {
+        membership: Membership { committed, sets, removed },
         is_unversioned: false,
         durability: DURABILITIES.iter().find(|(_, it)| *it == durability)?.0,
         former_name: parse_names(former_name).map(|names| names[0]),
@@ -70,7 +73,7 @@ fn parse_versioned(text: &str) -> Option<QuorumState> {
 fn parse_unversioned(text: &str) -> Option<QuorumState> {
     let parse_set = |names| Some(MemberSet { version: 0, names: parse_names(names)? });
     let sets = text.split(',').filter(|it| !it.is_empty()).map(parse_set).collect::<Option<_>>()?;
-    let membership = Membership { committed: 0, sets };
+    let membership = Membership { sets, ..Membership::default() };
     Some(QuorumState { membership, is_unversioned: true, ..QuorumState::default() })
 }
 

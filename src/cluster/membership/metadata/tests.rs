@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use super::quorum::{MEMBERSHIP, UNVERSIONED_SETS};
 use super::*;
-use orbweb_ownership::quorum::{Durability, MemberSet, Membership};
+use orbweb_ownership::quorum::{Durability, MemberSet, Membership, REMOVED_MAX};
 
 fn sample_metadata() -> MemberMetadata {
     MemberMetadata {
@@ -98,20 +98,37 @@ fn the_membership_is_gossiped_with_versions_and_also_for_release_0_4() {
         names: names.iter().copied().map(NameHash).collect(),
     };
     let quorum = QuorumState {
-        membership: Membership { committed: 10, sets: [set(10, &[1, 2, 3]), set(11, &[2])].into() },
+        membership: Membership {
+            committed: 10,
+            sets: [set(10, &[1, 2, 3]), set(11, &[2])].into(),
+            removed: vec![NameHash(4)],
+        },
         is_unversioned: false,
         durability: Durability::Unsaved,
         former_name: Some(NameHash(7)),
     };
     let metadata = MemberMetadata { quorum, ..sample_metadata() };
     let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
-    assert_eq!(pairs[MEMBERSHIP], "a;unsaved;00000007;a:000000010000000200000003,b:00000002");
+    assert_eq!(
+        pairs[MEMBERSHIP],
+        "a;unsaved;00000007;a:000000010000000200000003,b:00000002;00000004"
+    );
     assert_eq!(pairs[UNVERSIONED_SETS], "000000010000000200000003,00000002");
     assert_eq!(parse_pairs(&pairs), Ok(metadata));
 
-    for invalid in
-        ["", "a;saved;", "a;lost;;", "a;saved;;b:", "a;saved;;00000002", "ffffffffffffffff;saved;;"]
-    {
+    let too_many_removed = format!(
+        "a;saved;;;{}",
+        (0..=REMOVED_MAX).map(|name| format!("{name:08x}")).collect::<String>()
+    );
+    for invalid in [
+        "",
+        &too_many_removed,
+        "a;saved;",
+        "a;lost;;",
+        "a;saved;;b:",
+        "a;saved;;00000002",
+        "ffffffffffffffff;saved;;",
+    ] {
         pairs.insert(MEMBERSHIP.to_owned(), invalid.to_owned());
         assert_eq!(parse_pairs(&pairs), Err(invalid_value(MEMBERSHIP, invalid)));
     }

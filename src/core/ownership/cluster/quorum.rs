@@ -31,6 +31,8 @@ mod tests;
 pub const NAMES_MAX: usize = 7_000;
 /// Maximum number of sets of a node, for the same reason.
 pub const SETS_MAX: usize = 256;
+/// Maximum number of removed members that a node remembers.
+pub const REMOVED_MAX: usize = 16;
 /// A recovery raises the version by this much, so that it also replaces the sets of nodes that are missing.
 const RECOVERY_VERSIONS: u64 = 1 << 32;
 
@@ -173,7 +175,7 @@ impl Quorum {
         let committed = latest.map(|set| set.version).max().unwrap_or(0) + RECOVERY_VERSIONS;
         let names = sorted(live.iter().map(|peer| NameHash::of(&peer.id.name)));
         let sets = [MemberSet { version: committed, names }].into();
-        self.state.membership = Membership { committed, sets };
+        self.state.membership = Membership { committed, sets, removed: Names::new() };
     }
 
     /// Processes an observation, and returns whether this node may serve.
@@ -251,7 +253,7 @@ impl Quorum {
         let sets = &self.state.membership.sets;
         let Some(latest) = sets.last().cloned() else {
             let sets = [MemberSet { version: 1, names: staying }].into();
-            self.state.membership = Membership { committed: 1, sets };
+            self.state.membership = Membership { committed: 1, sets, removed: Names::new() };
             return;
         };
         let since = match self.unchanged.take() {
@@ -266,7 +268,11 @@ impl Quorum {
         let is_only_latest = sets.iter().filter(|set| set.version == latest.version).count() == 1;
         let is_pending = is_only_latest && self.state.membership.committed < latest.version;
         if is_pending && is_accepted(&latest, sets, present) {
-            self.state.membership = Membership { committed: latest.version, sets: [latest].into() };
+            let earlier = sets.iter().flat_map(|set| &set.names).copied();
+            let mut removed = sorted(earlier.filter(|it| !contains(&latest.names, it)));
+            removed.truncate(REMOVED_MAX);
+            let committed = latest.version;
+            self.state.membership = Membership { committed, sets: [latest].into(), removed };
             return;
         }
         if names == latest.names && is_only_latest {
@@ -302,10 +308,18 @@ impl Quorum {
         // A leaving node is the most likely to return.
         let leaving = present.iter().filter(|it| it.is_leaving).map(name).min();
         let seen = all_names(present.iter());
-        let mut gone =
-            latest.iter().filter(|it| !contains(&seen, it) && !self.forgotten.contains(it));
-        let shrinks = staying.len() < latest.len();
-        staying.extend(leaving.or_else(|| gone.next().copied().filter(|_| shrinks)));
+        let removed = &self.state.membership.removed;
+        let candidates = if staying.len() < latest.len() {
+            latest
+        } else if removed.iter().any(|it| contains(&staying, it)) {
+            // These were removed together, and one is back. So the cluster wasn't meant to shrink.
+            removed
+        } else {
+            &Names::new()
+        };
+        let gone =
+            candidates.iter().find(|it| !contains(&seen, it) && !self.forgotten.contains(it));
+        staying.extend(leaving.or(gone.copied()));
         sorted(staying.into_iter())
     }
 }
@@ -317,7 +331,8 @@ fn merge(peers: &[Peer<'_>], own: &Membership, removed: &Names) -> (Membership, 
         states.filter(move |it| it.is_unversioned == is_unversioned).map(|it| &it.membership)
     };
     let versioned = || of(false).chain([own]).filter(|it| !it.sets.is_empty());
-    let committed = versioned().map(|it| it.committed).max().unwrap_or(0);
+    let last_commit = versioned().map(|it| (it.committed, &it.removed)).max();
+    let committed = last_commit.map_or(0, |(committed, _)| committed);
     let current: BTreeSet<&MemberSet> =
         versioned().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
     let mut sets: BTreeSet<MemberSet> = without(current, removed).collect();
@@ -327,7 +342,8 @@ fn merge(peers: &[Peer<'_>], own: &Membership, removed: &Names) -> (Membership, 
     if sets.is_empty() {
         sets = unversioned.into_iter().map(|set| MemberSet { version: committed, ..set }).collect();
     }
-    (Membership { committed, sets }, counted)
+    let removed = last_commit.map(|(_, removed)| removed.clone()).unwrap_or_default();
+    (Membership { committed, sets, removed }, counted)
 }
 
 /// Whether these nodes may serve.

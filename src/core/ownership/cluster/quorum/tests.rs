@@ -279,6 +279,26 @@ fn a_drained_node_with_a_disk_counts_when_it_returns() {
 }
 
 #[test]
+fn when_one_of_two_drained_nodes_returns_the_other_counts_again() {
+    let shrunk = || {
+        let mut nodes = Nodes::with_disks("abcd");
+        nodes.drain('d', "abcd");
+        nodes.drain('b', "abc");
+        nodes.drain('c', "ac");
+        assert_eq!(nodes.sets('a'), ["a"]);
+        nodes.restart("abcd");
+        nodes
+    };
+    let mut nodes = shrunk();
+    nodes.observe_for(500, &["ac"]);
+    assert_eq!(nodes.observe(&["ab"]), "ab");
+
+    let mut nodes = shrunk();
+    nodes.observe_for(500, &["ad"]);
+    assert_eq!(nodes.sets('a'), ["ad"], "no other node brings them back");
+}
+
+#[test]
 fn a_set_counts_alone_only_once_a_majority_has_stored_it() {
     let mut nodes = Nodes::with_disks("abcde");
     nodes.stalled_disks = "c".to_owned();
