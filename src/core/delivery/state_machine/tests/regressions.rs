@@ -184,6 +184,19 @@ fn a_publication_that_timed_out_is_not_appended_after_later_ones() {
     assert_eq!(history_data(&mut mesh, follower), ["2", "3"]);
 }
 
+#[test]
+fn a_frame_that_names_its_receiver_as_the_sender_is_dropped() {
+    let mut mesh = Mesh::new();
+    let [owner, _, requester] = mesh.roles();
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    mesh.start_request(requester, alice(), publication("1"));
+    let (_, held) = mesh.dropped.pop().expect("the change for the follower");
+    assert_eq!(mesh.inject_frame(owner, owner, held.frame), []);
+    mesh.drop_if = |_| false;
+    mesh.run(1_000);
+    assert_eq!(history_data(&mut mesh, requester), ["1"]);
+}
+
 /// The payloads in the history of alice's inbox.
 fn history_data(mesh: &mut Mesh, node: Incarnation) -> Vec<Bytes> {
     let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
