@@ -24,6 +24,9 @@ pub enum ChannelError {
     /// The name is too long.
     #[error("the channel name has {0} bytes; at most {CHANNEL_BYTES_MAX} are allowed")]
     TooLong(usize),
+    /// The name is that of a [presence entry](Channel::presence_entry).
+    #[error("the channel name starts with U+0001 and has a second one; such names are reserved")]
+    Reserved,
 }
 
 /// A channel's name: `name`, `namespace:name`, `name#user1,user2` (limited to the users after the last `#`), `#user`
@@ -33,8 +36,16 @@ pub enum ChannelError {
 pub struct Channel(Arc<str>);
 
 impl Channel {
-    /// Validates an untrusted name.
+    /// Validates a name from a client or a backend.
     pub fn parse(name: &str) -> Result<Self, ChannelError> {
+        match split_presence_entry(name) {
+            Some(_) => Err(ChannelError::Reserved),
+            None => Self::parse_stored(name),
+        }
+    }
+
+    /// Validates a name from a peer or a file, which may also be that of a presence entry.
+    fn parse_stored(name: &str) -> Result<Self, ChannelError> {
         match counted_len(name) {
             0 => Err(ChannelError::Empty),
             n if n > CHANNEL_BYTES_MAX => Err(ChannelError::TooLong(n)),
@@ -122,7 +133,7 @@ impl Channel {
 
     /// The user and the channel, if this is the name of a presence entry.
     pub fn as_presence_entry(&self) -> Option<(&str, Self)> {
-        let (user, channel) = self.0.strip_prefix(PRESENCE_MARKER)?.split_once(PRESENCE_MARKER)?;
+        let (user, channel) = split_presence_entry(&self.0)?;
         Some((user, Self(channel.into())))
     }
 
@@ -138,10 +149,7 @@ impl Channel {
     /// The string that determines the slot: the user id for an inbox or a status channel, otherwise the name. A
     /// presence entry is in the slot of its channel.
     pub fn key(&self) -> &str {
-        let entry = self
-            .0
-            .strip_prefix(PRESENCE_MARKER)
-            .and_then(|entry| entry.split_once(PRESENCE_MARKER));
+        let entry = split_presence_entry(&self.0);
         entry.map_or_else(|| self.user().unwrap_or(&self.0), |(_, channel)| channel)
     }
 
@@ -151,11 +159,16 @@ impl Channel {
     }
 }
 
-impl_validated_string!(Channel, Channel::parse, ChannelError);
+impl_validated_string!(Channel, Channel::parse_stored, ChannelError);
+
+/// The user and the channel in the name of a presence entry.
+fn split_presence_entry(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix(PRESENCE_MARKER)?.split_once(PRESENCE_MARKER)
+}
 
 /// The length that counts towards the limit. For a presence entry, that of its channel or of its user.
 fn counted_len(name: &str) -> usize {
-    match name.strip_prefix(PRESENCE_MARKER).and_then(|entry| entry.split_once(PRESENCE_MARKER)) {
+    match split_presence_entry(name) {
         Some((user, channel)) if name.len() > CHANNEL_BYTES_MAX => {
             unescaped_len(channel).max(user.len())
         }
@@ -276,7 +289,10 @@ mod tests {
             let entry = channel.presence_entry(user).expect("a presence entry");
             assert_eq!(entry.as_presence_entry(), Some((user, channel.clone())));
             assert_eq!(entry.slot(16_384), channel.slot(16_384));
-            assert_eq!((entry.user(), Channel::parse(entry.as_str())), (None, Ok(entry.clone())));
+            assert_eq!(entry.user(), None);
+            assert_eq!(Channel::parse_stored(entry.as_str()), Ok(entry.clone()));
+            // Otherwise, a publication to this name would be reported as the user's join.
+            assert_eq!(Channel::parse(entry.as_str()), Err(ChannelError::Reserved));
             assert_eq!(entry.presence_entry("8"), None);
         }
         assert!(
