@@ -158,6 +158,8 @@ fn visit(state: &mut SlotState, cx: &mut SlotContext<'_>) -> LastVisit {
     }
 }
 
+/// Not inlined, so that `.ci/instructions` can subtract it.
+#[inline(never)]
 fn assert_nothing_is_due(state: &mut SlotState, last: LastVisit, cx: &mut SlotContext<'_>) {
     let observe = |state: &SlotState, node: &NodeState| {
         let (pending, usage) = (&node.pending, node.memory.usage);
