@@ -260,8 +260,9 @@ mod tests {
     #[test]
     fn events_contain_unescaped_user_ids() {
         let stamp = Stamp { epoch: Epoch::NONE, index: 1 };
-        let kind = |name, is_present, detail: Option<EventDetail>| {
-            let (subject, detail) = (Channel::parse(name).expect("a name"), detail.map(Box::new));
+        let kind = |name: &str, is_present, detail: Option<EventDetail>| {
+            let subject = Channel::try_from(name.to_owned()).expect("a stored name");
+            let detail = detail.map(Box::new);
             EventKind::from_pending(PendingEvent { stamp, subject, is_present, ago_ms: 0, detail })
         };
         let (user, client) = ("Ng, Alice".to_owned(), ClientId(7));

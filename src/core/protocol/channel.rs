@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn nested_presence_prefixes_count_towards_the_length_limit() {
         let name = format!("{PRESENCE_MARKER}{PRESENCE_MARKER}").repeat(1 << 20) + "a";
-        assert!(matches!(Channel::parse(&name), Err(ChannelError::TooLong(_))));
+        assert!(matches!(Channel::parse_stored(&name), Err(ChannelError::TooLong(_))));
     }
 
     #[test]
