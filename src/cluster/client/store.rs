@@ -172,6 +172,8 @@ struct Call {
     caller: oneshot::Sender<Reply>,
     /// How often it may still be sent again, if an owner finds one of its keys misplaced.
     retries: u8,
+    /// Its place among the requests that may be held back.
+    sequence: u64,
 }
 
 impl Call {
@@ -437,8 +439,11 @@ impl Store {
         }
         let (caller, reply) = oneshot::channel();
         if self.is_direct {
-            self.submit(Call { kind, caller, retries: 0 });
-        } else if let Some(call) = self.defer(Call { kind, caller, retries: RETRIES_MAX }) {
+            self.submit(Call { kind, caller, retries: 0, sequence: 0 });
+            return Ok(reply);
+        }
+        let sequence = self.inner.deferral.next_sequence();
+        if let Some(call) = self.defer(Call { kind, caller, retries: RETRIES_MAX, sequence }) {
             self.submit_when_grouped(call);
         }
         Ok(reply)

@@ -1,7 +1,7 @@
 //! Holds back the requests whose keys may have yet to move, or that an owner has found misplaced. They are placed again,
 //! and sent in their original order once their keys have moved. So a change of the layout only delays requests.
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
@@ -21,16 +21,22 @@ pub(super) struct Deferral {
     /// One bit for each database with such requests. Its later ones must not overtake them.
     databases: AtomicU16,
     has_calls: Notify,
+    sequence: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct DeferredCalls {
-    /// They were sent once, so they precede the others.
+    /// An owner has found them misplaced, so this node's layout may be outdated.
     refused: Vec<Call>,
     unsent: Vec<Call>,
 }
 
 impl Deferral {
+    /// Numbers a new request.
+    pub(super) fn next_sequence(&self) -> u64 {
+        self.sequence.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Takes requests that an owner has found misplaced.
     pub(super) fn retry(&self, refused: Vec<Call>) {
         for mut call in refused {
@@ -95,6 +101,8 @@ impl Store {
             }
             let mut batch = direct.learn_from_refusals(refused).await;
             batch.extend(unsent);
+            // The refusals of one pipeline may arrive in several parts, while the first is already being prepared.
+            batch.sort_by_key(|call| call.sequence);
             let changes = self.layout_changes();
             let batch = direct.prepare(batch).await;
             let mut calls = lock(&deferral.calls);
