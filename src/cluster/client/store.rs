@@ -172,7 +172,7 @@ struct Call {
     caller: oneshot::Sender<Reply>,
     /// How often it may still be sent again, if an owner finds one of its keys misplaced.
     retries: u8,
-    /// Its place among the requests that may be held back.
+    /// The sequence number. Deferred requests are sent in this order. A direct request is never deferred, and has 0.
     sequence: u64,
 }
 

@@ -82,7 +82,7 @@ impl StateMachine {
                 let mut context = context(slots, &self.ownership, now, &mut out, actions);
                 self.router.handle_request(request, &mut context);
             }
-            // A node's frames to itself never leave it, so a faulty peer has relayed these.
+            // Frames to this node itself use the loopback queue. So a faulty peer has relayed these.
             Event::Frames { from, .. } if from == self.me => {
                 let invalid = "the receiver is named as the sender";
                 tracing::debug!(target: "orbweb::delivery::core", ?from, %invalid, "frame.invalid");

@@ -27,7 +27,7 @@ impl ProgressOracle {
 
     /// Records that a new node takes the role of this one. `running` are the other nodes that run.
     pub(super) fn record_replacement(&mut self, number: usize, running: &BTreeSet<usize>) {
-        // If the cluster has shrunk to one node, nothing tells it whom the new node replaces, and who may return.
+        // A membership of one node can't identify the former member that a new name replaces. So stopped nodes don't count.
         if !self.successors.is_empty() {
             self.intact.retain(|it| running.contains(it));
         }

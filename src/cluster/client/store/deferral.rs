@@ -32,7 +32,7 @@ struct DeferredCalls {
 }
 
 impl Deferral {
-    /// Numbers a new request.
+    /// Returns the sequence number for a new request.
     pub(super) fn next_sequence(&self) -> u64 {
         self.sequence.fetch_add(1, Ordering::Relaxed)
     }
@@ -101,7 +101,7 @@ impl Store {
             }
             let mut batch = direct.learn_from_refusals(refused).await;
             batch.extend(unsent);
-            // The refusals of one pipeline may arrive in several parts, while the first is already being prepared.
+            // Refusals for one pipeline may arrive at different times, so `unsent` may have older requests than `refused`.
             batch.sort_by_key(|call| call.sequence);
             let changes = self.layout_changes();
             let batch = direct.prepare(batch).await;

@@ -312,7 +312,7 @@ impl Quorum {
         let candidates = if staying.len() < latest.len() {
             latest
         } else if removed.iter().any(|it| contains(&staying, it)) {
-            // These were removed together, and one is back. So the cluster wasn't meant to shrink.
+            // One commit removed these members, and one of them has returned. So the others may return, too.
             removed
         } else {
             &Names::new()
