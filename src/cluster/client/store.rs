@@ -411,7 +411,7 @@ impl Store {
                 }
             }
             drop(callers);
-            self.inner.deferral.retry(refused);
+            self.inner.deferral.handle_replies(refused);
         }
         self.inner.pending.callers().fail_all();
     }

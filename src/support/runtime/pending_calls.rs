@@ -116,6 +116,11 @@ impl<C> Callers<'_, C> {
         self.0.callers.get(&id)
     }
 
+    /// Whether a predicate holds for the caller of any pending call.
+    pub fn any(&self, predicate: impl FnMut(&C) -> bool) -> bool {
+        self.0.callers.values().any(predicate)
+    }
+
     /// Removes a call, and returns its caller. `None` if the response is late or a duplicate.
     pub fn take(&mut self, id: u64) -> Option<C> {
         self.0.callers.remove(&id)

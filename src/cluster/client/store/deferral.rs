@@ -21,6 +21,7 @@ pub(super) struct Deferral {
     /// One bit for each database with such requests. Its later ones must not overtake them.
     databases: AtomicU16,
     has_calls: Notify,
+    has_replies: Notify,
     sequence: AtomicU64,
 }
 
@@ -37,8 +38,11 @@ impl Deferral {
         self.sequence.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Takes requests that an owner has found misplaced.
-    pub(super) fn retry(&self, refused: Vec<Call>) {
+    /// Call this after each batch of replies, with the requests that an owner has found misplaced.
+    pub(super) fn handle_replies(&self, refused: Vec<Call>) {
+        if self.databases.load(Ordering::SeqCst) != 0 {
+            self.has_replies.notify_one();
+        }
         for mut call in refused {
             let mut calls = lock(&self.calls);
             self.databases.fetch_or(databases_of(&call), Ordering::SeqCst);
@@ -105,6 +109,9 @@ impl Store {
             batch.sort_by_key(|call| call.sequence);
             let changes = self.layout_changes();
             let batch = direct.prepare(batch).await;
+            while batch.last().is_some_and(|last| self.expects_refusal_before(last.sequence)) {
+                deferral.has_replies.notified().await;
+            }
             let mut calls = lock(&deferral.calls);
             if !calls.refused.is_empty() || self.layout_changes() != changes {
                 calls.unsent.splice(0..0, batch);
@@ -117,6 +124,17 @@ impl Store {
             let waiting = calls.unsent.iter().fold(0, |bits, call| bits | databases_of(call));
             deferral.databases.store(waiting, Ordering::SeqCst);
         }
+    }
+
+    /// Whether an earlier request is in flight to a slot that its keys have left. Later ones must not overtake its retry.
+    fn expects_refusal_before(&self, sequence: u64) -> bool {
+        let Some(layout) = self.known_layout() else { return false };
+        self.inner.pending.callers().any(|call| {
+            call.retries > 0
+                && call.sequence < sequence
+                && !matches!(&call.kind, RequestKind::Read(Query::Values(it)) if it.is_wait())
+                && !call.keys().all(|key| layout.current.has_placed(key))
+        })
     }
 
     /// Compares this node's layout with the fences that have refused requests. Returns those that can be sent again.

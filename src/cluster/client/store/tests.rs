@@ -11,7 +11,7 @@ use orbweb_ownership::view::{Member, View};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
-use orbweb_protocol::value::{KeySpace, ValueEdit};
+use orbweb_protocol::value::{ClusterLayout, KeySpace, StoredValue, ValueEdit};
 
 const SLOTS: u16 = 4;
 const NOW: Millis = Millis(1_000);
@@ -121,4 +121,50 @@ fn a_member_fails_fast_after_a_prolonged_outage() {
         None,
         "a node outside the view is joining or draining"
     );
+}
+
+/// The node has missed a whole conversion, so no move of a key waits for the old slot.
+#[test]
+fn pipelined_writes_keep_their_order_however_late_a_refusal_arrives() {
+    let old = ClusterLayout::new(Layout::default());
+    let new = old.converting_to(old.current.all_sharded()).converted();
+    let fence =
+        ValueState { value: Some(StoredValue::string(new.encode(), None)), ..Default::default() };
+    let key = old.current.key(0, b"counter").expect("a valid key");
+    for delay in 0..5 {
+        let ((sender, mut requests), (replies, mailbox)) =
+            (EngineSender::channel(), ShardSender::channel());
+        let store = Store::new(sender, None, Arc::default(), ShardId(0), SLOTS, Layout::default());
+        store.inner.conditions.adopt_layout(old.clone());
+        let add =
+            |amount| drop(store.run_step(ValueStep::new(key.clone(), ValueEdit::Add(amount))));
+        let reply = |number, reply| replies.push(ShardMessage::Reply { number, reply });
+        let mut task = Box::pin(store.clone().read_replies(mailbox));
+        let mut run = || assert!(task.as_mut().now_or_never().is_none());
+        add(1);
+        add(2);
+        reply(1, Reply::Values(ValueReply::Misplaced));
+        run();
+        add(3);
+        let mut executed = Vec::new();
+        for round_trip in 0..10 {
+            if round_trip == delay {
+                reply(2, Reply::Values(ValueReply::Misplaced));
+            }
+            while let Ok(Event::Request(Request { id, kind, .. })) = requests.try_recv() {
+                let RequestKind::Operation(OperationBody::Values(operation)) = kind else {
+                    reply(id.number, Reply::Value(ValueResponse::State(fence.clone())));
+                    continue;
+                };
+                if let ValueRequest::Run(transaction) = &*operation.request
+                    && transaction.keys().all(|key| new.current.has_placed(key))
+                {
+                    executed.extend(transaction.steps.iter().map(|step| step.edit.clone()));
+                    reply(id.number, Reply::Values(ValueReply::Executed(SmallVec::new())));
+                }
+            }
+            run();
+        }
+        assert_eq!(executed, [1, 2, 3].map(ValueEdit::Add), "delayed by {delay} round trips");
+    }
 }
