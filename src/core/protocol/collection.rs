@@ -11,9 +11,10 @@
 //! replica applies them. Each member has the stamp of its last change, so two collections can be merged.
 //!
 //! - `hash.rs`, `set.rs`, `list.rs` and `sorted_set.rs` have the operations of each type, `members.rs` the shared ones.
-//! - `editor.rs` collects the changes of one operation, `merge.rs` merges two collections, and `insertion.rs`
-//!   rebuilds one.
+//! - `editor.rs` collects the changes of one operation, and `batch.rs` applies many at once.
+//! - `merge.rs` merges two collections, and `insertion.rs` rebuilds one.
 //! - `packed_map.rs` stores the members. A clone shares its memory, so it is a snapshot at almost no cost.
+mod batch;
 mod editor;
 mod hash;
 mod insertion;
@@ -199,6 +200,11 @@ impl Collection {
         }
     }
 
+    /// Whether a new member records its position among the insertions.
+    fn orders_new_fields(&self) -> bool {
+        self.kind == CollectionKind::Hash && self.len() < ORDERED_FIELDS_MAX
+    }
+
     /// The map that defines the ranks.
     fn ordered(&self) -> &PackedMap {
         if self.kind == CollectionKind::SortedSet { &self.by_score } else { &self.members }
@@ -269,7 +275,7 @@ impl Collection {
         let previous = entry.map(|entry| Member::decode(entry, self.prefix_bytes()));
         let order = match previous {
             Some(previous) => previous.order,
-            None if self.kind == CollectionKind::Hash && self.len() < ORDERED_FIELDS_MAX => {
+            None if self.orders_new_fields() => {
                 self.iter().map(|field| field.order.saturating_add(1)).max().unwrap_or(0)
             }
             None => 0,

@@ -1,5 +1,6 @@
 //! A sorted map of byte strings with access by rank: a B-tree whose leaves are *pages* of packed entries. Nodes are
 //! copied on write. So a clone takes constant time, and a snapshot sends the pages as they are.
+mod batch;
 mod page;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
+pub(super) use batch::Update;
 pub(super) use page::{Entry, read_varint, write_varint};
 use page::{PAGE_BYTES_MAX, Page, key_prefix};
 

@@ -3,7 +3,7 @@ use std::collections::VecDeque;
 
 use proptest::prelude::*;
 
-use super::CollectionKind::{List, Set, SortedSet};
+use super::CollectionKind::{Hash, List, Set, SortedSet};
 use super::*;
 use crate::ids::{Epoch, Incarnation};
 use crate::user::Stamp;
@@ -73,6 +73,43 @@ proptest! {
         let [first, second] = [one, other].map(|it| Score::new(it).expect("a number"));
         prop_assert_eq!(Some(first.to_bytes().cmp(&second.to_bytes())), one.partial_cmp(&other));
         prop_assert_eq!(Score::from_bytes(&first.to_bytes()).get(), one);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+    #[test]
+    fn a_batch_has_the_result_of_its_single_changes(
+        kind in prop::sample::select(&[Hash, Set, List, SortedSet]),
+        names in prop::sample::select(&[20_u16, 200, 4_000]),
+        runs in prop::collection::vec((0..6_u8, prop::collection::vec(any::<(u16, u8)>(), 0..700)), 1..10),
+    ) {
+        // A few members are larger than a page.
+        let name = |n: u16| Bytes::from(format!("{n:04}").repeat(if n % 17 == 3 { 300 } else { 1 + usize::from(n % 70) }));
+        let value = |n: u8| match kind {
+            Set => Bytes::new(),
+            SortedSet => Score::new((n % 4).into()).expect("a number").to_bytes(),
+            Hash | List => vec![n; n.into()].into(),
+        };
+        let (mut batched, mut single) = (Collection::new(kind), Collection::new(kind));
+        for (index, request) in (1..).zip(runs.chunks(2)) {
+            let changes = Vec::from_iter(request.iter().flat_map(|(edit, members)| {
+                members.iter().map(move |&(n, byte)| match edit {
+                    0 => MemberChange::RemoveRange(name(n % names), name(n % names + 1)),
+                    1 | 2 => MemberChange::Remove(name(n % names)),
+                    _ => MemberChange::Put(name(n % names), value(byte)),
+                })
+            }));
+            let snapshot = batched.clone();
+            batched.apply_all(&changes, stamp(1, index));
+            prop_assert_eq!(&snapshot, &single);
+            for change in &changes {
+                single.apply(change, stamp(1, index));
+            }
+            let encoded = rmp_serde::to_vec(&batched).expect("bytes");
+            prop_assert_eq!(&crate::msgpack::decode::<Collection>(&encoded).expect("valid pages"), &single);
+            prop_assert!(batched.iter().all(|it| batched.get(it.name).is_some()));
+        }
     }
 }
 

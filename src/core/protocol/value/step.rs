@@ -325,9 +325,7 @@ fn run_on_collection(op: &CollectionOp, value: &mut Option<StoredValue>) -> Step
         let collection = &mut value.get_or_insert_default().collection;
         let collection =
             Arc::make_mut(collection.get_or_insert_with(|| Collection::new(op.kind()).into()));
-        for change in &edits.changes {
-            collection.apply(change, stamp);
-        }
+        collection.apply_all(&edits.changes, stamp);
         value.take_if(|_| edits.len == 0);
     }
     outcome

@@ -298,9 +298,8 @@ impl ValueOverlay {
     ) -> Resp {
         self.run(&ValueStep::new(key.clone(), ValueEdit::Delete));
         let mut collection = Collection::new(kind);
-        for (name, value) in members {
-            collection.apply(&MemberChange::Put(name, value), MemberStamp::default());
-        }
+        let changes = members.into_iter().map(|(name, value)| MemberChange::Put(name, value));
+        collection.apply_all(&Vec::from_iter(changes), MemberStamp::default());
         let count = collection.len();
         if count > 0 {
             self.size_bytes += collection.bytes();

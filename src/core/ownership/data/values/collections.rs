@@ -82,8 +82,8 @@ impl ValueTable {
         ttl_ms: Option<u64>,
         now: Millis,
     ) {
-        for change in changes {
-            Arc::make_mut(&mut collection).apply(change, stamp.into());
+        if !changes.is_empty() {
+            Arc::make_mut(&mut collection).apply_all(changes, stamp.into());
         }
         if collection.is_empty() {
             self.last_removal = stamp;

@@ -32,8 +32,8 @@ impl MemberDraft {
 
     /// The collection with all changes so far.
     pub(super) fn current(&mut self, stamp: MemberStamp) -> Arc<Collection> {
-        for change in &self.edits.changes[self.applied..] {
-            Arc::make_mut(&mut self.collection).apply(change, stamp);
+        if let changes @ [_, ..] = &self.edits.changes[self.applied..] {
+            Arc::make_mut(&mut self.collection).apply_all(changes, stamp);
         }
         self.applied = self.edits.changes.len();
         self.collection.clone()

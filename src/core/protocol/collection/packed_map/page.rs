@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 /// The maximum size of a page with several entries. Each change copies one page.
 pub(super) const PAGE_BYTES_MAX: usize = 1 << 10;
@@ -40,14 +39,8 @@ impl Page {
 
     /// A page of one entry, whose value is the concatenation of some parts.
     pub(super) fn of_entry(key: &[u8], value: &[&[u8]]) -> Self {
-        let (value_len, mut lengths) =
-            (value.iter().map(|part| part.len()).sum::<usize>(), SmallVec::<[u8; 16]>::new());
-        write_varint(key.len() as u64, &mut lengths);
-        write_varint(value_len as u64, &mut lengths);
-        let mut bytes = Vec::with_capacity(lengths.len() + key.len() + value_len);
-        for part in [&lengths[..], key].iter().chain(value) {
-            bytes.extend_from_slice(part);
-        }
+        let mut bytes = Vec::with_capacity(entry_size(key, value));
+        write_entry(key, value, &mut bytes);
         Self::new(bytes.into(), 1)
     }
 
@@ -115,10 +108,50 @@ impl Page {
     }
 }
 
+/// Packs sorted entries into full pages.
+#[derive(Default)]
+pub(super) struct PageBuilder {
+    bytes: Vec<u8>,
+    len: usize,
+}
+
+impl PageBuilder {
+    /// Adds an entry. If it doesn't fit, it starts a new page, and the previous one is returned.
+    pub(super) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> Option<Page> {
+        let fits = self.bytes.len() + entry_size(key, value) <= PAGE_BYTES_MAX;
+        let full = if fits { None } else { self.finish() };
+        write_entry(key, value, &mut self.bytes);
+        self.len += 1;
+        full
+    }
+
+    /// Takes the current page, unless it is empty.
+    pub(super) fn finish(&mut self) -> Option<Page> {
+        let len = std::mem::take(&mut self.len);
+        let page = (len > 0).then(|| Page::new(Bytes::copy_from_slice(&self.bytes), len));
+        self.bytes.clear();
+        page
+    }
+}
+
 /// The first eight bytes of a key, padded with zeros. If the prefixes of two keys differ, they have the keys' order.
 pub(super) fn key_prefix(key: &[u8]) -> u64 {
     let padded = || std::array::from_fn(|index| key.get(index).copied().unwrap_or(0));
     u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
+}
+
+fn entry_size(key: &[u8], value: &[&[u8]]) -> usize {
+    let with_varint = |len: usize| len + (len | 1).ilog2() as usize / 7 + 1;
+    with_varint(key.len()) + with_varint(value.iter().map(|part| part.len()).sum())
+}
+
+fn write_entry(key: &[u8], value: &[&[u8]], out: &mut Vec<u8>) {
+    write_varint(key.len() as u64, out);
+    write_varint(value.iter().map(|part| part.len() as u64).sum(), out);
+    out.extend_from_slice(key);
+    for part in value {
+        out.extend_from_slice(part);
+    }
 }
 
 fn skip_entries(mut bytes: &[u8], count: usize) -> &[u8] {

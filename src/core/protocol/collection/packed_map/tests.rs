@@ -92,6 +92,40 @@ fn pages_stay_full_in_any_order_of_insertions_and_removals() {
     }
 }
 
+fn update(map: &mut PackedMap, keys: impl Iterator<Item = u32>, value: Option<&[u8]>) {
+    let updates = keys.map(|key| Update::new(key.to_be_bytes().to_vec().into(), value));
+    map.update(updates.collect(), |_, _| []);
+}
+
+#[test]
+fn pages_stay_full_with_batches_of_any_size() {
+    let key = |n: u32| n.wrapping_mul(2_654_435_761);
+    for len in [100, 1_000, 10_000] {
+        let batches = (0..10_000 / len).map(|it| it * len..(it + 1) * len);
+        let mut map = PackedMap::default();
+        for batch in batches.clone() {
+            update(&mut map, batch.map(key), Some(&[0; 26]));
+        }
+        assert!(map.len() == 10_000 && map.bytes() < 10_000 * 42, "{}", map.bytes());
+        for batch in batches {
+            update(&mut map, batch.filter(|n| n % 50 > 0).map(key), None);
+        }
+        assert!(map.len() == 200 && map.bytes() < 200 * 48, "{}", map.bytes());
+        update(&mut map, (0..10_000).step_by(50).map(key), None);
+        assert_eq!(map.bytes(), 0);
+    }
+}
+
+#[test]
+fn a_batch_does_not_copy_a_large_neighbour() {
+    let mut map = PackedMap::default();
+    update(&mut map, 1..2, Some(&[0; PAGE_BYTES_MAX]));
+    let before = map.clone();
+    update(&mut map, [0, 2].into_iter(), Some(&[]));
+    let address = |map: &PackedMap| map.get(&1_u32.to_be_bytes()).expect("kept").value.as_ptr();
+    assert_eq!((map.len(), address(&map)), (3, address(&before)));
+}
+
 #[test]
 fn malformed_pages_are_refused() {
     let malformed: [&[&[u8]]; 4] =
