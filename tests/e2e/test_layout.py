@@ -158,6 +158,14 @@ async def test_a_script_at_a_limit_writes_nothing_and_is_logged_and_counted() ->
         assert await c[0].counter("orbweb_redis_script_limits_total") == 1
 
 
+async def test_a_split_transaction_in_a_whole_database_is_logged() -> None:
+    async with redis_cluster(1) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        replies = await client.pipeline([["MULTI"], ["INCR", "a"], ["FLUSHALL"], ["INCR", "a"], ["EXEC"]])
+        assert replies[-1] == [1, "OK", 1]
+        await c[0].wait_for_log("redis.transaction_split")
+
+
 async def test_status_warns_of_a_database_that_nears_the_memory_of_a_node() -> None:
     async with redis_cluster(2, args=setting("values.memory_max=16MiB", FEW_CLIENTS)) as c:
         client = await RedisClient.connect(c[0].redis_port)

@@ -3,6 +3,7 @@ keys without a hash tag. Each test begins on a healthy cluster, and goes on thro
 
 import asyncio
 import contextlib
+import hashlib
 import itertools
 import pathlib
 import queue
@@ -112,6 +113,22 @@ async def test_a_worker_finds_the_data_that_a_script_stored_before_it_pushed_the
             for job, keys in jobs.items():
                 assert await worker.pipeline([["BRPOP", "todo", 0], ["MGET", *keys]]) == [[b"todo", job], [job] * 5]
         assert await worker("LLEN", "todo") == 0
+
+
+async def test_a_transaction_that_loads_its_script_is_isolated() -> None:
+    async def transact(client: RedisClient, numbers: range) -> None:
+        for number in numbers:
+            script = f"return redis.call('DECRBY', KEYS[1], {number})"
+            digest = hashlib.sha1(script.encode()).hexdigest().encode()
+            load = [["SCRIPT", "EXISTS", digest], ["SCRIPT", "LOAD", script], ["SCRIPT", "EXISTS", digest]]
+            commands = [["MULTI"], ["INCRBY", "sum", number], *load, ["EVALSHA", digest, 1, "sum"], ["EXEC"]]
+            assert (await client.pipeline(commands))[-1] == [number, [0], digest, [1], 0]
+
+    async with database() as db:
+        first, second = await db.connect(2)
+        await asyncio.gather(transact(first, range(1, 20)), transact(second, range(20, 40)))
+        db.kill_owner()
+        assert await first("GET", "sum") == b"0"
 
 
 async def test_dramatiq_runs_the_jobs_of_dead_workers() -> None:

@@ -101,10 +101,12 @@ impl Exec<'_> {
             let layout = self.session.update_layout().await.map_err(AbortReason::Failed)?;
             if !self.watched.keys().all(|key| layout.current.has_placed(key)) {
                 return Err(AbortReason::WatchedKeyChanged);
-            } else if queued.iter().any(QueuedCommand::splits_transaction)
-                && self.run_at_owner(queued, layout).await?
-            {
-                return Ok(());
+            } else if queued.iter().any(QueuedCommand::splits_transaction) {
+                if self.run_at_owner(queued, layout.clone()).await? {
+                    return Ok(());
+                } else if layout.current.is_whole(self.session.database) {
+                    self.log_split(queued);
+                }
             }
         }
         if queued.is_empty() {
@@ -114,6 +116,18 @@ impl Exec<'_> {
             self.run_segment(segment).await?;
         }
         Ok(())
+    }
+
+    /// Warns that other clients may see a transaction half done, although its database is whole.
+    fn log_split(&self, queued: &[QueuedCommand]) {
+        let uses_data = |it: &&QueuedCommand| {
+            it.has_side_effects() || matches!(it.command.kind, CommandKind::Read(_))
+        };
+        if queued.iter().filter(uses_data).count() > 1
+            && let Some(count) = self.session.service.context.store.throttle_log("split")
+        {
+            tracing::warn!(database = self.session.database, count, "redis.transaction_split");
+        }
     }
 
     /// Runs the key-value commands of a segment, and then its other commands.

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use super::{AbortReason, Exec};
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::CommandKind;
-use crate::errors::NOAUTH;
 use crate::remote::{RemoteReply, Work, key_of_whole, run_at_owner};
 use crate::resp::Resp;
-use crate::script::ScriptCaller;
+use crate::script::{ScriptCaller, Scripts};
 use crate::session::transaction::QueuedCommand;
 use crate::values::{
     PartResult, PlanPart, SavedCall, ValueCall, ValuePlan, WatchedKeys, build_reply, is_one_slot,
@@ -23,8 +22,8 @@ enum ReplySource {
     Plan(ValuePlan),
     /// The result of its one part.
     Part,
-    /// It has failed before it could run.
-    Error(Resp),
+    /// It has failed before it could run, or has only queried the cache of scripts.
+    Ready(Resp),
     /// It uses no keys, and runs on this node afterwards.
     Session,
 }
@@ -74,7 +73,7 @@ impl Exec<'_> {
             let reply = match source {
                 ReplySource::Plan(plan) => build_reply(&plan, &mut results),
                 ReplySource::Part => self.reply_of_part(results.next()).await,
-                ReplySource::Error(error) => error,
+                ReplySource::Ready(reply) => reply,
                 ReplySource::Session => self.session.execute(queued.command, &queued.args()).await,
             };
             self.push(reply);
@@ -92,9 +91,11 @@ impl Exec<'_> {
         let (mut call, mut prepared, mut sent) =
             (self.session.value_call(&[]), Prepared::default(), HashSet::new());
         let Prepared { parts, sources, keys } = &mut prepared;
+        let (scripts, mut loads) = (&self.session.service.scripts, Vec::new());
         for queued in queued {
             let args = queued.args();
             let this_call = ValueCall { args: &args, ..call };
+            let caller = ScriptCaller { database: call.database, rights: self.session.rights? };
             sources.push(match queued.command.kind {
                 CommandKind::Read(_) | CommandKind::Write(_) => {
                     let plan = plan_in_steps(queued.command, &this_call)
@@ -104,22 +105,21 @@ impl Exec<'_> {
                     parts.extend(parts_of(&plan));
                     ReplySource::Plan(plan)
                 }
-                CommandKind::Script if queued.command.name.starts_with("eval") => {
-                    let caller = self
-                        .session
-                        .rights
-                        .map(|rights| ScriptCaller { database: call.database, rights });
-                    let script = match caller {
-                        Some(caller) => {
-                            self.session
-                                .service
-                                .scripts
-                                .prepare(&args, caller, layout.clone())
-                                .await
-                        }
-                        None => Err(NOAUTH),
-                    };
-                    script.map_or_else(ReplySource::Error, |script| {
+                // Later scripts must miss the cache, but only if the transaction runs.
+                CommandKind::Script if queued.command.name == "script|flush" => return None,
+                CommandKind::Script if queued.command.name == "script|load" => {
+                    loads.push(queued);
+                    ReplySource::Session
+                }
+                CommandKind::Script if queued.command.name.starts_with("script") => {
+                    load_early(scripts, &mut loads, caller).await;
+                    let outcome = scripts.run(&args, caller, &mut WatchedKeys::new()).await;
+                    ReplySource::Ready(outcome.reply.unwrap_or(Resp::Nil))
+                }
+                CommandKind::Script => {
+                    load_early(scripts, &mut loads, caller).await;
+                    let script = scripts.prepare(&args, caller, layout.clone()).await;
+                    script.map_or_else(ReplySource::Ready, |script| {
                         keys.extend(
                             script
                                 .keys()
@@ -136,9 +136,7 @@ impl Exec<'_> {
                     parts.push(PlanPart::Database(SavedCall::new(&this_call)));
                     ReplySource::Part
                 }
-                // A later script may need what `SCRIPT` does.
-                CommandKind::Script
-                | CommandKind::ClusterWide(ClusterWideCommand::Flush { .. }) => return None,
+                CommandKind::ClusterWide(ClusterWideCommand::Flush { .. }) => return None,
                 _ => {
                     if queued.command.name == "select" {
                         call.database = parse_database(args[1]).unwrap_or(call.database);
@@ -169,5 +167,12 @@ impl Exec<'_> {
             Some(PartResult::Command(reply, _) | PartResult::Failed(reply)) => reply,
             Some(PartResult::Step(_)) | None => Resp::Nil,
         }
+    }
+}
+
+/// Runs the `SCRIPT LOAD`s that a later command may need. They stay in the cache even if the transaction is aborted.
+async fn load_early(scripts: &Scripts, loads: &mut Vec<&QueuedCommand>, caller: ScriptCaller) {
+    for load in loads.drain(..) {
+        scripts.run(&load.args(), caller, &mut WatchedKeys::new()).await;
     }
 }
