@@ -325,7 +325,7 @@ impl Quorum {
 }
 
 /// Merges the memberships of these nodes with this node's own. Also returns all sets that count.
-fn merge(peers: &[Peer<'_>], own: &Membership, removed: &Names) -> (Membership, BTreeSet<Names>) {
+fn merge(peers: &[Peer<'_>], own: &Membership, excluded: &Names) -> (Membership, BTreeSet<Names>) {
     let of = |is_unversioned: bool| {
         let states = peers.iter().map(|peer| peer.state);
         states.filter(move |it| it.is_unversioned == is_unversioned).map(|it| &it.membership)
@@ -335,9 +335,9 @@ fn merge(peers: &[Peer<'_>], own: &Membership, removed: &Names) -> (Membership, 
     let committed = last_commit.map_or(0, |(committed, _)| committed);
     let current: BTreeSet<&MemberSet> =
         versioned().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
-    let mut sets: BTreeSet<MemberSet> = without(current, removed).collect();
+    let mut sets: BTreeSet<MemberSet> = without(current, excluded).collect();
     let unversioned: BTreeSet<MemberSet> =
-        without(of(true).flat_map(|it| &it.sets), removed).collect();
+        without(of(true).flat_map(|it| &it.sets), excluded).collect();
     let counted = sets.iter().chain(&unversioned).map(|set| set.names.clone()).collect();
     if sets.is_empty() {
         sets = unversioned.into_iter().map(|set| MemberSet { version: committed, ..set }).collect();
