@@ -36,6 +36,7 @@ mod hook_fields;
 mod hook_state;
 mod hooks;
 mod identity;
+mod late_start;
 mod one_way;
 mod publish;
 mod recovery;

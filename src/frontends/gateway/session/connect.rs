@@ -119,12 +119,14 @@ impl Session {
 
     /// Sends the connect reply with the subscriptions that are ready. SDKs forget omitted subscriptions and their
     /// positions, so the reply reports pending ones as recovered with nothing missed. The session pushes the missed
-    /// publications later. A pending subscription without a position is reported as started.
+    /// publications later. A pending subscription without a position is reported as started, and later gets the
+    /// publications from now on.
     pub(crate) fn finish_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         let Phase::Connecting(connecting) = std::mem::replace(&mut self.phase, Phase::Connected)
         else {
             return;
         };
+        self.start_pending_from_now(ctx);
         // A one-way client may receive its missed publications as ordinary pushes.
         let is_reconnect =
             self.sse_cursor.as_ref().is_some_and(|sse_cursor| sse_cursor.is_reconnect());

@@ -16,8 +16,10 @@ pub(super) enum Start {
     Client,
     /// With the last publication, unless the client has it.
     Last,
-    /// Where the stored subscription began.
+    /// Where the subscription began, according to the user's record or to `late_start.rs`.
     Stored(Position),
+    /// When the connect reply reported the subscription, in Unix milliseconds.
+    ReportedAt(u64),
     /// At the client's position in its inbox, or else with the first message that no device has received.
     Unread,
 }
@@ -65,7 +67,7 @@ impl SubscribeParams {
             (Start::Stored(position), Recover::No) => Recover::Since(position),
             (Start::Unread, Recover::No) => Recover::Unread(None),
             (Start::Unread, Recover::From(position)) => Recover::Unread(Some(position)),
-            (Start::Client | Start::Stored(_) | Start::Unread, from) => from,
+            (Start::Client | Start::Stored(_) | Start::ReportedAt(_) | Start::Unread, from) => from,
         }
     }
 

@@ -8,6 +8,7 @@ use orbweb_delivery::event::{Recover, Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::DisconnectCode;
 
+use super::late_start::LateStart;
 use super::recovery::Recovery;
 use super::subscribe::REPLACED;
 use super::subscription::{can_recover, has_expiry};
@@ -72,7 +73,7 @@ impl Session {
         let state = SubscriptionState::NotReady { params };
         let subscription = ClientSubscription { state, kind: SubscriptionKind::ServerSide, grant };
         self.subscriptions.all.insert(channel.clone(), subscription);
-        if self.request_server_side(channel, ctx, effects).is_err() {
+        if self.request_server_side(channel, None, ctx, effects).is_err() {
             effects.needs_retry = true;
         } else if let Phase::Connecting(connecting) = &mut self.phase {
             connecting.pending += 1;
@@ -109,10 +110,25 @@ impl Session {
         rules.offline_messages && self.dialect.is_none() && channel.inbox_user().is_some()
     }
 
-    /// Requests a server-side subscription that isn't ready.
+    /// Makes the pending subscriptions that would start with their owner's response start at the current time.
+    pub(super) fn start_pending_from_now(&mut self, ctx: Context<'_>) {
+        for (channel, ClientSubscription { state, grant, .. }) in &mut self.subscriptions.all {
+            if let SubscriptionState::NotReady { params }
+            | SubscriptionState::Pending { params, .. } = state
+                && params.recover() == Recover::No
+                && self.dialect.is_none()
+                && ctx.rules.namespace(channel).is_some_and(|it| can_recover(grant.as_deref(), &it))
+            {
+                params.start = Start::ReportedAt(ctx.unix_ms);
+            }
+        }
+    }
+
+    /// Requests a server-side subscription that isn't ready, or sends a `read` that must precede it.
     fn request_server_side(
         &mut self,
         channel: &Channel,
+        read: Option<RequestKind>,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
@@ -123,11 +139,11 @@ impl Session {
         let SubscriptionState::NotReady { params } = &subscription.state else {
             unreachable!("the subscription was requested already: {subscription:?}");
         };
-        let request_kind = RequestKind::Subscribe {
+        let request_kind = read.unwrap_or_else(|| RequestKind::Subscribe {
             client: self.info.client,
             info: subscription.presence_info(&self.info, &namespace),
             recover: params.recover(),
-        };
+        });
         let expected_reply = Some(ExpectedReply::ServerSide { channel: channel.clone(), attempt });
         let (channel, options) = (channel.clone(), namespace.options());
         let outbound = OutboundRequest { channel, options, kind: request_kind, expected_reply };
@@ -145,11 +161,26 @@ impl Session {
         effects: &mut Effects,
     ) {
         let Some(subscription) = self.subscriptions.all.get_mut(&channel) else { return };
-        let SubscriptionState::Pending { attempt: current, params } = &subscription.state else {
+        let SubscriptionState::Pending { attempt: current, params } = &mut subscription.state
+        else {
             return;
         };
 
         if *current != attempt {
+            return;
+        }
+        if let Start::ReportedAt(time_ms) = params.start
+            && let Some(next) = LateStart::after(&reply, time_ms)
+        {
+            let read = match next {
+                LateStart::Read(read) => Some(read),
+                LateStart::Subscribe(start) => {
+                    params.start = start;
+                    None
+                }
+            };
+            subscription.state = SubscriptionState::NotReady { params: params.clone() };
+            effects.needs_retry |= self.request_server_side(&channel, read, ctx, effects).is_err();
             return;
         }
         let Reply::Subscribed(mut subscribed) = reply else {
@@ -224,7 +255,7 @@ impl Session {
             // The clients of a dialect request these subscriptions themselves, so rate limits apply.
             let is_limited =
                 self.dialect.is_some() && self.quota.count_subscription(channel.as_str()).is_err();
-            if is_limited || self.request_server_side(&channel, ctx, effects).is_err() {
+            if is_limited || self.request_server_side(&channel, None, ctx, effects).is_err() {
                 effects.needs_retry = true;
             }
         }

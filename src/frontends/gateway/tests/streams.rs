@@ -279,6 +279,34 @@ async fn an_inbox_that_is_not_ready_keeps_its_position_and_is_caught_up_later() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_client_gets_all_publications_since_a_connect_reply_that_preceded_its_subscription() {
+    for (earlier, missed) in [(0, 1), (0, 40), (20, 0), (20, 1), (20, 16), (20, 40)] {
+        run(config(), async |harness| {
+            harness.core.refuse_subscribes(Some(ErrorCode::Internal));
+            let mut client = harness.open("").await;
+            let connect = json!({"token": token(&json!({"sub": "u"}))});
+            let reply = client.request(json!({"id": 1, "connect": connect})).await;
+            let now_ms = reply["connect"]["time"].as_u64().expect("a time");
+            let last = earlier + missed;
+            for number in 1..=last {
+                // One of the missed publications has waited for the owner since before the reply.
+                let is_old = number <= earlier || number == earlier + 3;
+                harness.core.publish_at("#u", number, now_ms - u64::from(is_old));
+            }
+            harness.core.refuse_subscribes(None);
+            let subscribe = client.message().await["push"]["subscribe"].take();
+            assert!(subscribe.is_object());
+            assert_eq!(subscribe["offset"].as_u64().unwrap_or(0), earlier);
+            harness.core.publish_at("#u", last + 1, now_ms);
+            for number in earlier + 1..=last + 1 {
+                assert_eq!(client.message().await["push"]["pub"]["data"], number);
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn temporary_errors_reach_the_client() {
     run(config(), async |harness| {
         let mut client = harness.connect("u").await;
