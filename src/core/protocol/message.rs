@@ -87,7 +87,7 @@ pub struct Message {
     pub info: Option<ClientInfo>,
     /// Tags set through the server API.
     pub tags: BTreeMap<String, String>,
-    /// The wall-clock time in milliseconds at the requester that accepted the message; for display only.
+    /// The wall-clock time in milliseconds at the requester that accepted the message. It orders nothing.
     pub time_ms: u64,
 }
 
