@@ -9,6 +9,7 @@ import pytest
 from harness import Cluster, backup, eventually
 from harness.advice import run
 from harness.layouts import SHARDED, in_both_layouts, in_both_versions_and_layouts
+from harness.node import BINARY
 from harness.programs import program
 from harness.redis import NEW_REDIS, RedisClient, RedisError, redis_cluster, redis_server, start_all
 from harness.redis_differential import CollectionCommands, ConnectionPair
@@ -116,7 +117,8 @@ async def test_concurrent_workers_move_each_element_once(lists: tuple[str, str])
 async def test_large_collections_are_read_moved_and_removed_in_steps_and_survive_each_node(layout: str) -> None:
     async with redis_cluster(3, more=layout) as c:
         first, second, _ = await connect(c)
-        names = [b"member:%020d" % n for n in range(30_000)]
+        # A step has 8,192 members. An unoptimised node can't combine many more within the timeout of a request.
+        names = [b"member:%020d" % n for n in range(9_000 if BINARY.parent.name == "debug" else 30_000)]
         assert await first("ZADD", "z", *(arg for pair in enumerate(names) for arg in pair)) == len(names)
         assert await second("ZRANGE", "z", 0, -1) == names
         assert await second("RENAME", "z", "elsewhere") == "OK"
