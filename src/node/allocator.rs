@@ -14,7 +14,7 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn purge_loop() {
     loop {
         std::thread::sleep(PURGE_INTERVAL);
-        orbweb_protocol::cow_map::free_dropped();
+        orbweb_protocol::lazy_free::free_dropped();
         Allocator::arenas_purge();
     }
 }

@@ -1,24 +1,12 @@
 //! A sorted map whose clones share their memory: a B-tree with nodes that are copied on write. So a clone is a snapshot
 //! that takes constant time. A map with few entries is one vector.
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use crate::lazy_free::{FREED_INLINE_MAX, free_later};
 
 /// The maximum number of entries in a leaf, and of children in a branch.
 const NODE_LEN_MAX: usize = 32;
-/// Freeing a map with more entries takes milliseconds. See [`free_dropped`].
-const FREED_INLINE_MAX: usize = 16_384;
-
-static DEFERS_FREEING: AtomicBool = AtomicBool::new(false);
-static DROPPED: Mutex<Vec<Box<dyn Send>>> = Mutex::new(Vec::new());
-
-/// Frees the large maps that were dropped since the last call. From the first call on, no other thread frees one. So a
-/// process that calls this must do so periodically.
-pub fn free_dropped() {
-    DEFERS_FREEING.store(true, Ordering::Relaxed);
-    let dropped = std::mem::take(&mut *DROPPED.lock().unwrap_or_else(PoisonError::into_inner));
-    drop(dropped);
-}
 
 /// A key or a value of a [`CowMap`].
 pub trait Item: Clone + Send + Sync + 'static {}
@@ -260,9 +248,8 @@ fn join_if_small<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, righ
 
 impl<K: Item, V: Item> Drop for CowMap<K, V> {
     fn drop(&mut self) {
-        if self.len > FREED_INLINE_MAX && DEFERS_FREEING.load(Ordering::Relaxed) {
-            let root = Box::new(std::mem::replace(&mut self.root, Node::Leaf(Vec::new())));
-            DROPPED.lock().unwrap_or_else(PoisonError::into_inner).push(root);
+        if self.len > FREED_INLINE_MAX {
+            free_later(std::mem::replace(&mut self.root, Node::Leaf(Vec::new())));
         }
     }
 }

@@ -16,6 +16,7 @@ mod golden;
 pub mod headroom;
 pub mod histogram;
 pub mod ids;
+pub mod lazy_free;
 pub mod link;
 pub mod membership;
 pub mod message;

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::ValueTable;
 use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::lazy_free::{FREED_INLINE_MAX, free_later};
 use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, TableChange, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -44,6 +45,14 @@ impl ChangeQueue {
     pub(super) fn trim(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max && self.changes.len() > 1 {
             self.pop();
+        }
+    }
+}
+
+impl Drop for ChangeQueue {
+    fn drop(&mut self) {
+        if self.changes.len() > FREED_INLINE_MAX {
+            free_later(std::mem::take(&mut self.changes));
         }
     }
 }
