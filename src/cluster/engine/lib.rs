@@ -129,8 +129,8 @@ struct EventQueues {
     links_open: bool,
     /// All senders of the mailbox were dropped.
     mailbox_closed: bool,
-    /// A channel search is in progress, so there is work even without an event.
-    searching: bool,
+    /// The state machine has work even without an event.
+    has_background_work: bool,
     from_links: Vec<PeerEvent>,
     from_mailbox: Vec<Event>,
     /// The results of the current batch. It is kept to reuse its allocation.
@@ -148,7 +148,7 @@ impl EventQueues {
             requests: VecDeque::new(),
             links_open: true,
             mailbox_closed: false,
-            searching: false,
+            has_background_work: false,
             from_links: Vec::new(),
             from_mailbox: Vec::new(),
             results: ActionBatch::default(),
@@ -241,7 +241,7 @@ impl Engine {
                 queues.requests.extend(queues.from_mailbox.drain(..));
             }
         }
-        match queues.is_empty() && !queues.mailbox_closed && !queues.searching {
+        match queues.is_empty() && !queues.mailbox_closed && !queues.has_background_work {
             true => Poll::Pending,
             false => Poll::Ready(()),
         }
@@ -281,13 +281,13 @@ impl Engine {
                 }
             }
         }
-        if machine.is_searching() {
+        if machine.has_background_work() {
             let now = (self.clock)();
-            machine.handle(Event::ContinueSearch, now, &mut results.actions);
+            machine.handle(Event::Continue, now, &mut results.actions);
             summary.time_span =
                 summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));
         }
-        queues.searching = machine.is_searching();
+        queues.has_background_work = machine.has_background_work();
         summary
     }
 

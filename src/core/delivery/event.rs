@@ -57,8 +57,8 @@ pub struct RemoteRequestId {
 pub enum Event {
     /// A request from a client or the server API.
     Request(Request),
-    /// Advances a channel search that is in progress; see `StateMachine::is_searching`.
-    ContinueSearch,
+    /// Does the next step of long work; see `StateMachine::has_background_work`.
+    Continue,
     /// Frames from a peer's state machine, in the order of one lane of one link.
     Frames {
         /// The peer, authenticated by its certificate.

@@ -121,7 +121,8 @@ impl StateMachine {
                 self.ownership.leave();
             }
             Event::AbandonValues => self.ownership.abandon_missing_values(now),
-            Event::ContinueSearch => {
+            Event::Continue => {
+                self.ownership.continue_catch_ups(now, &mut out);
                 self.router.continue_search(&mut context(
                     slots,
                     &self.ownership,
@@ -309,9 +310,10 @@ impl StateMachine {
         }
     }
 
-    /// Whether a channel search is in progress. [`Event::ContinueSearch`] and ticks advance it.
-    pub fn is_searching(&self) -> bool {
-        !self.router.searches.is_empty()
+    /// Whether a channel search or the catch-up of a replica is in progress. [`Event::Continue`] and ticks advance them.
+    pub fn has_background_work(&self) -> bool {
+        (!self.router.searches.is_empty() || self.ownership.has_catch_ups())
+            && !self.ownership.is_closed()
     }
 
     /// Adds the largest channels of a batch of slots to `stats`, starting at slot `from`. Returns the slot at which to

@@ -34,8 +34,6 @@ struct PendingSnapshot {
     size: TransferSize,
     /// The pull that transfers it.
     pull: Option<u64>,
-    /// Whether it has arrived, and this node is applying the changes since.
-    is_catching_up: bool,
 }
 
 /// How much a snapshot is expected to transfer. Each size has pulls and limits of its own, so that none waits for a
@@ -56,22 +54,32 @@ impl PendingSnapshot {
 
 /// The snapshots that owners have asked this node to pull, and that aren't complete yet.
 #[derive(Debug, Default)]
-pub(crate) struct PendingSnapshots(BTreeMap<Slot, PendingSnapshot>);
+pub(crate) struct PendingSnapshots {
+    /// Those that are yet to arrive.
+    awaited: BTreeMap<Slot, PendingSnapshot>,
+    /// Those that have arrived. This node is applying the changes since.
+    arrived: BTreeMap<Slot, PendingSnapshot>,
+}
 
 impl PendingSnapshots {
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.awaited.len() + self.arrived.len()
     }
 
     /// Cancels the pending snapshot of a slot, because the slot has another owner. That owner sends its own request if
     /// this node must be a replica.
     pub(crate) fn cancel(&mut self, slot: Slot) {
-        self.0.remove(&slot);
+        self.awaited.remove(&slot);
+        self.arrived.remove(&slot);
+    }
+
+    fn get_mut(&mut self, slot: Slot) -> Option<&mut PendingSnapshot> {
+        self.awaited.get_mut(&slot).or(self.arrived.get_mut(&slot))
     }
 
     /// Drops the snapshot that a pull transfers, so that it isn't acknowledged.
     pub(crate) fn refuse(&mut self, slot: Slot, pull: u64) {
-        if self.0.get(&slot).is_some_and(|pending| pending.pull == Some(pull)) {
+        if self.awaited.get(&slot).is_some_and(|pending| pending.pull == Some(pull)) {
             self.cancel(slot);
         }
     }
@@ -79,7 +87,7 @@ impl PendingSnapshots {
     /// Records that a pull has returned detached publications. An owner has none, so the sender has lost the slot, or
     /// has not won it yet.
     pub(crate) fn record_detached(&mut self, slot: Slot, pull: u64) {
-        let pending = self.0.get_mut(&slot).filter(|pending| pending.pull == Some(pull));
+        let pending = self.awaited.get_mut(&slot).filter(|pending| pending.pull == Some(pull));
         if let Some(pending) = pending {
             pending.owner_has_data = false;
         }
@@ -99,7 +107,7 @@ impl PendingSnapshots {
             TransferSize::Small => (CONCURRENT_PULLS_MAX, SLOTS_PER_PULL),
             TransferSize::Large => (1, 1),
         };
-        let all = || self.0.iter().filter(move |(_, it)| it.size == size && !it.is_catching_up);
+        let all = || self.awaited.iter().filter(move |(_, it)| it.size == size);
         let in_flight = all().filter(|(_, pending)| pending.is_in_flight(pulls));
         let in_flight: BTreeSet<Option<u64>> = in_flight.map(|(_, pending)| pending.pull).collect();
         let urgent = all().any(|(_, pending)| pending.urgent && !pending.is_in_flight(pulls));
@@ -114,17 +122,17 @@ impl PendingSnapshots {
 
     /// Records that a pull transfers a snapshot with all changes up to `snapshot_index`.
     fn record_pull(&mut self, slot: Slot, pull: u64, snapshot_index: u64) {
-        if let Some(pending) = self.0.get_mut(&slot) {
+        if let Some(pending) = self.awaited.get_mut(&slot) {
             (pending.pull, pending.snapshot_index) = (Some(pull), snapshot_index);
         }
     }
 
     /// Records that a pull has transferred its snapshots, and returns their slots.
     fn record_arrival(&mut self, pull: u64) -> Vec<Slot> {
-        let arrived = self.0.iter_mut().filter(|(_, pending)| pending.pull == Some(pull));
-        let record = |(slot, pending): (&Slot, &mut PendingSnapshot)| {
-            (pending.pull, pending.is_catching_up) = (None, true);
-            *slot
+        let arrived = self.awaited.extract_if(.., |_, pending| pending.pull == Some(pull));
+        let record = |(slot, pending)| {
+            self.arrived.insert(slot, PendingSnapshot { pull: None, ..pending });
+            slot
         };
         arrived.map(record).collect()
     }
@@ -174,7 +182,7 @@ impl Ownership {
                 number: snapshot_id,
             }) {
                 // The owner has retried, because the disk is slow.
-            } else if let Some(pending) = self.pending_snapshots.0.get_mut(&slot)
+            } else if let Some(pending) = self.pending_snapshots.get_mut(slot)
                 && (pending.term, pending.snapshot_id) == (term, snapshot_id)
             {
                 pending.urgent |= urgent;
@@ -198,9 +206,9 @@ impl Ownership {
                     urgent,
                     size,
                     pull: None,
-                    is_catching_up: false,
                 };
-                self.pending_snapshots.0.insert(slot, pending);
+                self.pending_snapshots.cancel(slot);
+                self.pending_snapshots.awaited.insert(slot, pending);
             }
         }
         self.node.journal.unsynced.ack_snapshots(owner, completed, out);
@@ -232,24 +240,28 @@ impl Ownership {
         self.pull_snapshots(now, out);
     }
 
-    /// Continues to apply the changes that have waited for snapshots. Call this at each tick.
-    pub(crate) fn continue_catch_ups(&mut self, now: Millis, out: &mut Output) {
-        let arrived = self.pending_snapshots.0.iter().filter(|(_, pending)| pending.is_catching_up);
-        self.catch_up(arrived.map(|(slot, _)| *slot).collect(), now, out);
+    /// Whether changes that have waited for snapshots are yet to be applied.
+    pub fn has_catch_ups(&self) -> bool {
+        !self.pending_snapshots.arrived.is_empty()
+    }
+
+    /// Applies one step of those changes for each slot.
+    pub fn continue_catch_ups(&mut self, now: Millis, out: &mut Output) {
+        self.catch_up(self.pending_snapshots.arrived.keys().copied().collect(), now, out);
     }
 
     /// Applies some buffered changes of each slot. Acknowledges the snapshots of those that have no more.
     fn catch_up(&mut self, slots: Vec<Slot>, now: Millis, out: &mut Output) {
         let mut completed: BTreeMap<Incarnation, Vec<_>> = BTreeMap::new();
         for slot in slots {
-            let Some(state) = self.slots.get_mut(slot) else { continue };
+            let state = &mut self.slots[slot];
             state.apply_buffered(None, &mut self.node);
             if state.is_catching_up() {
                 continue;
             }
             // Only if no node has claimed the slot in the meantime: a claimant got the digest from before this
             // snapshot.
-            let pending = self.pending_snapshots.0.remove(&slot);
+            let pending = self.pending_snapshots.arrived.remove(&slot);
             if let Some(PendingSnapshot {
                 owner,
                 snapshot_id,

@@ -12,7 +12,7 @@ mod merge;
 use std::sync::Arc;
 
 use super::headroom::MemoryUsage;
-use super::log::{Waiters, change_bytes};
+use super::log::Waiters;
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use super::state::SlotState;
@@ -162,10 +162,15 @@ impl SlotState {
         }
         if replica.data().is_some_and(|data| data.values.has_buffered_changes()) {
             let bytes_max = follower.buffered_bytes_max();
-            // It applies more than it receives, so it catches up at any rate of writes.
-            let received: usize =
-                changes.iter().map(|it| change_bytes(it) + size_of::<ValuesSnapshot>()).sum();
-            self.apply_buffered(Some(2 * received), cx.node);
+            // Like any follower, it writes as many entries as it receives. So the steps in between shrink the buffer at
+            // any rate of writes.
+            let entry_count = |change: &Arc<Change>| match &**change {
+                Change::Values { change, .. } | Change::ValuesPart { change, .. } => {
+                    change.entry_count()
+                }
+                _ => 0,
+            };
+            self.apply_buffered(Some(changes.iter().map(entry_count).sum()), cx.node);
             self.replica
                 .update(&mut cx.node.memory.usage, |data| data.values.trim_buffer(bytes_max));
         }

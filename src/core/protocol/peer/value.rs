@@ -184,6 +184,15 @@ impl ValuesSnapshot {
         self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).chain(deltas).sum()
     }
 
+    /// The number of keys and members that it writes, but at least 1.
+    pub fn entry_count(&self) -> usize {
+        let count = |delta: &ValueDelta| match delta {
+            ValueDelta::Members { changes, .. } => changes.len().max(1),
+            ValueDelta::Update { .. } | ValueDelta::Remove { .. } => 1,
+        };
+        (self.values.len() + self.deltas.iter().map(count).sum::<usize>()).max(1)
+    }
+
     /// Divides the values and deltas into parts of about this size. The replies are in no part.
     pub fn split(&self, part_bytes: usize) -> Vec<Self> {
         let (mut parts, mut bytes) = (vec![Self::new(self.epoch)], 0);

@@ -169,12 +169,12 @@ fn many_channels_are_scanned_in_batches() {
         mesh.start_request(requester, alice(), RequestKind::Control(command.into()))
     });
     let mut steps = 0;
-    while mesh.machines[&requester].is_searching() {
+    while mesh.machines[&requester].has_background_work() {
         assert!(
             mesh.replies.len() < replies_before + 2,
             "both replies arrived while a search is still running"
         );
-        mesh.inject(requester, Event::ContinueSearch);
+        mesh.inject(requester, Event::Continue);
         steps += 1;
     }
     assert!((20..100).contains(&steps), "{steps} steps");

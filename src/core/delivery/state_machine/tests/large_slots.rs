@@ -125,20 +125,50 @@ fn writes_go_on_while_the_owner_drains_and_it_waits_for_no_new_spare() {
     }
 }
 
+/// Starts a node without data that will own the slot. Returns it, the owner and the follower.
+fn start_join(values: usize) -> (Writer, [Incarnation; 3]) {
+    let mut mesh = Mesh::new();
+    let [joiner, owner, follower] = mesh.roles();
+    mesh.kill(joiner);
+    mesh.fill_slot(owner, values);
+    let joiner = Incarnation(joiner.0 + RESTART_OFFSET);
+    mesh.machines.insert(joiner, StateMachine::new(joiner, SETTINGS, 4));
+    let joining = mesh.cluster_state(&[owner, follower], &[joiner]);
+    let (mut writer, nodes) = (Writer::new(mesh, follower), [joiner, owner, follower]);
+    for node in nodes {
+        writer.links.inject(node, Event::ClusterState(joining.clone().into()));
+    }
+    (writer, nodes)
+}
+
+#[test]
+fn a_replica_catches_up_in_small_steps_that_need_neither_ticks_nor_writes() {
+    const KEYS_PER_WRITE: usize = 50;
+    let (Writer { mut links, .. }, [joiner, owner, _]) = start_join(SIZES[0]);
+    let mut names = SIZES[0]..;
+    while !links.mesh.machines[&joiner].has_background_work() {
+        assert!(names.start < 50_000, "the replica has applied its whole buffer at once");
+        let add = |name| ValueStep::new(key(name), ValueEdit::Add(1));
+        let reply =
+            links.request(owner, alice(), run(names.by_ref().take(KEYS_PER_WRITE).map(add)));
+        assert!(matches!(reply, Reply::Values(ValueReply::Executed(_))), "{reply:?}");
+    }
+    let mut steps = Vec::new();
+    while links.mesh.machines[&joiner].has_background_work() {
+        let before = links.mesh.values_on(joiner);
+        links.inject(joiner, Event::Continue);
+        steps.push(links.mesh.values_on(joiner) - before);
+    }
+    assert!(steps.len() > 20 && steps.iter().all(|keys| *keys <= 200), "{steps:?}");
+    links.run(1_000);
+    assert_eq!(links.mesh.values_on(joiner), names.start);
+    assert!(!links.mesh.machines[&joiner].status().is_catching_up);
+}
+
 #[test]
 fn writes_go_on_while_the_next_owner_joins() {
     for values in SIZES {
-        let mut mesh = Mesh::new();
-        let [joiner, owner, follower] = mesh.roles();
-        mesh.kill(joiner);
-        mesh.fill_slot(owner, values);
-        let joiner = Incarnation(joiner.0 + RESTART_OFFSET);
-        mesh.machines.insert(joiner, StateMachine::new(joiner, SETTINGS, 4));
-        let joining = mesh.cluster_state(&[owner, follower], &[joiner]);
-        let mut writer = Writer::new(mesh, follower);
-        for node in [joiner, owner, follower] {
-            writer.links.inject(node, Event::ClusterState(joining.clone().into()));
-        }
+        let (mut writer, [joiner, owner, follower]) = start_join(values);
         writer.write_until(|mesh| !mesh.machines[&joiner].status().is_catching_up);
         writer.set_cluster_state(&[joiner, owner, follower], &[]);
         writer.write_until(|mesh| mesh.owns_alice(joiner));

@@ -152,18 +152,24 @@ impl ValueTable {
         self.history.as_ref().is_some_and(|it| epoch < self.epoch || it.last(epoch) >= index)
     }
 
-    /// Applies the buffered changes that continue the table, up to about `bytes` of them, and passes each to `applied`.
-    pub(crate) fn apply_buffered(&mut self, bytes: usize, mut applied: impl FnMut(TableChange)) {
+    /// Applies the buffered changes that continue the table, until they have written this many keys and members. Passes
+    /// each to `applied`.
+    pub(crate) fn apply_buffered(
+        &mut self,
+        mut entries: usize,
+        mut applied: impl FnMut(TableChange),
+    ) {
         let Some(mut buffered) = self.buffered.take() else { return };
-        let bytes_left = buffered.bytes().saturating_sub(bytes);
         while let Some((change, at)) = buffered.front() {
-            let is_due = buffered.bytes() > bytes_left;
-            let is_applied = is_due && self.try_apply(change, *at);
+            let is_applied = entries > 0 && self.try_apply(change, *at);
             if !is_applied && !self.is_past(change) {
                 self.buffered = Some(buffered);
                 return;
             }
             if let Some((change, _)) = buffered.pop().filter(|_| is_applied) {
+                if let TableChange::Values(values, ..) = &change {
+                    entries = entries.saturating_sub(values.entry_count());
+                }
                 applied(change);
             }
         }

@@ -5,6 +5,8 @@ use super::ValueTable;
 
 /// The memory from which a table counts as large. A link of 50 Mbit/s copies it in a sixth of a second.
 pub const LARGE_SLOT_BYTES: usize = 1 << 20;
+/// The smallest step of a catch-up, for simulations, which take only one at each tick.
+const STEP_ENTRIES_MIN: usize = 4;
 
 impl ValueTable {
     /// Overrides [`LARGE_SLOT_BYTES`].
@@ -27,9 +29,15 @@ impl ValueTable {
         self.large_bytes / 4
     }
 
-    /// The size of the values or changes that one step handles. Other work runs between two steps.
+    /// The size of the values that one step of a rewrite reads. Other work runs between two steps.
     pub(crate) fn step_bytes(&self) -> usize {
         2 * self.large_bytes
+    }
+
+    /// The number of keys and members that one step of a catch-up writes. Their size says little about the cost: while
+    /// a snapshot shares the table, each write may copy a whole leaf of its tree.
+    pub(crate) fn step_entries(&self) -> usize {
+        (self.large_bytes / 8_192).max(STEP_ENTRIES_MIN)
     }
 
     /// A snapshot of the keys and the replies that takes constant time. It has no indexes, so it is only for reading.

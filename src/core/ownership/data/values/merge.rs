@@ -26,7 +26,7 @@ impl ValueTable {
         } else {
             self.merge_differences(other, now);
         }
-        self.continue_after_merge(now);
+        self.continue_after_merge(usize::MAX, now);
     }
 
     /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
@@ -47,7 +47,7 @@ impl ValueTable {
             }
             return false;
         }
-        self.continue_after_merge(now);
+        self.continue_after_merge(self.step_entries(), now);
         true
     }
 
@@ -58,9 +58,9 @@ impl ValueTable {
         (is_absorbed || owners.supersedes(self)) && self.fingerprint() != owners.fingerprint()
     }
 
-    /// Applies the first buffered changes. A follower applies the others in later steps.
-    fn continue_after_merge(&mut self, now: Millis) {
-        self.apply_buffered(self.step_bytes(), drop);
+    /// Applies buffered changes with about this many entries. Only a follower applies the others in later steps.
+    fn continue_after_merge(&mut self, entries: usize, now: Millis) {
+        self.apply_buffered(entries, drop);
         self.touched_at = now;
     }
 

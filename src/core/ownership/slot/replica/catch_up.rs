@@ -102,14 +102,14 @@ impl SlotState {
         self.follower().is_some() && self.data().is_some_and(|data| data.values.is_catching_up())
     }
 
-    /// Applies about `bytes` of a follower's buffered changes; `None` = those of one step.
-    pub(crate) fn apply_buffered(&mut self, bytes: Option<usize>, node: &mut NodeState) {
+    /// Applies a follower's buffered changes with about this many keys and members; `None` = those of one step.
+    pub(crate) fn apply_buffered(&mut self, entries: Option<usize>, node: &mut NodeState) {
         let Some(committed) = self.follower().map(|follower| follower.committed()) else { return };
         let (slot, epoch) = (self.id, self.promised());
         self.replica.update(&mut node.memory.usage, |data| {
             let Some(table) = data.values.existing_mut() else { return };
-            let bytes = bytes.unwrap_or(table.step_bytes());
-            table.apply_buffered(bytes, |change| node.journal.append_late_change(slot, change));
+            let entries = entries.unwrap_or(table.step_entries());
+            table.apply_buffered(entries, |change| node.journal.append_late_change(slot, change));
             let index = table.last_index(epoch);
             if (1..=committed).contains(&index) {
                 table.commit(Stamp { epoch, index });
