@@ -33,7 +33,7 @@ pub use conditions::{ClusterConditions, StoreStats};
 pub use conversion::{ConversionProgress, LayoutChangeError};
 use deferral::Deferral;
 use groups::Groups;
-pub use keys::{ClearError, KeyPage};
+pub use keys::KeyPage;
 use layout::LayoutState;
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};

@@ -1,5 +1,5 @@
 //! Commands that query all nodes, about the keys of a database or about subscriptions.
-use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, quoted, reply_too_large};
+use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, partial_error, quoted, reply_too_large};
 use super::glob;
 use super::remote::{RemoteReply, Work, key_of_whole, run_at_owner};
 use super::resp::Resp;
@@ -7,7 +7,7 @@ use super::values::{
     DATABASES, PartResult, PlanPart, SavedCall, ValueCall, ValueOverlay, read_keys,
 };
 use orbweb_client::bus::{Bus, BusSpace};
-use orbweb_client::store::{ClearError, Store};
+use orbweb_client::store::Store;
 use orbweb_ports::yield_if_due;
 use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
 
@@ -56,11 +56,7 @@ impl ClusterWideCommand {
         }
         match self {
             Self::Scan => scan(store, space, args).await,
-            Self::Keys | Self::Flush { all: false }
-                if let Some(reply) = run_at_once(store, database, args).await? =>
-            {
-                Ok(reply)
-            }
+            Self::Keys if let Some(reply) = run_at_once(store, database, args).await? => Ok(reply),
             Self::Keys => keys(store, space, glob::check_length(args[1])?).await,
             Self::DbSize => Ok(Resp::count(store.count(space).await?)),
             Self::Flush { all: true } => flush(store, 0..DATABASES, args).await,
@@ -285,11 +281,25 @@ async fn flush(
     args: &[&[u8]],
 ) -> Result<Resp, Resp> {
     check_flush_mode(args)?;
-    let spaces: Vec<_> = databases.map(KeySpace::Database).collect();
-    store.clear(&spaces).await.map_err(|ClearError { cause, is_partial }| match is_partial {
-        // `TRYAGAIN` would imply that nothing has changed.
-        true => Resp::error(format!("ERR {cause} (some keys may have been deleted)")),
-        false => cause.into(),
-    })?;
+    let (is_only_one, mut has_deleted) = (databases.len() == 1, false);
+    for database in databases {
+        let space = KeySpace::Database(database);
+        let flush_one = async {
+            // A write to each empty database would make its slot keep a table.
+            if !is_only_one && store.keys(space, 0, 1).await?.keys.is_empty() {
+                return Ok(());
+            }
+            if run_at_once(store, database, &[b"flushdb"]).await?.is_none() {
+                store.clear(space, &mut has_deleted).await?;
+            }
+            has_deleted = true;
+            Ok(())
+        };
+        let flushed: Result<(), Resp> = flush_one.await;
+        flushed.map_err(|error| match has_deleted {
+            true => partial_error(error, "some keys may have been deleted"),
+            false => error,
+        })?;
+    }
     Ok(Resp::OK)
 }

@@ -45,6 +45,14 @@ pub(super) fn reply_too_large() -> Resp {
     Resp::error(format!("ERR the reply would exceed {REPLY_BYTES_MAX} bytes; request less data"))
 }
 
+/// The error of a command that has had an `effect` nevertheless. It starts with `ERR`, because client libraries retry a
+/// command after `TRYAGAIN`.
+pub(super) fn partial_error(error: Resp, effect: &str) -> Resp {
+    let Resp::Error(text) = &error else { return error };
+    let cause = text.strip_prefix("ERR ").unwrap_or(text);
+    Resp::error(format!("ERR {cause} ({effect})"))
+}
+
 /// Whether a reply says that the command didn't run and may be retried.
 pub(super) fn is_try_again(reply: &Resp) -> bool {
     matches!(reply, Resp::Error(text) if text.starts_with("TRYAGAIN "))

@@ -32,15 +32,6 @@ pub struct KeyPage {
     pub next: u64,
 }
 
-/// Why [`Store::clear`] failed.
-#[derive(Clone, Copy, Debug)]
-pub struct ClearError {
-    /// The error of the request that failed.
-    pub cause: StoreError,
-    /// Whether some keys may have been deleted.
-    pub is_partial: bool,
-}
-
 impl Store {
     /// Returns the page of keys at a cursor; the first cursor is 0. Every page but the last has at least `min_keys`
     /// keys. A page has at most a few hundred more.
@@ -179,17 +170,8 @@ impl Store {
         }
     }
 
-    /// Deletes all keys of these key spaces, slot by slot.
-    pub async fn clear(&self, spaces: &[KeySpace]) -> Result<(), ClearError> {
-        let mut is_partial = false;
-        for space in spaces {
-            let cleared = self.clear_space(*space, &mut is_partial).await;
-            cleared.map_err(|cause| ClearError { cause, is_partial })?;
-        }
-        Ok(())
-    }
-
-    async fn clear_space(&self, space: KeySpace, has_deleted: &mut bool) -> Result<(), StoreError> {
+    /// Deletes all keys of a key space, slot by slot. Sets `has_deleted` once some may be gone, even if it then fails.
+    pub async fn clear(&self, space: KeySpace, has_deleted: &mut bool) -> Result<(), StoreError> {
         let mut cursor = 0;
         loop {
             let page = self.keys(space, cursor, DELETE_BATCH_SIZE).await?;

@@ -63,6 +63,26 @@ fn layouts() -> Vec<PeerFrame> {
     ]
 }
 
+fn flush() -> Vec<PeerFrame> {
+    let key = Layout::default().key(2, b"").expect("a short key");
+    let request = ValueRequest::Run(ValueStep::new(key.clone(), ValueEdit::FlushSpace).into());
+    let deltas = vec![ValueDelta::FlushSpace { key }];
+    let change = ValuesSnapshot { deltas, ..ValuesSnapshot::new(EPOCH) }.into();
+    let changes = [Arc::new(Change::Values { change, lowest_pending: 1, link: Some(LINK) })].into();
+    vec![
+        PeerFrame::Operation(Operation {
+            slot: SLOT,
+            epoch: EPOCH,
+            number: 1,
+            lowest_pending: 1,
+            channel: channel(),
+            options: ChannelOptions::default(),
+            body: OperationBody::Values(request.into()),
+        }),
+        PeerFrame::Replicate { tails: vec![SlotTail { changes, ..replicas::tail() }] },
+    ]
+}
+
 pub(super) fn frames() -> Vec<PeerFrame> {
-    [catch_up(), layouts()].concat()
+    [catch_up(), layouts(), flush()].concat()
 }

@@ -78,6 +78,13 @@ pub enum ValueDelta {
         /// The new TTL; `None` = the collection never expires.
         ttl_ms: Option<u64>,
     },
+
+    // Version 6.
+    /// Removes all values of a key space, without tombstones. It is applied before the rest of its change.
+    FlushSpace {
+        /// Any key of that space in the slot.
+        key: ValueKey,
+    },
 }
 
 /// The members that a collection has before a change.
@@ -96,8 +103,10 @@ pub enum MemberBase {
 impl ValueDelta {
     /// The key that the delta changes.
     pub fn key(&self) -> &ValueKey {
-        let (Self::Update { key, .. } | Self::Remove { key, .. } | Self::Members { key, .. }) =
-            self;
+        let (Self::Update { key, .. }
+        | Self::Remove { key, .. }
+        | Self::Members { key, .. }
+        | Self::FlushSpace { key }) = self;
         key
     }
 
@@ -105,7 +114,7 @@ impl ValueDelta {
     pub fn size_bytes(&self) -> usize {
         let content = match self {
             Self::Update { appended, .. } => appended.len(),
-            Self::Remove { .. } => 0,
+            Self::Remove { .. } | Self::FlushSpace { .. } => 0,
             Self::Members { changes, .. } => {
                 changes.iter().map(|change| change.payload_bytes() + STEP_OVERHEAD_BYTES).sum()
             }
@@ -188,7 +197,7 @@ impl ValuesSnapshot {
     pub fn entry_count(&self) -> usize {
         let count = |delta: &ValueDelta| match delta {
             ValueDelta::Members { changes, .. } => changes.len().max(1),
-            ValueDelta::Update { .. } | ValueDelta::Remove { .. } => 1,
+            _ => 1,
         };
         (self.values.len() + self.deltas.iter().map(count).sum::<usize>()).max(1)
     }

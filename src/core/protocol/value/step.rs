@@ -118,6 +118,11 @@ pub enum ValueEdit {
     /// Replace the value with the collection that another key had before the transaction, without a TTL. Only an owner
     /// can run this.
     CopyCollection(ValueKey),
+
+    // Version 6.
+    /// Remove all values that the key's space had in the slot before the transaction. The other steps still see them,
+    /// so each must first delete or replace its key. Only an owner can run this.
+    FlushSpace,
 }
 
 impl From<CollectionOp> for ValueEdit {
@@ -150,7 +155,7 @@ impl ValueEdit {
 /// A conditional change of one value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueStep {
-    /// The only key that the step changes.
+    /// The only key that the step changes, unless it flushes the key's space.
     pub key: ValueKey,
     /// The change is made only if this condition is met. Operations on collections have none.
     pub condition: Condition,
@@ -365,7 +370,9 @@ impl ValueEdit {
             (Self::ReadOnly, _) => return StepStatus::Done(0),
             (Self::Length, _) => return StepStatus::Done(previous.map_or(0, Bytes::len) as i64),
             (Self::Delete | Self::SetTtl(_), None)
-            | (Self::Collection(_) | Self::CopyCollection(_), _) => return StepStatus::Skipped,
+            | (Self::Collection(_) | Self::CopyCollection(_) | Self::FlushSpace, _) => {
+                return StepStatus::Skipped;
+            }
             (Self::Delete, Some(_)) => (Bytes::new(), Ttl::Ms(0), 0),
             (Self::SetTtl(ttl), Some(_)) => {
                 if let Some(value) = value {

@@ -2,6 +2,7 @@
 //! are checked before the first write, and again with the steps of their slot.
 use std::collections::BTreeMap;
 
+use crate::errors::partial_error;
 use crate::resp::Resp;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_protocol::ids::Slot;
@@ -132,12 +133,9 @@ pub(crate) async fn read_keys(
     Ok(())
 }
 
-/// The error of a command that has already written to other slots. It starts with `ERR`, because client libraries retry
-/// a command after `TRYAGAIN`.
+/// The error of a command that has already written to other slots.
 pub(super) fn partial_write_error(error: Resp) -> Resp {
-    let Resp::Error(text) = &error else { return error };
-    let cause = text.strip_prefix("ERR ").unwrap_or(text);
-    Resp::error(format!("ERR {cause} (keys of other slots were written)"))
+    partial_error(error, "keys of other slots were written")
 }
 
 #[cfg(test)]

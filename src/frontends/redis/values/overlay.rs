@@ -53,6 +53,8 @@ pub struct ValueOverlay {
     slot: Option<OwnedSlot>,
     /// How many members commands have combined.
     combined_members: usize,
+    /// A key of each database whose stored keys are all deleted in one step.
+    flushed: Vec<ValueKey>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -75,6 +77,14 @@ impl OverlayEntry {
             self.edits.clear();
         }
         self.edits.push(edit);
+    }
+
+    /// Deletes the value, whatever it was, and returns its size.
+    fn delete(&mut self) -> usize {
+        let len = value_len(&self.state);
+        self.state.value = None;
+        self.record(ValueEdit::Delete);
+        len
     }
 
     /// The edits that give another key this value, except for its TTL. This one is stored under `key`.
@@ -135,8 +145,12 @@ impl ValueOverlay {
             let Some(state) = self.slot.as_ref().and_then(|slot| slot.read(key)) else {
                 return false;
             };
-            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&state);
-            self.keys.insert(key.clone(), OverlayEntry::read(state));
+            let entry = match self.is_flushed(key.space()) {
+                true => OverlayEntry { edits: vec![ValueEdit::Delete], ..OverlayEntry::default() },
+                false => OverlayEntry::read(state),
+            };
+            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&entry.state);
+            self.keys.insert(key.clone(), entry);
         }
         true
     }
@@ -317,7 +331,9 @@ impl ValueOverlay {
 
     /// The transaction that commits the writes, if all keys are in one slot.
     pub(crate) fn into_transaction(self) -> Transaction {
-        let mut transaction = Transaction::default();
+        let flushes =
+            self.flushed.into_iter().map(|key| ValueStep::new(key, ValueEdit::FlushSpace));
+        let mut transaction = Transaction { guards: Vec::new(), steps: flushes.collect() };
         for (key, OverlayEntry { state, edits, is_guarded }) in self.keys {
             transaction.guards.extend(
                 is_guarded.then(|| ValueGuard { key: key.clone(), version: state.version }),

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::ValueTable;
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::lazy_free::{FREED_INLINE_MAX, free_later};
-use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, TableChange, ValuesSnapshot};
+use orbweb_protocol::peer::{ChangeLink, HistoryOrigin, TableChange, ValueDelta, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -120,6 +120,11 @@ impl ValueTable {
                 self.history.get_or_insert_default().add(stamp);
                 let sources: SmallVec<[_; 4]> =
                     change.deltas.iter().map(|it| self.source_of(it)).collect();
+                for delta in &change.deltas {
+                    if let ValueDelta::FlushSpace { key } = delta {
+                        self.flush_space(key.space(), stamp);
+                    }
+                }
                 self.merge_by_stamps(change, *lowest_pending, at);
                 for (delta, source) in change.deltas.iter().zip(sources) {
                     self.apply_delta(delta, source, stamp, at);

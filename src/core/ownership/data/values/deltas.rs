@@ -8,7 +8,7 @@ use orbweb_protocol::collection::Collection;
 use orbweb_protocol::peer::{MemberBase, ValueDelta};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{VALUE_BYTES_MAX, append_bytes};
+use orbweb_protocol::value::{KeySpace, VALUE_BYTES_MAX, ValueKey, append_bytes};
 
 impl ValueTable {
     /// Whether the table has the value that a delta refers to.
@@ -22,7 +22,9 @@ impl ValueTable {
             | ValueDelta::Members { kind, base: MemberBase::CopyOf(key), .. } => {
                 self.collection(key).is_some_and(|collection| collection.kind() == *kind)
             }
-            ValueDelta::Members { .. } | ValueDelta::Remove { .. } => true,
+            ValueDelta::Members { .. }
+            | ValueDelta::Remove { .. }
+            | ValueDelta::FlushSpace { .. } => true,
         }
     }
 
@@ -61,6 +63,26 @@ impl ValueTable {
                     self.insert(key.clone(), tombstone, false);
                 }
             }
+            ValueDelta::FlushSpace { .. } => {}
         }
+    }
+
+    /// Removes all values of a key space. It builds the table anew from the other spaces, so its time doesn't depend on
+    /// the number of removed values.
+    pub(super) fn flush_space(&mut self, flushed: KeySpace, stamp: Stamp) {
+        let (live, counts) = (std::mem::take(&mut self.live), std::mem::take(&mut self.counts));
+        (self.expiry_index, self.collection_counts) = Default::default();
+        (self.bytes, self.keys_fingerprint) = (0, 0);
+        for (key, last) in &self.tombstones {
+            self.bytes += last.memory_size(key);
+            self.keys_fingerprint = self.keys_fingerprint.wrapping_add(last.fingerprint(key));
+        }
+        for (&space, _) in counts.iter().filter(|(space, _)| **space != flushed) {
+            let entries = live.iter_after(&ValueKey::first_at_cursor(space, 0));
+            for (key, last) in entries.take_while(|(key, _)| key.space() == space) {
+                self.insert(key.clone(), last.clone(), true);
+            }
+        }
+        (self.last_removal, self.last_forgotten) = (stamp, self.last_forgotten.max(Some(stamp)));
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct Execution<'a> {
     written: SmallMap<ValueKey, Draft, 1>,
     /// The expired and evicted keys.
     removed: SmallMap<ValueKey, ()>,
+    /// A key of each flushed key space.
+    flushed: Vec<ValueKey>,
     /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
     /// Whether a step could have added data.
@@ -72,6 +74,7 @@ impl<'a> Execution<'a> {
             mode,
             written,
             removed,
+            flushed: Vec::new(),
             continues_transaction: false,
             may_grow: false,
             expired: SmallMap::new(),
@@ -137,6 +140,10 @@ impl<'a> Execution<'a> {
     }
 
     fn execute_step(&mut self, step: &ValueStep, budget: usize) -> Option<StepOutcome> {
+        if step.edit == ValueEdit::FlushSpace {
+            self.flushed.push(step.key.clone());
+            return Some(StepOutcome::new(StepStatus::Done(0), None));
+        }
         let (table, stamp, now) = (self.table, self.stamp, self.now);
         let run = |draft: &mut Draft| match &step.edit {
             ValueEdit::Collection(op) => {
@@ -234,6 +241,7 @@ impl<'a> Execution<'a> {
             in_transaction,
         };
         let mut change = ValuesSnapshot::new(stamp.epoch);
+        change.deltas.extend(self.flushed.into_iter().map(|key| ValueDelta::FlushSpace { key }));
         for (key, draft) in self.written {
             match draft.into_write(key.space() != KeySpace::Jobs) {
                 Write::Replace(value) => change.values.push(snapshot(key, value)),

@@ -1,7 +1,7 @@
 //! Tests of tables with a history (a record of their applied changes): which one wins, and what remains when two have
 //! diverged.
 use super::*;
-use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
+use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, ValueDelta};
 
 const NOW: Millis = Millis(0);
 
@@ -92,6 +92,30 @@ fn keys_deleted_on_either_side_stay_deleted_without_their_tombstones() {
         purge_tombstones(table);
     }
     assert_eq!(keys_after_merging(&one, &other), [3, 4]);
+}
+
+#[test]
+fn a_flush_removes_one_space_before_the_writes_of_its_change_and_survives_a_merge() {
+    let (mut flushed, mut other) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut flushed, &[(3, false)], true);
+    write(&mut other, &[(4, true)], true);
+    let kept = [KeySpace::Database(1), KeySpace::Variables]
+        .map(|space| ValueKey::new(space, b"kept").expect("a short key"));
+    for (index, key) in (4..).zip(kept.iter().chain([&key(6)])) {
+        let update = change(key.clone(), 1, index, value(Some(10)));
+        flushed.apply(&update.into(), 0, flushed.next_link(index), NOW);
+    }
+    let watched = flushed.state(&key(1), NOW).version;
+    let deltas = vec![ValueDelta::FlushSpace { key: key(0) }];
+    let flush = ValuesSnapshot { deltas, ..change(key(5), 1, 7, value(None)) };
+    flushed.apply(&flush.into(), 0, flushed.next_link(7), NOW);
+
+    assert!(flushed.is_size_consistent());
+    assert!(flushed.expired_keys(NOW + 10).eq(&kept));
+    assert!(flushed.state(&key(1), NOW).version.has_changed_since(&watched));
+    assert_eq!(flushed.committed_state(&key(1), NOW), None);
+    flushed.commit(Stamp { epoch: epoch(1), index: 7 });
+    assert_eq!(keys_after_merging(&flushed, &other), [4, 5]);
 }
 
 #[test]
