@@ -9,9 +9,11 @@ import pytest
 from harness import Cluster, cluster, eventually
 from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.node import BINARY, Node
-from harness.redis import RedisClient, RedisError, open_redis, redis_cluster, start_all, wait_replicated
+from harness.redis import RedisClient, RedisError, open_redis, owner_first, redis_cluster, start_all, wait_replicated
 
 KEYS = [f"key:{n}" for n in range(600)]
+# More than a flush deletes one by one.
+LARGE_KEYS = 12_000
 COUNTERS = [f"counter:{n}" for n in range(20)]
 # A conversion writes to every slot, which takes long in a debug build.
 WHOLE = setting("slots=512", FEW_CLIENTS)
@@ -164,6 +166,71 @@ async def test_a_split_transaction_in_a_whole_database_is_logged() -> None:
         replies = await client.pipeline([["MULTI"], ["INCR", "a"], ["FLUSHALL"], ["INCR", "a"], ["EXEC"]])
         assert replies[-1] == [1, "OK", 1]
         await c[0].wait_for_log("redis.transaction_split")
+
+
+async def test_a_flush_of_a_large_database_is_atomic_replicated_and_stored() -> None:
+    async def fill_large(client: RedisClient) -> None:
+        await fill(client)
+        for first in range(0, LARGE_KEYS, 1000):
+            assert await client("MSET", *(part for n in range(first, first + 1000) for part in (n, n))) == "OK"
+
+    # The commands before the flush leave edits of stored collections, and those after it reuse the names.
+    transaction = [
+        (["SREM", "set", "a"], 1),
+        (["RPUSH", "list", "d"], 4),
+        (["FLUSHDB"], "OK"),
+        (["DBSIZE"], 0),
+        (["GET", 1], None),
+        (["SADD", "set", "b"], 1),
+        (["RPUSH", "list", "e"], 1),
+        (["HSET", "hash", "b", 2], 1),
+        (["RENAME", "hash", "zset"], "OK"),
+        (["APPEND", KEYS[0], "x"], 1),
+        (["EVAL", "return redis.call('INCR', 7)", 0], 1),
+        (["KEYS", "7*"], [b"7"]),
+        (["SCRIPT", "FLUSH"], "OK"),
+        (["DBSIZE"], 5),
+    ]
+    afterwards = [
+        (["DBSIZE"], 5),
+        (["SMEMBERS", "set"], [b"b"]),
+        (["LRANGE", "list", 0, -1], [b"e"]),
+        (["HGETALL", "zset"], [b"b", b"2"]),
+        (["MGET", KEYS[0], KEYS[1], 7, 8], [b"x", None, b"1", None]),
+        (["TTL", KEYS[0]], -1),
+    ]
+
+    async def expect_flushed(node: Node) -> None:
+        client = await RedisClient.connect(node.redis_port)
+
+        async def replies_match() -> bool:
+            return await client.pipeline([it for it, _ in afterwards]) == [reply for _, reply in afterwards]
+
+        await eventually(replies_match, 30, "the keys that were written after the flush")
+
+    async with redis_cluster(3, on_disk=True, args=WHOLE) as c:
+        owner, other, _ = await owner_first(c)
+        client, watcher = await RedisClient.connect(other.redis_port), await RedisClient.connect(owner.redis_port)
+        await fill_large(client)
+        assert await client("FLUSHALL") == "OK"
+        assert await watcher("DBSIZE") == 0
+        await fill_large(client)
+        await watcher("WATCH", 9)
+        flush = asyncio.create_task(client.pipeline([["MULTI"], *(it for it, _ in transaction), ["EXEC"]]))
+        counter, sizes = await RedisClient.connect(owner.redis_port), set()
+        while not flush.done():
+            sizes.add(await counter("DBSIZE"))
+        assert flush.result()[-1] == [reply for _, reply in transaction]
+        assert sizes <= {LARGE_KEYS + len(KEYS) + len(COLLECTIONS), 5}
+        assert (await watcher.pipeline([["MULTI"], ["SET", 9, 9], ["EXEC"]]))[-1] is None
+        owner.kill()
+        await expect_flushed(other)
+        running = [node for node in c if node is not owner]
+        for node in running:
+            node.terminate()
+        await asyncio.gather(*(node.exit_code() for node in running))
+        await start_all(c)
+        await expect_flushed(owner)
 
 
 async def test_status_warns_of_a_database_that_nears_the_memory_of_a_node() -> None:

@@ -92,6 +92,7 @@ impl Exec<'_> {
             (self.session.value_call(&[]), Prepared::default(), HashSet::new());
         let Prepared { parts, sources, keys } = &mut prepared;
         let (scripts, mut loads) = (&self.session.service.scripts, Vec::new());
+        let mut has_flushed_scripts = false;
         for queued in queued {
             let args = queued.args();
             let this_call = ValueCall { args: &args, ..call };
@@ -105,8 +106,12 @@ impl Exec<'_> {
                     parts.extend(parts_of(&plan));
                     ReplySource::Plan(plan)
                 }
-                // Later scripts must miss the cache, but only if the transaction runs.
-                CommandKind::Script if queued.command.name == "script|flush" => return None,
+                // Scripts after a flush must miss the cache, but only if the transaction runs.
+                CommandKind::Script if has_flushed_scripts => return None,
+                CommandKind::Script if queued.command.name == "script|flush" => {
+                    has_flushed_scripts = true;
+                    ReplySource::Session
+                }
                 CommandKind::Script if queued.command.name == "script|load" => {
                     loads.push(queued);
                     ReplySource::Session
