@@ -9,7 +9,15 @@ import pytest
 from harness import Cluster, cluster, eventually
 from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
 from harness.node import BINARY, Node
-from harness.redis import RedisClient, RedisError, open_redis, owner_first, redis_cluster, start_all, wait_replicated
+from harness.redis import (
+    RedisClient,
+    RedisError,
+    open_redis,
+    owner_first,
+    redis_cluster,
+    start_all,
+    wait_replicated,
+)
 
 KEYS = [f"key:{n}" for n in range(600)]
 # More than a flush deletes one by one.
