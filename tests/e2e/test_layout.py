@@ -20,8 +20,8 @@ from harness.redis import (
 )
 
 KEYS = [f"key:{n}" for n in range(600)]
-# More than a flush deletes one by one.
-LARGE_KEYS = 12_000
+# Over ten times as many as a flush deletes one by one.
+LARGE_KEYS = 110_000
 COUNTERS = [f"counter:{n}" for n in range(20)]
 # A conversion writes to every slot, which takes long in a debug build.
 WHOLE = setting("slots=512", FEW_CLIENTS)
@@ -227,7 +227,8 @@ async def test_a_flush_of_a_large_database_is_atomic_replicated_and_stored() -> 
         flush = asyncio.create_task(client.pipeline([["MULTI"], *(it for it, _ in transaction), ["EXEC"]]))
         counter, sizes = await RedisClient.connect(owner.redis_port), set()
         while not flush.done():
-            sizes.add(await counter("DBSIZE"))
+            # Outside a script, DBSIZE may count page by page.
+            sizes.add(await counter("EVAL", "return redis.call('DBSIZE')", 0))
         assert flush.result()[-1] == [reply for _, reply in transaction]
         assert sizes <= {LARGE_KEYS + len(KEYS) + len(COLLECTIONS), 5}
         assert (await watcher.pipeline([["MULTI"], ["SET", 9, 9], ["EXEC"]]))[-1] is None
