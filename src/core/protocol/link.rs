@@ -62,7 +62,7 @@ pub const PROTOCOL_OF_MEMBERSHIP: u16 = 6;
 /// which a change may be sent in parts (`Change::ValuesPart`).
 pub const PROTOCOL_OF_LARGE_SLOTS: u16 = 6;
 /// The first version in which the layout of keys is state of the cluster, and owners refuse misplaced keys. It also has
-/// `ValueQuery::Many` and `ValueEdit::FlushSpace`, which only whole databases use.
+/// `ValueQuery::Many` and `ValueEdit::FlushSpace`. Only whole databases use the latter.
 pub const PROTOCOL_OF_LAYOUTS: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
