@@ -281,7 +281,8 @@ impl Engine {
                 }
             }
         }
-        if machine.has_background_work() {
+        // Ticks advance the background work of a node that has a backlog.
+        if machine.has_background_work() && queues.frames.is_empty() && queues.requests.is_empty() {
             let now = (self.clock)();
             machine.handle(Event::Continue, now, &mut results.actions);
             summary.time_span =
