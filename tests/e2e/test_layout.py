@@ -227,8 +227,7 @@ async def test_a_flush_of_a_large_database_is_atomic_replicated_and_stored() -> 
         flush = asyncio.create_task(client.pipeline([["MULTI"], *(it for it, _ in transaction), ["EXEC"]]))
         counter, sizes = await RedisClient.connect(owner.redis_port), set()
         while not flush.done():
-            # Outside a script, DBSIZE may count page by page.
-            sizes.add(await counter("EVAL", "return redis.call('DBSIZE')", 0))
+            sizes.add(await counter("DBSIZE"))
         assert flush.result()[-1] == [reply for _, reply in transaction]
         assert sizes <= {LARGE_KEYS + len(KEYS) + len(COLLECTIONS), 5}
         assert (await watcher.pipeline([["MULTI"], ["SET", 9, 9], ["EXEC"]]))[-1] is None

@@ -56,7 +56,11 @@ impl ClusterWideCommand {
         }
         match self {
             Self::Scan => scan(store, space, args).await,
-            Self::Keys if let Some(reply) = run_at_once(store, database, args).await? => Ok(reply),
+            Self::Keys | Self::DbSize
+                if let Some(reply) = run_at_once(store, database, args).await? =>
+            {
+                Ok(reply)
+            }
             Self::Keys => keys(store, space, glob::check_length(args[1])?).await,
             Self::DbSize => Ok(Resp::count(store.count(space).await?)),
             Self::Flush { all: true } => flush(store, 0..DATABASES, args).await,
