@@ -176,6 +176,27 @@ async def test_a_split_transaction_in_a_whole_database_is_logged() -> None:
         await c[0].wait_for_log("redis.transaction_split")
 
 
+async def test_a_read_of_several_pages_sees_no_part_of_a_transaction() -> None:
+    async with redis_cluster(2) as c:
+        owner, other = await owner_first(c)
+        writer = await RedisClient.connect(owner.redis_port)
+        await writer("RPUSH", "list", 0, *["x" * 10_000] * 300, 0)
+        readers = [await RedisClient.connect(node.redis_port) for node in (owner, other)]
+
+        async def read_ends() -> list[tuple[object, object]]:
+            lists = [await reader("LRANGE", "list", 0, -1) for reader in readers * 5]
+            assert all(isinstance(it, list) and len(it) == 302 for it in lists)
+            return [(it[0], it[-1]) for it in lists]
+
+        reads, numbers = asyncio.create_task(read_ends()), itertools.count(1)
+        while not reads.done():
+            number = next(numbers)
+            writes = [["LSET", "list", end, number] for end in (0, -1)]
+            assert (await writer.pipeline([["MULTI"], *writes, ["EXEC"]]))[-1] == ["OK", "OK"]
+        firsts, lasts = zip(*reads.result(), strict=True)
+        assert firsts == lasts and len(set(firsts)) > 1
+
+
 async def test_a_flush_of_a_large_database_is_atomic_replicated_and_stored() -> None:
     async def fill_large(client: RedisClient) -> None:
         await fill(client)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::context::RedisContext;
 use super::errors::is_layout_changed;
 use super::resp::{Resp, RespVersion};
-use super::values::{Pop, ReplyKind, read_pages};
+use super::values::{Pop, ReplyKind, read_large};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError, StoreFuture};
 use orbweb_protocol::ids::Slot;
@@ -192,11 +192,11 @@ impl RedisPipeline {
     ) -> Option<Resp> {
         let store = &context.store;
         let (result, read, reply_kind) = match self.in_flight.pop_front()? {
-            InFlightCommand::Completed(result, step, kind) => (result, Some(step.key), kind),
+            InFlightCommand::Completed(result, step, kind) => (result, Some(step), kind),
             InFlightCommand::Deferred(step, kind) => {
-                (store.read_step(None, &step).await, Some(step.key), kind)
+                (store.read_step(None, &step).await, Some(step), kind)
             }
-            InFlightCommand::Read(read, _, step, kind) => (read.await, Some(step.key), kind),
+            InFlightCommand::Read(read, _, step, kind) => (read.await, Some(step), kind),
             InFlightCommand::Write(write, kind) => (write.await, None, kind),
         };
         let outcome = match result {
@@ -206,11 +206,11 @@ impl RedisPipeline {
         if let bytes @ LARGE_VALUE_BYTES.. = outcome.returned_bytes() {
             self.len_max = self.len_max.min(BATCH_BYTES.div_ceil(bytes));
         }
-        let Some(key) = read.filter(|_| outcome.rest().is_some()) else {
+        let Some(step) = read.filter(|_| outcome.rest().is_some()) else {
             return Some(reply_kind.build(std::iter::once(outcome)));
         };
         let memory = context.memory.tracker(MemoryCategory::Ports);
-        let reply = Box::pin(read_pages(store, &key, &reply_kind, outcome, version, memory)).await;
+        let reply = Box::pin(read_large(store, step, &reply_kind, version, memory)).await;
         Some(reply.unwrap_or_else(|error| error))
     }
 }

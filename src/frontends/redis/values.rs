@@ -45,7 +45,7 @@ use orbweb_protocol::value::{
     KeySpace, Layout, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
 };
 pub use overlay::{ValueOverlay, WatchedKeys, watched_in_same_slots};
-pub(super) use paged::read_pages;
+pub(super) use paged::read_large;
 pub(super) use parts::{PartResult, PlanPart, SavedCall, run_parts};
 use procedures::Procedure;
 use procedures::run_op;
