@@ -197,6 +197,20 @@ async def test_a_read_of_several_pages_sees_no_part_of_a_transaction() -> None:
         assert firsts == lasts and len(set(firsts)) > 1
 
 
+async def test_a_transaction_of_one_large_command_is_atomic() -> None:
+    async with redis_cluster(2) as c:
+        owner, other = await owner_first(c)
+        writer, reader = await RedisClient.connect(other.redis_port), await RedisClient.connect(owner.redis_port)
+        # Outside a transaction, a step has 8,192 members.
+        members = range(20_000)
+        write = asyncio.create_task(writer.pipeline([["MULTI"], ["SADD", "set", *members], ["EXEC"]]))
+        sizes = set()
+        while not write.done():
+            sizes.add(await reader("SCARD", "set"))
+        assert write.result()[-1] == [len(members)]
+        assert sizes | {len(members)} == {0, len(members)}
+
+
 async def test_a_flush_of_a_large_database_is_atomic_replicated_and_stored() -> None:
     async def fill_large(client: RedisClient) -> None:
         await fill(client)

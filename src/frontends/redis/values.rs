@@ -35,7 +35,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::errors::integer_arg;
 use super::resp::Resp;
-pub(super) use batch::{PlanReplies, build_reply, parts_of, run_plans};
+pub(super) use batch::{LargeCommand, PlanReplies, build_reply, parts_of, run_plans};
 use collections::OpResult;
 pub(super) use collections::pop::Pop;
 pub(super) use commit::{read_keys, record_partial_write};

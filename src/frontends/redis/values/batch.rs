@@ -40,6 +40,15 @@ pub(crate) struct PlanReplies {
     pub written: Vec<ValueKey>,
 }
 
+/// How a command runs that is alone in its slot, and too large for one request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LargeCommand {
+    /// In several requests, between which other clients can write.
+    InSteps,
+    /// At the owner, while the other writes to the slot wait.
+    Atomic,
+}
+
 /// Parts of plans that run together.
 #[derive(Default)]
 struct PartGroup {
@@ -54,13 +63,14 @@ pub(crate) async fn run_plans(
     store: &Store,
     plans: &[ValuePlan],
     watched: &[ValueGuard],
+    large: LargeCommand,
     memory: &mut MemoryTracker,
 ) -> Result<Option<PlanReplies>, Resp> {
     let mut groups = group_by_slot(store, plans, watched).await;
     let mut results = BatchResults::new(groups.values().map(|group| group.parts.len()).sum());
     let has_several_groups = groups.len() > 1;
     let coupled = groups.remove(&None).unwrap_or_default();
-    match coupled.run(store, watched).await {
+    match coupled.run(store, watched, large).await {
         Ok(None) => return Ok(None),
         Err(error) if !watched.is_empty() => return Err(error),
         result => results.record(&coupled, result, memory),
@@ -69,7 +79,7 @@ pub(crate) async fn run_plans(
     let (mut groups, mut running) = (groups.into_values(), FuturesUnordered::new());
     loop {
         for group in groups.by_ref().take(CONCURRENT_REQUESTS_MAX - running.len()) {
-            running.push(async move { (group.run(store, &[]).await, group) });
+            running.push(async move { (group.run(store, &[], large).await, group) });
         }
         let Some((result, group)) = running.next().await else { break };
         results.record(&group, result, memory);
@@ -124,12 +134,15 @@ pub(crate) fn parts_of(plan: &ValuePlan) -> impl Iterator<Item = PlanPart> {
 type GroupResult = Result<Option<Vec<PartResult>>, Resp>;
 
 impl PartGroup {
-    async fn run(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {
+    async fn run(&self, store: &Store, watched: &[ValueGuard], large: LargeCommand) -> GroupResult {
+        let may_split = |step: &ValueStep| {
+            large == LargeCommand::InSteps || !matches!(step.edit, ValueEdit::Collection(_))
+        };
         let step = |part: &PlanPart| {
             if let PlanPart::Step(step) = part { Some(step.clone()) } else { None }
         };
         match self.parts.iter().map(step).collect::<Option<Vec<_>>>() {
-            Some(mut steps) if watched.is_empty() && steps.len() == 1 => {
+            Some(mut steps) if watched.is_empty() && steps.len() == 1 && may_split(&steps[0]) => {
                 Ok(Some(vec![PartResult::Step(
                     store.run_in_parts(steps.remove(0), REPLY_BYTES_MAX).await?,
                 )]))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::collections::sets::MemberMove;
-use super::{OpResult, Pop, ValuePlan, run_plans};
+use super::{LargeCommand, OpResult, Pop, ValuePlan, run_plans};
 use crate::errors::REPLY_BYTES_MAX;
 use crate::resp::Resp;
 use orbweb_client::store::Store;
@@ -24,8 +24,13 @@ pub(crate) async fn run_alone(store: &Store, plan: &ValuePlan, mut memory: Memor
         Some(Procedure::Move(it)) if !is_one_slot(store, plan.keys()) => {
             it.run_across_slots(store).await
         }
-        _ => (run_plans(store, std::slice::from_ref(plan), &[], &mut memory).await)
-            .map(|result| result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil)),
+        _ => {
+            (run_plans(store, std::slice::from_ref(plan), &[], LargeCommand::InSteps, &mut memory)
+                .await)
+                .map(|result| {
+                    result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil)
+                })
+        }
     };
     reply.unwrap_or_else(|error| error)
 }

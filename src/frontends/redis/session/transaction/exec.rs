@@ -14,7 +14,7 @@ use crate::errors::{REPLY_BYTES_MAX, is_layout_changed, reply_too_large};
 use crate::resp::Resp;
 use crate::session::RedisSession;
 use crate::values::{
-    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
+    LargeCommand, PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
     record_partial_write, reserve_for_keys, run_plans, watched_in_same_slots,
 };
 use orbweb_ports::yield_if_due;
@@ -134,8 +134,11 @@ impl Exec<'_> {
     async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
         let plans = self.plans(segment).await;
         let guards = self.guards(segment, &plans);
-        let result =
-            run_plans(&self.session.service.context.store, &plans, &guards, &mut self.memory).await;
+        let ValueCall { layout, database, .. } = self.session.value_call(&[]);
+        let large =
+            if layout.is_whole(database) { LargeCommand::Atomic } else { LargeCommand::InSteps };
+        let store = &self.session.service.context.store;
+        let result = run_plans(store, &plans, &guards, large, &mut self.memory).await;
         let PlanReplies { replies, failure, written } =
             result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
         if let Some(error) =
