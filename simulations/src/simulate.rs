@@ -165,6 +165,12 @@ mod tests {
         run(Scenario::Values, 533, 0).expect("all jobs are delivered");
     }
 
+    /// Eight nodes are split in half for five minutes. A substitute follower then completes the other side's majority.
+    #[test]
+    fn a_registered_replica_keeps_its_values_through_a_long_partition() {
+        run(Scenario::Values, 1_076_101_437, 0).expect("no acknowledged value is lost");
+    }
+
     /// A node loses its claim while it pulls a table, and so refuses the table.
     #[test]
     fn refused_values_are_not_written_to_the_disk() {

@@ -59,6 +59,8 @@ rules! {
     WinPulledSlots = "win-pulled-slots",
     /// With `partition = "majority"`, a leaving node stays while a slot has no registered replica in the view.
     StayWhileRegistered = "stay-while-registered",
+    /// A node keeps its replica for as long as the latest replica set that it knows names it.
+    KeepWhileRegistered = "keep-while-registered",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",
     /// A slot whose replicas would share a zone gets one more in another zone.

@@ -2,7 +2,7 @@
 //! role except that of the owner.
 use super::node_state::NodeState;
 use super::state::SlotState;
-use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// The owner's confirmations of this node's replica of a slot.
@@ -68,13 +68,20 @@ impl SlotState {
         })
     }
 
+    /// Whether the latest replica set that this node knows names it. A claimant then relies on it for all commits, even
+    /// if the owner no longer needs it: that owner may be unable to register another set.
+    pub(crate) fn is_registered_replica(&self, node: &NodeState) -> bool {
+        let known = node.registry.get(self.id);
+        known.is_some_and(|known| known.set.replicas.iter().any(|it| it.incarnation == node.me))
+    }
+
     /// Whether this node is a registered replica of the slot, and no node in the view is. With `partition = "majority"`,
     /// the slot's values would be refused once these nodes are gone and its owner changes.
     pub(crate) fn is_last_registered_replica(&self, node: &NodeState) -> bool {
         let known = node.registry.get(self.id).filter(|_| node.cluster.memberships.is_some());
-        let mut replicas = known.iter().flat_map(|it| &it.set.replicas).map(|it| it.incarnation);
-        replicas.clone().any(|replica| replica == node.me)
-            && !replicas.any(|replica| node.cluster.view.contains(replica))
+        let is_in_view = |replica: &NodeId| node.cluster.view.contains(replica.incarnation);
+        known.is_some_and(|known| !known.set.replicas.iter().any(is_in_view))
+            && self.is_registered_replica(node)
             && !is_disabled(Rule::StayWhileRegistered)
     }
 

@@ -3,6 +3,7 @@
 use super::leases::LEASE_VERSIONS;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
+use orbweb_ownership::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::peer::Operation;
 use orbweb_protocol::status::MissingValues;
 
@@ -225,6 +226,20 @@ fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_ch
     mesh.partitioned = vec![follower];
     assert_eq!(reply_within(&mut mesh, owner, unlock(), 500).map(is_granted), Some(Ok(true)));
     assert_eq!(lock_holder(mesh.request(owner, read())), None);
+}
+
+#[test]
+fn a_substitute_keeps_its_replica_until_a_later_set_is_registered() {
+    let (mut mesh, [owner, follower, substitute, ..]) = five_nodes_with_lock();
+    mesh.partitioned = vec![follower];
+    assert_eq!(reply_within(&mut mesh, owner, unlock(), 500).map(is_granted), Some(Ok(true)));
+    assert_eq!(is_granted(mesh.request(owner, lock("b"))), Ok(true));
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. });
+    mesh.partitioned.clear();
+    mesh.run(2 * RECORD_TTL_MIN_MS);
+    mesh.drop_if = |_| false;
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(lock_holder(mesh.request(substitute, read())), Some("b".into()));
 }
 
 #[test]

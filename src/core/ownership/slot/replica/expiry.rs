@@ -45,6 +45,8 @@ impl SlotState {
         }
         let is_replica =
             is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
+        let may_drop = !is_replica
+            && (!self.is_registered_replica(cx.node) || is_disabled(Rule::KeepWhileRegistered));
         let (handoff, promised) = (self.handoff(), self.promised());
         self.schedule_value_removal(cx);
         self.classify_size(cx.now, cx.node);
@@ -59,7 +61,7 @@ impl SlotState {
             data.prune_requesters(|requester| cluster.is_live(requester));
             if was_replica && !is_replica {
                 data.touch(cx.now);
-            } else if !is_replica && handoff.is_safe_to_drop(data.digest()) {
+            } else if may_drop && handoff.is_safe_to_drop(data.digest()) {
                 let before = data.digest();
                 data.discard_stale(cx.now);
                 data.clear_events();
