@@ -25,11 +25,9 @@ pub(crate) async fn run_alone(store: &Store, plan: &ValuePlan, mut memory: Memor
             it.run_across_slots(store).await
         }
         _ => {
-            (run_plans(store, std::slice::from_ref(plan), &[], LargeCommand::InSteps, &mut memory)
-                .await)
-                .map(|result| {
-                    result.and_then(|mut result| result.replies.pop()).unwrap_or(Resp::Nil)
-                })
+            let plans = std::slice::from_ref(plan);
+            let result = run_plans(store, plans, &[], LargeCommand::InSteps, &mut memory).await;
+            result.map(|result| result.and_then(|mut it| it.replies.pop()).unwrap_or(Resp::Nil))
         }
     };
     reply.unwrap_or_else(|error| error)
