@@ -3,7 +3,7 @@
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
-use orbweb_protocol::peer::{AckedOrphan, Change};
+use orbweb_protocol::peer::{AckedOrphan, Change, RangeTerm, Registration, ReplicaSet, SlotRange};
 
 /// Runs a request, of which the follower acknowledges the changes without applying them.
 fn lose_changes_on_the_follower(mesh: &mut Mesh, kind: RequestKind) {
@@ -65,6 +65,13 @@ fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
     mesh.drop_if =
         |frame| matches!(frame, PeerFrame::OrphanReport { .. } | PeerFrame::Pulled { .. });
     mesh.set_view_on(&[follower], &[owner, third], &[]);
+    // It also knows a replica set that doesn't name it.
+    let epoch = mesh.machines[&owner].ownership().promised(slot);
+    let replicas = view(&[owner, third]).members().iter().map(|it| it.id.clone()).collect();
+    let set = Arc::new(ReplicaSet { epoch, number: 50, replicas, missing: vec![] });
+    let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: epoch.term }];
+    let sets = vec![Registration { set, slots }];
+    mesh.inject_frame(follower, owner, PeerFrame::Register { number: 50, sets });
     let digest = data(&mesh).expect("a replica").digest();
     let slots = vec![AckedOrphan { slot, digest, is_full_replica: false }];
     mesh.inject_frame(follower, owner, PeerFrame::OrphanAck { slots });
