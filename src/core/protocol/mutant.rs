@@ -59,7 +59,7 @@ rules! {
     WinPulledSlots = "win-pulled-slots",
     /// With `partition = "majority"`, a leaving node stays while a slot has no registered replica in the view.
     StayWhileRegistered = "stay-while-registered",
-    /// A node keeps its replica for as long as the latest replica set that it knows names it.
+    /// A node keeps its replica while it is in the latest replica set that it knows.
     KeepWhileRegistered = "keep-while-registered",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",

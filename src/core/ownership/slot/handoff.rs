@@ -68,8 +68,8 @@ impl SlotState {
         })
     }
 
-    /// Whether the latest replica set that this node knows names it. A claimant then relies on it for all commits, even
-    /// if the owner no longer needs it: that owner may be unable to register another set.
+    /// Whether this node is in the latest replica set that it knows. A claimant then expects it to have all commits. That
+    /// holds even if the owner no longer needs this replica: the owner may be unable to register another set.
     pub(crate) fn is_registered_replica(&self, node: &NodeState) -> bool {
         let known = node.registry.get(self.id);
         known.is_some_and(|known| known.set.replicas.iter().any(|it| it.incarnation == node.me))
