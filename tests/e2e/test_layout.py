@@ -180,12 +180,14 @@ async def test_a_read_of_several_pages_sees_no_part_of_a_transaction() -> None:
     async with redis_cluster(2) as c:
         owner, other = await owner_first(c)
         writer = await RedisClient.connect(owner.redis_port)
-        await writer("RPUSH", "list", 0, *["x" * 10_000] * 300, 0)
+        await writer("RPUSH", "list", 0, *["x" * 10_000] * 800)
+        # The reply has almost 16 MiB, the most that an owner reads in one step.
+        await writer("RPUSH", "list", *["x" * 10_000] * 850, 0)
         readers = [await RedisClient.connect(node.redis_port) for node in (owner, other)]
 
         async def read_ends() -> list[tuple[object, object]]:
             lists = [await reader("LRANGE", "list", 0, -1) for reader in readers * 5]
-            assert all(isinstance(it, list) and len(it) == 302 for it in lists)
+            assert all(isinstance(it, list) and len(it) == 1_652 for it in lists)
             return [(it[0], it[-1]) for it in lists]
 
         reads, numbers = asyncio.create_task(read_ends()), itertools.count(1)
