@@ -61,6 +61,8 @@ rules! {
     StayWhileRegistered = "stay-while-registered",
     /// A node keeps its replica while it is in the latest replica set that it knows.
     KeepWhileRegistered = "keep-while-registered",
+    /// An owner calls a replica redundant only once that node knows the slot's latest replica set.
+    RegisterBeforeRelease = "register-before-release",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",
     /// A slot whose replicas would share a zone gets one more in another zone.

@@ -208,7 +208,13 @@ impl Ownership {
                 Some(true) => {
                     let log = self.slots.get(slot).and_then(SlotState::log);
                     let is_full_replica = log.is_some_and(|log| log.is_full_replica(from));
-                    replicated.push(AckedOrphan { slot, digest, is_full_replica });
+                    // A node that has missed a replica set may not know that claimants rely on it.
+                    if is_full_replica
+                        || is_disabled(Rule::RegisterBeforeRelease)
+                        || self.ensure_set_is_known(slot, from)
+                    {
+                        replicated.push(AckedOrphan { slot, digest, is_full_replica });
+                    }
                 }
                 // The orphan is needed until enough other nodes have its data.
                 Some(false) => {}

@@ -169,6 +169,20 @@ impl Ownership {
         }
     }
 
+    /// Whether a node has registered the latest set of an owned slot, if there is one. If not, it will get that set.
+    pub(super) fn ensure_set_is_known(&mut self, slot: Slot, node: Incarnation) -> bool {
+        let NodeState { registry, pending, .. } = &mut self.node;
+        if registry.get(slot).is_none() {
+            return true;
+        }
+        if !registry.batches.contains_key(&slot) {
+            // The set is that of an earlier owner.
+            registry.enqueue(slot);
+            pending.to_reconcile.insert(slot);
+        }
+        self.registrations.has_registered(node, registry.batches[&slot])
+    }
+
     /// The sets of owned slots in the batches after this one.
     fn sets_after(&self, batch: u64) -> Vec<Registration> {
         let registry = &self.node.registry;

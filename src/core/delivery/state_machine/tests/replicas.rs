@@ -228,9 +228,13 @@ fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_ch
     assert_eq!(lock_holder(mesh.request(owner, read())), None);
 }
 
-#[test]
-fn a_substitute_keeps_its_replica_until_a_later_set_is_registered() {
+/// A substitute stores a lock. The follower returns, but the owner can register no later set. Minutes later, both fail.
+fn lock_survives_on_substitute(misses_set: bool) {
     let (mut mesh, [owner, follower, substitute, ..]) = five_nodes_with_lock();
+    mesh.lose_if = Box::new(move |sent| {
+        let is_register = matches!(sent.frame, PeerFrame::Register { .. });
+        misses_set && is_register && (sent.from, sent.to) == (owner, substitute)
+    });
     mesh.partitioned = vec![follower];
     assert_eq!(reply_within(&mut mesh, owner, unlock(), 500).map(is_granted), Some(Ok(true)));
     assert_eq!(is_granted(mesh.request(owner, lock("b"))), Ok(true));
@@ -240,6 +244,16 @@ fn a_substitute_keeps_its_replica_until_a_later_set_is_registered() {
     mesh.drop_if = |_| false;
     run_without(&mut mesh, &[owner, follower], 6_000);
     assert_eq!(lock_holder(mesh.request(substitute, read())), Some("b".into()));
+}
+
+#[test]
+fn a_substitute_keeps_its_replica_until_a_later_set_is_registered() {
+    lock_survives_on_substitute(false);
+}
+
+#[test]
+fn a_substitute_keeps_its_replica_although_it_has_missed_the_set_that_names_it() {
+    lock_survives_on_substitute(true);
 }
 
 #[test]

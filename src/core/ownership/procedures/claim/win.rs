@@ -54,6 +54,8 @@ impl Ownership {
         (*incomplete_until, *data_missing_until) =
             (until.max(*incomplete_until), until.max(*data_missing_until));
         for slot in &slots {
+            // Other owners may have chosen sets since this node last sent one.
+            self.node.registry.batches.remove(slot);
             let mut interest = self.slots.win(*slot, now, missing);
             // A requester's interest counts even if this node doesn't know the requester yet, but not if this node saw it
             // become unreachable.
