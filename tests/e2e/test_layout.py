@@ -199,17 +199,19 @@ async def test_a_read_of_several_pages_sees_no_part_of_a_transaction() -> None:
         assert firsts == lasts and len(set(firsts)) > 1
 
 
-async def test_a_transaction_of_one_large_command_is_atomic() -> None:
-    async with redis_cluster(2) as c:
+@pytest.mark.parametrize("selected", [0, 1], ids=["from_its_database", "from_a_sharded_one"])
+async def test_a_transaction_of_one_large_command_is_atomic(selected: int) -> None:
+    async with redis_cluster(2, args=setting('values.sharded=["1"]')) as c:
         owner, other = await owner_first(c)
         writer, reader = await RedisClient.connect(other.redis_port), await RedisClient.connect(owner.redis_port)
         # Outside a transaction, a step has 8,192 members.
         members = range(20_000)
-        write = asyncio.create_task(writer.pipeline([["MULTI"], ["SADD", "set", *members], ["EXEC"]]))
+        assert await writer("SELECT", selected) == "OK"
+        write = asyncio.create_task(writer.pipeline([["MULTI"], ["SELECT", 0], ["SADD", "set", *members], ["EXEC"]]))
         sizes = set()
         while not write.done():
             sizes.add(await reader("SCARD", "set"))
-        assert write.result()[-1] == [len(members)]
+        assert write.result()[-1] == ["OK", len(members)]
         assert sizes | {len(members)} == {0, len(members)}
 
 

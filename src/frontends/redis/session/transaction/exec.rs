@@ -134,9 +134,7 @@ impl Exec<'_> {
     async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
         let plans = self.plans(segment).await;
         let guards = self.guards(segment, &plans);
-        let ValueCall { layout, database, .. } = self.session.value_call(&[]);
-        let large =
-            if layout.is_whole(database) { LargeCommand::Atomic } else { LargeCommand::InSteps };
+        let large = self.large_command_mode(&plans);
         let store = &self.session.service.context.store;
         let result = run_plans(store, &plans, &guards, large, &mut self.memory).await;
         let PlanReplies { replies, failure, written } =
@@ -175,6 +173,16 @@ impl Exec<'_> {
             self.push(reply);
         }
         Ok(())
+    }
+
+    /// The keys decide, because a transaction may select other databases.
+    fn large_command_mode(&self, plans: &[ValuePlan]) -> LargeCommand {
+        let ValueCall { layout, .. } = self.session.value_call(&[]);
+        let is_whole = |space| matches!(space, KeySpace::Database(it) if layout.is_whole(it));
+        match plans.iter().flat_map(ValuePlan::keys).any(|key| is_whole(key.space())) {
+            true => LargeCommand::Atomic,
+            false => LargeCommand::InSteps,
+        }
     }
 
     /// Builds a plan for each key-value command.
