@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod address;
+pub mod descriptors;
 pub mod files;
 pub mod http_client;
 pub mod latency;

@@ -4,23 +4,14 @@
 //! The first descriptor in the queue is a file in memory with the state of all connections. Their sockets follow, in
 //! the same order.
 use std::fs::File;
-use std::io::{self, IoSlice, IoSliceMut, Read as _, Seek as _, Write as _};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixDatagram;
 
-use rustix::io::Errno;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
-};
 use socket2::Socket;
 
 use super::{SavedConnection, SuspendedConnection};
-
-/// Linux accepts at most this many descriptors in one message.
-const MESSAGE_DESCRIPTORS_MAX: usize = 253;
-const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(MESSAGE_DESCRIPTORS_MAX));
+use orbweb_runtime::descriptors;
 
 pub(super) fn send(connections: Vec<SuspendedConnection>) -> io::Result<UnixDatagram> {
     let saved: Vec<_> = connections.iter().map(|it| &it.saved).collect();
@@ -30,18 +21,13 @@ pub(super) fn send(connections: Vec<SuspendedConnection>) -> io::Result<UnixData
     let sockets = connections.iter().map(|it| it.socket.as_fd());
     let descriptors: Vec<_> = [file.as_fd()].into_iter().chain(sockets).collect();
     let (sender, receiver) = UnixDatagram::pair()?;
-    for chunk in descriptors.chunks(MESSAGE_DESCRIPTORS_MAX) {
-        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        assert!(control.push(SendAncillaryMessage::ScmRights(chunk)), "the buffer fits a chunk");
-        sendmsg(&sender, &[IoSlice::new(&[0])], &mut control, SendFlags::DONTWAIT)?;
-    }
+    descriptors::send(&sender, &descriptors)?;
     Ok(receiver)
 }
 
 /// Returns no connection from a queue that an earlier process has emptied.
 pub(super) fn receive(queue: &UnixDatagram) -> io::Result<Vec<SuspendedConnection>> {
-    let mut descriptors = receive_descriptors(queue)?.into_iter();
+    let mut descriptors = descriptors::receive(queue)?.into_iter();
     let Some(file) = descriptors.next() else { return Ok(Vec::new()) };
     let mut bytes = Vec::new();
     File::from(file).read_to_end(&mut bytes)?;
@@ -56,24 +42,6 @@ pub(super) fn receive(queue: &UnixDatagram) -> io::Result<Vec<SuspendedConnectio
         Ok(SuspendedConnection { socket, saved })
     };
     descriptors.zip(saved).map(connection).collect()
-}
-
-fn receive_descriptors(queue: &UnixDatagram) -> io::Result<Vec<OwnedFd>> {
-    let mut descriptors = Vec::new();
-    loop {
-        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        match recvmsg(queue, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::DONTWAIT) {
-            Ok(message) if message.bytes > 0 => {}
-            Ok(_) | Err(Errno::AGAIN) => return Ok(descriptors),
-            Err(error) => return Err(error.into()),
-        }
-        for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(received) = message {
-                descriptors.extend(received);
-            }
-        }
-    }
 }
 
 #[cfg(target_os = "linux")]
