@@ -281,8 +281,7 @@ impl Engine {
                 }
             }
         }
-        // Ticks advance the background work of a node that has a backlog.
-        if machine.has_background_work() && queues.frames.is_empty() && queues.requests.is_empty() {
+        if machine.has_background_work() {
             let now = (self.clock)();
             machine.handle(Event::Continue, now, &mut results.actions);
             summary.time_span =

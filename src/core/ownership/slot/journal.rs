@@ -8,6 +8,7 @@
 //! A large slot is rewritten over many batches, from a snapshot of one moment. Its changes are written between the parts.
 //! So while the rewrite only compacts the files, nothing waits for it.
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::data::slot_data::{SlotData, SnapshotParts, snapshot_bytes};
@@ -51,14 +52,16 @@ struct Rewrite {
     is_compaction: bool,
     parts: SnapshotParts,
     next_part: u32,
-    step_bytes: usize,
+    step_bytes: RangeInclusive<usize>,
 }
 
 impl Rewrite {
-    /// The records for the next batch.
-    fn next_records(&mut self, now: Millis) -> Vec<Record> {
+    /// The records for a batch with this many bytes of changes. Requests wait while they are read, so the step is
+    /// small, unless it must keep up with the changes.
+    fn next_records(&mut self, change_bytes: usize, now: Millis) -> Vec<Record> {
+        let step_bytes = (2 * change_bytes).clamp(*self.step_bytes.start(), *self.step_bytes.end());
         let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < self.step_bytes
+        while bytes < step_bytes
             && let Some(snapshot) = self.parts.next(now)
         {
             bytes += snapshot_bytes(&snapshot);
@@ -160,7 +163,7 @@ impl Journal {
         now: Millis,
     ) -> Batch {
         let mut entries = std::mem::take(&mut self.entries);
-        self.bytes = 0;
+        let change_bytes = std::mem::take(&mut self.bytes);
         self.running.take_if(|it| self.to_rewrite.contains(&it.slot));
         let (mut bytes, mut priority, mut large) = (0, priority.iter(), Vec::new());
         let mut next = || {
@@ -190,7 +193,8 @@ impl Journal {
                 self.to_compact.pop_first().and_then(|it| state_of(it).start_rewrite(true, now));
         }
         if let Some(rewrite) = &mut self.running {
-            entries.extend(rewrite.next_records(now).into_iter().map(to_entry(rewrite.slot)));
+            let records = rewrite.next_records(change_bytes, now);
+            entries.extend(records.into_iter().map(to_entry(rewrite.slot)));
         }
         self.running.take_if(|it| it.parts.is_empty());
         let unwritten = self.running.as_ref().filter(|it| !it.is_compaction).map(|it| it.slot);
@@ -297,7 +301,7 @@ impl Batch {
 impl SlotState {
     fn is_rewritten_in_steps(&self) -> bool {
         self.data().is_some_and(|data| {
-            data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes()
+            data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes().end()
         })
     }
 

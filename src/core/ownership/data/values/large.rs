@@ -1,6 +1,8 @@
 //! Large tables. Copying one takes so long that nothing may wait for it. So it is copied and written to the disk in
 //! steps, its slot has a spare replica, and replicas catch up from its recent changes. All sizes for that follow from
 //! one, so that simulations can scale them down together.
+use std::ops::RangeInclusive;
+
 use super::ValueTable;
 
 /// The memory from which a table counts as large. A link of 50 Mbit/s copies it in a sixth of a second.
@@ -30,14 +32,15 @@ impl ValueTable {
     }
 
     /// The size of the values that one step of a rewrite reads. Other work runs between two steps.
-    pub(crate) fn step_bytes(&self) -> usize {
-        2 * self.large_bytes
+    pub(crate) fn step_bytes(&self) -> RangeInclusive<usize> {
+        self.large_bytes.div_ceil(2)..=2 * self.large_bytes
     }
 
     /// The number of keys and members that one step of a catch-up writes. Their size says little about the cost: while
-    /// a snapshot shares the table, each write may copy a whole leaf of its tree.
+    /// a snapshot shares the table, each write may copy a whole leaf of its tree. A request of this node's own clients
+    /// passes through several tasks, and waits for a step before each.
     pub(crate) fn step_entries(&self) -> usize {
-        (self.large_bytes / 8_192).max(STEP_ENTRIES_MIN)
+        (self.large_bytes / 65_536).max(STEP_ENTRIES_MIN)
     }
 
     /// A snapshot of the keys and the replies that takes constant time. It has no indexes, so it is only for reading.
