@@ -57,7 +57,8 @@ impl PendingSnapshot {
 pub(crate) struct PendingSnapshots {
     /// Those that are yet to arrive.
     awaited: BTreeMap<Slot, PendingSnapshot>,
-    /// Those that have arrived. This node is applying the changes since.
+    /// Those that have arrived. This node is applying the changes since. Another snapshot of such a slot waits for
+    /// that: it then needs only the last few changes, and the owner may no longer have all that are buffered here.
     arrived: BTreeMap<Slot, PendingSnapshot>,
 }
 
@@ -107,7 +108,8 @@ impl PendingSnapshots {
             TransferSize::Small => (CONCURRENT_PULLS_MAX, SLOTS_PER_PULL),
             TransferSize::Large => (1, 1),
         };
-        let all = || self.awaited.iter().filter(move |(_, it)| it.size == size);
+        let due = || self.awaited.iter().filter(|(slot, _)| !self.arrived.contains_key(slot));
+        let all = || due().filter(move |(_, it)| it.size == size);
         let in_flight = all().filter(|(_, pending)| pending.is_in_flight(pulls));
         let in_flight: BTreeSet<Option<u64>> = in_flight.map(|(_, pending)| pending.pull).collect();
         let urgent = all().any(|(_, pending)| pending.urgent && !pending.is_in_flight(pulls));
@@ -207,7 +209,6 @@ impl Ownership {
                     size,
                     pull: None,
                 };
-                self.pending_snapshots.cancel(slot);
                 self.pending_snapshots.awaited.insert(slot, pending);
             }
         }

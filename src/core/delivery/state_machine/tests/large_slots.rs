@@ -4,6 +4,7 @@ use super::moves::four_nodes;
 use super::replicas::heal;
 use super::slow_links::SlowLinks;
 use super::*;
+use orbweb_protocol::peer::TailAck;
 use orbweb_protocol::value::{
     KeySpace, StepStatus, Transaction, Ttl, ValueEdit, ValueReply, ValueRequest, ValueStep,
 };
@@ -125,10 +126,11 @@ fn writes_go_on_while_the_owner_drains_and_it_waits_for_no_new_spare() {
     }
 }
 
-/// Starts a node without data that will own the slot. Returns it, the owner and the follower.
+/// Restarts the slot's owner without data, after a write of its own. Returns it, the owner and the follower.
 fn start_join(values: usize) -> (Writer, [Incarnation; 3]) {
     let mut mesh = Mesh::new();
     let [joiner, owner, follower] = mesh.roles();
+    mesh.request(joiner, run([set(0)]));
     mesh.kill(joiner);
     mesh.fill_slot(owner, values);
     let joiner = Incarnation(joiner.0 + RESTART_OFFSET);
@@ -159,7 +161,7 @@ fn a_replica_catches_up_in_small_steps_that_need_neither_ticks_nor_writes() {
         links.inject(joiner, Event::Continue);
         steps.push(links.mesh.values_on(joiner) - before);
     }
-    assert!(steps.len() > 20 && steps.iter().all(|keys| *keys <= 200), "{steps:?}");
+    assert!(steps.len() > 20 && steps.iter().all(|keys| *keys <= KEYS_PER_WRITE), "{steps:?}");
     links.run(1_000);
     assert_eq!(links.mesh.values_on(joiner), names.start);
     assert!(!links.mesh.machines[&joiner].status().is_catching_up);
@@ -176,6 +178,49 @@ fn writes_go_on_while_the_next_owner_joins() {
         let copies = writer.links.sent_bytes / VALUE_BYTES - 3 * writer.count as usize;
         assert!(copies < values * 3 / 2, "{copies} values were copied instead of {values}");
     }
+}
+
+/// The copy outlasts the owner's recent changes, so only the replica's own buffer can continue it.
+#[test]
+fn a_snapshot_that_is_requested_again_during_the_copy_needs_no_second_copy() {
+    const OVERWRITTEN: usize = SIZES[1] / 4;
+    let (mut writer, [joiner, owner, follower]) = start_join(SIZES[1]);
+    writer.write_until(|_| true);
+    let slot = alice().slot(SLOTS);
+    let revocation = TailAck {
+        slot,
+        term: writer.links.mesh.machines[&owner].ownership().promised(slot).term,
+        from: 0,
+        index: 0,
+        has_gap: false,
+        delivered_after: 0,
+        revoked_snapshot: Some(u64::MAX),
+    };
+    let frames = vec![PeerFrame::Replicated { slots: vec![revocation] }];
+    writer.links.inject(owner, Event::Frames { from: joiner, frames });
+    for first in (0..OVERWRITTEN).step_by(10) {
+        writer.links.request(follower, alice(), run((first..first + 10).map(set)));
+    }
+    writer.write_until(|mesh| !mesh.machines[&joiner].status().is_catching_up);
+    assert_eq!(writer.links.mesh.values_on(joiner), SIZES[1] + 1);
+    let copies = writer.links.sent_bytes / VALUE_BYTES - 3 * (writer.count as usize + OVERWRITTEN);
+    assert!(copies < SIZES[1] * 3 / 2, "{copies} values were copied instead of {}", SIZES[1]);
+}
+
+/// The joiner's previous run expires as a requester during the copy, and the snapshot still has it.
+#[test]
+fn a_long_copy_leaves_the_other_replicas_valid() {
+    let (mut writer, [joiner, owner, follower]) = start_join(SIZES[1]);
+    let pulled = |mesh: &Mesh| mesh.machines[&follower].status().counters.snapshots_pulled;
+    let before = pulled(&writer.links.mesh);
+    writer.write_until(|mesh| !mesh.machines[&joiner].status().is_catching_up);
+    let knows_previous_run = |mesh: &Mesh, node| {
+        let data = mesh.machines[&node].ownership().slot_data(alice().slot(SLOTS));
+        data.is_some_and(|data| data.applied().last(Incarnation(joiner.0 - RESTART_OFFSET)) > 0)
+    };
+    writer
+        .write_until(|mesh| !knows_previous_run(mesh, owner) && !knows_previous_run(mesh, joiner));
+    assert_eq!(pulled(&writer.links.mesh), before);
 }
 
 /// The owner is cut off with a write that it can't commit, or the follower misses too many. Both then need a copy.
@@ -242,5 +287,5 @@ fn the_disk_has_the_writes_that_are_made_during_a_compaction() {
             break;
         }
     }
-    assert!(batches.len() > 4 && batches.iter().all(|bytes| *bytes < 3 << 20), "{batches:?}");
+    assert!(batches.len() > 4 && batches.iter().all(|bytes| *bytes < 1 << 20), "{batches:?}");
 }

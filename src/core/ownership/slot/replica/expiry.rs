@@ -228,7 +228,9 @@ impl OwnedSlot<'_> {
             deadline = deadline.min(cx.now + left_ms);
             left_ms == 0
         });
-        if !requesters.is_empty() {
+        // A snapshot in transit would restore them on its follower. This owner would take them for missing data, and
+        // invalidate all replicas.
+        if !requesters.is_empty() && !cx.node.pending.needs_snapshot.contains(&self.id) {
             self.propose(Change::ForgetRequesters { requesters }, cx);
         }
         deadline
