@@ -133,6 +133,10 @@ fn the_last_registered_replicas_stay_until_there_is_a_new_set() {
         mesh.inject(node, Event::ClusterState(cluster.clone()));
     }
     mesh.run(5_000);
+    for node in [owner, follower] {
+        mesh.release_replicas(node);
+    }
+    mesh.run(3_000);
     assert_eq!(mesh.drained, []);
     mesh.drop_if = |_| false;
     mesh.run(3_000);

@@ -4,7 +4,7 @@ use super::leases::LEASE_VERSIONS;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use orbweb_ownership::user::RECORD_TTL_MIN_MS;
-use orbweb_protocol::peer::Operation;
+use orbweb_protocol::peer::{AckedOrphan, Operation};
 use orbweb_protocol::status::MissingValues;
 
 /// Five nodes that store a lock held by "a", in the preference order of its slot.
@@ -228,6 +228,19 @@ fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_ch
     assert_eq!(lock_holder(mesh.request(owner, read())), None);
 }
 
+impl Mesh {
+    /// Tells a node that its replicas are redundant. Owners of release 0.4 do so even if it lacks their latest set.
+    pub(super) fn release_replicas(&mut self, node: Incarnation) {
+        for slot in (0..SLOTS).map(Slot) {
+            let ownership = self.machines[&node].ownership();
+            let Some(data) = ownership.slot_data(slot) else { continue };
+            let from = ownership.promised(slot).owner;
+            let slots = vec![AckedOrphan { slot, digest: data.digest(), is_full_replica: false }];
+            self.inject(node, Event::Frames { from, frames: vec![PeerFrame::OrphanAck { slots }] });
+        }
+    }
+}
+
 /// A substitute stores a lock. The follower returns, but the owner can register no later set. Minutes later, both fail.
 fn lock_survives_on_substitute(misses_set: bool) {
     let (mut mesh, [owner, follower, substitute, ..]) = five_nodes_with_lock();
@@ -240,6 +253,10 @@ fn lock_survives_on_substitute(misses_set: bool) {
     assert_eq!(is_granted(mesh.request(owner, lock("b"))), Ok(true));
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. });
     mesh.partitioned.clear();
+    mesh.run(10_000);
+    if !misses_set {
+        mesh.release_replicas(substitute);
+    }
     mesh.run(2 * RECORD_TTL_MIN_MS);
     mesh.drop_if = |_| false;
     run_without(&mut mesh, &[owner, follower], 6_000);
