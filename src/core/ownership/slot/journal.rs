@@ -56,8 +56,8 @@ struct Rewrite {
 }
 
 impl Rewrite {
-    /// The records for a batch with this many bytes of changes. Requests wait while they are read, so the step is
-    /// small, unless it must keep up with the changes.
+    /// The records for a batch with this many bytes of changes. Reading them blocks the state machine, so the step
+    /// is small. It grows with the changes, so that compaction keeps up with them.
     fn next_records(&mut self, change_bytes: usize, now: Millis) -> Vec<Record> {
         let step_bytes = (2 * change_bytes).clamp(*self.step_bytes.start(), *self.step_bytes.end());
         let (mut records, mut bytes) = (Vec::new(), 0);

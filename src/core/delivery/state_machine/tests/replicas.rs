@@ -229,7 +229,7 @@ fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_ch
 }
 
 impl Mesh {
-    /// Tells a node that its replicas are redundant. Owners of release 0.4 do so even if it lacks their latest set.
+    /// Sends a node an `OrphanAck` for each replica. Owners of 0.4 do so even if it lacks their latest replica set.
     pub(super) fn release_replicas(&mut self, node: Incarnation) {
         for slot in (0..SLOTS).map(Slot) {
             let ownership = self.machines[&node].ownership();

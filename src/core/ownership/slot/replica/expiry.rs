@@ -228,8 +228,8 @@ impl OwnedSlot<'_> {
             deadline = deadline.min(cx.now + left_ms);
             left_ms == 0
         });
-        // A snapshot in transit would restore them on its follower. This owner would take them for missing data, and
-        // invalidate all replicas.
+        // A snapshot in transit would restore these requesters on its follower. This owner would then pull them back,
+        // and invalidate all replicas.
         if !requesters.is_empty() && !cx.node.pending.needs_snapshot.contains(&self.id) {
             self.propose(Change::ForgetRequesters { requesters }, cx);
         }
