@@ -1,0 +1,71 @@
+//! Compiles Lua 5.1 with one patch: the hash of a string covers all its bytes.
+//!
+//! Lua interns every string, but hashes at most 31 of its bytes. Long strings that differ only in an ID, such as the jobs
+//! of a queue, then collide, and a script that reads them takes quadratic time.
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+/// The statement of `lstring.c` that sets the distance between two hashed bytes, and its replacement.
+const ORIGINAL: &str = "size_t step = (l>>5)+1;";
+const PATCHED: &str = "size_t step = 1;";
+/// The argument with which this script runs itself.
+const PREPROCESS: &str = "preprocess";
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+fn main() -> Result<()> {
+    let directory = Path::new(&env::var_os("OUT_DIR").ok_or("OUT_DIR isn't set")?).join("lua");
+    if env::args_os().any(|argument| argument == PREPROCESS) {
+        return lua_src::Build::new().out_dir(directory).try_build(lua_src::Lua51).map(drop);
+    }
+    println!("cargo::rerun-if-changed=build.rs");
+    let sources = preprocess(&directory)?;
+    patch(&sources)?;
+    cc::Build::new()
+        .files(sources)
+        .warnings(false)
+        // Scripts have the same CPU time limit in every profile.
+        .opt_level(2)
+        // The linker sees this library before `mlua`, which calls it.
+        .link_lib_modifier("+whole-archive")
+        .try_compile("lua")?;
+    Ok(())
+}
+
+/// Writes Lua's preprocessed sources to `directory`, and returns their paths.
+///
+/// `lua-src` compiles its sources, but doesn't expose them. With `-E` in `CFLAGS`, its object files contain them. Safe
+/// Rust can set that variable only for a child process.
+fn preprocess(directory: &Path) -> Result<Vec<PathBuf>> {
+    if directory.exists() {
+        fs::remove_dir_all(directory)?;
+    }
+    let mut flags = env::var_os("CFLAGS").unwrap_or_default();
+    flags.push(" -E");
+    if !Command::new(env::current_exe()?).arg(PREPROCESS).env("CFLAGS", flags).status()?.success() {
+        return Err("the C compiler couldn't preprocess Lua".into());
+    }
+    let mut sources = Vec::new();
+    for entry in fs::read_dir(directory.join("lib"))? {
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|extension| extension == "o") {
+            let source = directory.join(entry.file_name()).with_extension("i");
+            fs::rename(entry.path(), &source)?;
+            sources.push(source);
+        }
+    }
+    // The order of a directory would make the build irreproducible.
+    sources.sort();
+    Ok(sources)
+}
+
+fn patch(sources: &[PathBuf]) -> Result<()> {
+    for path in sources {
+        let source = fs::read_to_string(path)?;
+        if source.contains(ORIGINAL) {
+            return Ok(fs::write(path, source.replace(ORIGINAL, PATCHED))?);
+        }
+    }
+    Err(format!("Lua's sources have no `{ORIGINAL}` to patch").into())
+}
