@@ -319,3 +319,12 @@ async def test_a_script_reveals_no_value_to_a_key_that_may_only_write() -> None:
         for call in ("'set', KEYS[1], 2, 'get'", "'getset', KEYS[1], 2", "'incrby', KEYS[1], 0"):
             with pytest.raises(redis.exceptions.NoPermissionError):
                 writer.eval(f"return redis.call({call})", 1, "k")
+
+
+@pytest.mark.timing
+async def test_appending_to_a_string_in_a_loop_stays_within_the_time_limit():
+    """Lua copies and hashes 2 GB for it, so a hash that reads byte by byte is too slow."""
+    append = "local text = '' for _ = 1, 10000 do text = text .. ARGV[1] end return #text"
+    async with redis_cluster(1) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        assert await client("EVAL", append, 0, "x" * 40) == 400_000

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// The statement of `lstring.c` that sets the distance between two hashed bytes, and its replacement.
-const ORIGINAL: &str = "size_t step = (l>>5)+1;";
-const PATCHED: &str = "size_t step = 1;";
+/// The statement of `lstring.c` that precedes its hash loop, and the code that is inserted after it.
+const ANCHOR: &str = "size_t step = (l>>5)+1;";
+const PATCH: &str =
+    "unsigned orbweb_string_hash(const char *, size_t); h ^= orbweb_string_hash(str, l);";
+const HASH_SOURCE: &str = "script/string_hash.c";
 /// The argument with which this script runs itself.
 const PREPROCESS: &str = "preprocess";
 
@@ -19,11 +21,12 @@ fn main() -> Result<()> {
     if env::args_os().any(|argument| argument == PREPROCESS) {
         return lua_src::Build::new().out_dir(directory).try_build(lua_src::Lua51).map(drop);
     }
-    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-changed={HASH_SOURCE}");
     let sources = preprocess(&directory)?;
     patch(&sources)?;
     cc::Build::new()
         .files(sources)
+        .file(HASH_SOURCE)
         .warnings(false)
         // Scripts have the same CPU time limit in every profile.
         .opt_level(2)
@@ -63,9 +66,9 @@ fn preprocess(directory: &Path) -> Result<Vec<PathBuf>> {
 fn patch(sources: &[PathBuf]) -> Result<()> {
     for path in sources {
         let source = fs::read_to_string(path)?;
-        if source.contains(ORIGINAL) {
-            return Ok(fs::write(path, source.replace(ORIGINAL, PATCHED))?);
+        if let Some((before, after)) = source.split_once(ANCHOR) {
+            return Ok(fs::write(path, [before, ANCHOR, PATCH, after].concat())?);
         }
     }
-    Err(format!("Lua's sources have no `{ORIGINAL}` to patch").into())
+    Err(format!("Lua's sources have no `{ANCHOR}` to patch").into())
 }

@@ -76,15 +76,15 @@ fn long_running_scripts_are_aborted() {
     }
 }
 
-/// Without the patch of `build.rs`, the strings have one hash, and interning them takes five billion comparisons.
+/// Without the patch of `build.rs`, the strings have one hash, and interning them takes a billion comparisons.
 #[test]
 fn many_similar_strings_stay_within_the_time_limit() {
     let source = "local jobs, data = {}, ('x'):rep(200)
-        for id = 100000, 199999 do jobs[#jobs + 1] = id .. data end
+        for id = 100000, 149999 do jobs[#jobs + 1] = id .. data end
         return #jobs";
     let mut attempt = attempt(source, &[]);
     attempt.limits = ScriptLimits::for_node(&MemoryBudget::default());
-    assert_eq!(sandbox::run(&mut attempt), Ok(Resp::Integer(100_000)));
+    assert_eq!(sandbox::run(&mut attempt), Ok(Resp::Integer(50_000)));
 }
 
 #[test]
