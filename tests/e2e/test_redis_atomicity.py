@@ -15,14 +15,11 @@ import pytest
 from dramatiq.brokers.redis import RedisBroker
 from harness import DEADLINE_S
 from harness.js_client import MODULES
-from harness.node import BINARY
 from harness.redis import RedisClient, owner_first, redis_cluster
 from harness.subprocesses import run_through_fault
 
 NODE = ["node", MODULES / "redis_queues.js"]
 PHP = ["php", pathlib.Path(__file__).parent / "php" / "redis_libraries.php"]
-# An unoptimised node needs about the CPU time limit of a script for 10,000 jobs. CI uses optimised nodes.
-JOBS = 1_000 if BINARY.parent.name == "debug" else 10_000
 
 
 @dataclass
@@ -44,8 +41,8 @@ async def database() -> AsyncIterator[Database]:
 
 @pytest.mark.parametrize(
     "scenario",
-    [[*NODE, "bee-queue"], [*NODE, "bull"], [*PHP, "symfony_tags"], [*PHP, "laravel_newsletter", JOBS]],
-    ids=lambda scenario: scenario[2],
+    [[*NODE, "bee-queue"], [*NODE, "bull"], [*PHP, "symfony_tags"], [*PHP, "laravel_newsletter"]],
+    ids=lambda scenario: scenario[-1],
 )
 async def test_a_library(scenario: list[object]) -> None:
     async with database() as db:

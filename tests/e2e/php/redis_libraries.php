@@ -121,8 +121,8 @@ function symfony_tags(int ...$ports): void
     same([$writer->invalidateTags(['tag1']), $cached()], [true, array_slice($pages, 200)]);
 }
 
-/** Delayed jobs of Laravel's queue, of 1.5 KB each, fall due. A worker finds them right after a kill. */
-function laravel_newsletter(int $jobs, int ...$ports): void
+/** 10,000 delayed jobs of Laravel's queue, 15 MB in all, fall due. A worker finds them right after a kill. */
+function laravel_newsletter(int ...$ports): void
 {
     foreach (['Container', 'Redis', 'Queue'] as $part) {
         require_once "Illuminate/$part/autoload.php";
@@ -134,7 +134,7 @@ function laravel_newsletter(int $jobs, int ...$ports): void
         return $queue;
     }, $ports);
     $redis = $producer->getConnection()->client();
-    foreach (array_chunk(range(1, $jobs), 250) as $numbers) {
+    foreach (array_chunk(range(1, 10_000), 250) as $numbers) {
         $redis->pipeline();
         foreach ($numbers as $number) {
             $producer->later(new DateTime("@$number"), 'SendMail', [$number, str_repeat('x', 1400)]);
@@ -142,13 +142,13 @@ function laravel_newsletter(int $jobs, int ...$ports): void
         same($redis->exec(), array_fill(0, count($numbers), 1));
     }
     wait_for_kill();
-    // A worker polls. A busy node may need longer for the script than a request may wait.
+    // A worker polls. An unoptimised node needs longer for the script than a request may wait.
     for ($polls = 0; !$worker->pop(); $polls++) {
         same($polls < 10 ?: $worker->getConnection()->client()->getLastError(), true);
     }
     same($redis->zCard('queues:mail:delayed'), 0);
-    same($redis->lLen('queues:mail') + $redis->zCard('queues:mail:reserved'), $jobs);
-    same(json_decode($redis->lIndex('queues:mail', -1))->data[0], $jobs);
+    same($redis->lLen('queues:mail') + $redis->zCard('queues:mail:reserved'), 10_000);
+    same(json_decode($redis->lIndex('queues:mail', -1))->data[0], 10_000);
 }
 
 set_error_handler(fn (int $level, string $text) => throw new ErrorException($text), E_ALL & ~E_DEPRECATED);
