@@ -28,9 +28,9 @@ fn main() -> Result<()> {
         .files(sources)
         .file(HASH_SOURCE)
         .warnings(false)
-        // Scripts have the same CPU time limit in every profile.
+        // Optimise in debug builds, too, because their scripts have the same CPU time limit.
         .opt_level(2)
-        // The linker sees this library before `mlua`, which calls it.
+        // The linker reads this library before `mlua`, and would skip the functions that `mlua` needs.
         .link_lib_modifier("+whole-archive")
         .try_compile("lua")?;
     Ok(())
@@ -38,8 +38,8 @@ fn main() -> Result<()> {
 
 /// Writes Lua's preprocessed sources to `directory`, and returns their paths.
 ///
-/// `lua-src` compiles its sources, but doesn't expose them. With `-E` in `CFLAGS`, its object files contain them. Safe
-/// Rust can set that variable only for a child process.
+/// `lua-src` compiles its sources, but doesn't expose them. With `-E` in `CFLAGS`, it writes preprocessed C into its `.o`
+/// files. Safe Rust can set that variable only for a child process.
 fn preprocess(directory: &Path) -> Result<Vec<PathBuf>> {
     if directory.exists() {
         fs::remove_dir_all(directory)?;
@@ -58,7 +58,7 @@ fn preprocess(directory: &Path) -> Result<Vec<PathBuf>> {
             sources.push(source);
         }
     }
-    // The order of a directory would make the build irreproducible.
+    // A fixed order keeps the build reproducible.
     sources.sort();
     Ok(sources)
 }

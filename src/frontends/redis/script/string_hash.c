@@ -4,10 +4,10 @@
 #include <stdint.h>
 #include <string.h>
 
-// The CPU updates the four lanes in parallel.
+// Four independent hash states, which the CPU can update in parallel.
 typedef struct { uint64_t a, b, c, d; } Lanes;
 
-// It is invertible, so equal words never erase an earlier difference. The factor is 2^64 divided by the golden ratio.
+// Two different states stay different after the same word. The factor is 2^64 divided by the golden ratio.
 static inline uint64_t mix(uint64_t state, uint64_t word) {
     state = (state ^ word) * 0x9e3779b97f4a7c15u;
     return state ^ (state >> 32);
