@@ -18,3 +18,20 @@ pub(crate) fn purge_loop() {
         Allocator::arenas_purge();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use orbweb_runtime::memory::allocated_bytes;
+
+    use super::*;
+
+    #[test]
+    fn the_memory_budget_knows_the_size_classes() {
+        for len in 64..=64 << 10 {
+            assert_eq!(allocated_bytes(len), Allocator::good_size(len), "{len}");
+        }
+        for len in (1..10 << 20).step_by(1_021) {
+            assert!(allocated_bytes(len) >= Allocator::good_size(len), "{len}");
+        }
+    }
+}

@@ -195,7 +195,7 @@ impl MemoryBudget {
         if bytes.len() < TRACKED_BYTES_MIN {
             bytes
         } else {
-            self.charge_clients(bytes.len()).attach_to(bytes)
+            self.charge_clients(allocated_bytes(bytes.len())).attach_to(bytes)
         }
     }
 
@@ -223,6 +223,12 @@ impl Default for MemoryBudget {
     fn default() -> Self {
         Self::new(u64::MAX)
     }
+}
+
+/// The memory that a buffer of this length takes at most. The allocator has four size classes for each power of two,
+/// so it rounds up by as much as a quarter.
+pub fn allocated_bytes(len: usize) -> usize {
+    len.next_multiple_of((len.next_power_of_two() / 8).max(16))
 }
 
 /// Client state smaller than this many bytes needs no tracker of its own.

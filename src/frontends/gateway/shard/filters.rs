@@ -14,7 +14,7 @@ use crate::wire::WireFormat;
 use orbweb_centrifuge::Content;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::{Message, Publication};
-use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
+use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker, allocated_bytes};
 
 /// Identifies a filtered subscriber within a shard.
 pub(super) type FilterId = NonZeroU32;
@@ -50,7 +50,7 @@ struct DeltaBase {
 
 impl DeltaBase {
     fn bytes(&self) -> usize {
-        self.message.as_ref().map_or(0, |message| message.size_bytes())
+        self.message.as_ref().map_or(0, |message| allocated_bytes(message.size_bytes()))
     }
 }
 

@@ -103,7 +103,7 @@ async fn client_state_counts_as_memory_until_the_client_disconnects() {
         let token =
             token(&json!({"sub": "u", "info": "x".repeat(30_000), "meta": "y".repeat(4_000)}));
         client.request(json!({"id": 1, "connect": {"token": token}})).await;
-        assert!((34_000..35_000).contains(&used()), "{}", used());
+        assert_eq!(used(), (32 + 4) << 10, "the size classes of both claims");
         let tags = json!({"key": "a", "cmp": "in", "vals": vec![""; 600]});
         for id in 2..100 {
             let channel = format!("chat:{}{id}", "x".repeat(200));
@@ -118,7 +118,7 @@ async fn client_state_counts_as_memory_until_the_client_disconnects() {
         let before = used();
         harness.core.publish("chat:delta", "1234567890".repeat(20_000).leak(), false);
         client.message().await;
-        assert!(used() >= before + 200_000);
+        assert!(used() >= before + (224 << 10));
         drop(client);
         tokio::time::sleep(Duration::from_secs(1)).await;
         // Memory trackers round the total of each shard's clients.
