@@ -184,6 +184,13 @@ impl MemoryBudget {
         self.used_by(MemoryCategory::Clients).saturating_add(bytes as u64) <= self.client_capacity()
     }
 
+    /// Whether the node can keep this many more bytes of client state that it could do without. That leaves half of the
+    /// capacity for new clients and subscriptions.
+    pub fn has_client_cache_capacity(&self, bytes: usize) -> bool {
+        self.used_by(MemoryCategory::Clients).saturating_add(bytes as u64)
+            <= self.client_capacity() / 2
+    }
+
     /// Creates an empty tracker for a category.
     pub fn tracker(&self, category: MemoryCategory) -> MemoryTracker {
         MemoryTracker { memory: self.clone(), category, bytes: 0, reported: 0 }

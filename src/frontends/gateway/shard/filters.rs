@@ -143,8 +143,8 @@ impl FilteredSubscribers {
             base.number = self.last_base_number;
             self.memory_tracker.sub(base.bytes());
             // Without a base, the subscribers get the next publication in full.
-            base.message =
-                self.memory.has_client_capacity(message.size_bytes()).then(|| message.clone());
+            let fits = self.memory.has_client_cache_capacity(allocated_bytes(message.size_bytes()));
+            base.message = fits.then(|| message.clone());
             self.memory_tracker.add(base.bytes());
         }
     }

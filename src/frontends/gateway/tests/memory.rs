@@ -126,3 +126,26 @@ async fn client_state_counts_as_memory_until_the_client_disconnects() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn delta_bases_leave_memory_for_new_clients() {
+    let (mut config, _) = with_memory_limit();
+    let memory = MemoryBudget::new(4 << 20);
+    config.memory = memory.clone();
+    run(config, async |harness| {
+        let mut client = harness.connect("u").await;
+        let data = &*"1234567890".repeat(5_000).leak();
+        // Together, these bases would exceed the node's memory.
+        for id in 2..100 {
+            let channel = &*format!("chat:{id}").leak();
+            let subscribe = json!({"id": id, "subscribe": {"channel": channel, "delta": "fossil"}});
+            assert_eq!(client.request(subscribe).await["subscribe"]["delta"], true);
+            harness.core.publish(channel, data, false);
+            client.message().await;
+        }
+        assert!(memory.has_client_capacity(1 << 20));
+        harness.core.publish("chat:99", data, false);
+        assert_eq!(client.message().await["push"]["pub"]["data"], data, "it has no base");
+    })
+    .await;
+}
