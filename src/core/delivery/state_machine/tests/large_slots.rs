@@ -6,7 +6,8 @@ use super::slow_links::SlowLinks;
 use super::*;
 use orbweb_protocol::peer::TailAck;
 use orbweb_protocol::value::{
-    KeySpace, StepStatus, Transaction, Ttl, ValueEdit, ValueReply, ValueRequest, ValueStep,
+    KeySpace, StepStatus, Transaction, Ttl, VALUE_BYTES_MAX, ValueEdit, ValueReply, ValueRequest,
+    ValueStep,
 };
 
 const VALUE_BYTES: usize = 10_000;
@@ -249,6 +250,27 @@ fn writes_go_on_while_a_replica_that_was_cut_off_catches_up() {
             "there was no copy"
         );
     }
+}
+
+/// Each value is a part of its own, and together they exceed the queue of a lane.
+#[test]
+fn a_claimant_without_a_replica_pulls_values_of_the_maximum_size() {
+    const VALUES: usize = 6;
+    let mut mesh = Mesh::new();
+    let [owner, follower, spare] = mesh.roles();
+    for name in 0..VALUES {
+        let edit = ValueEdit::Set(vec![b'v'; VALUE_BYTES_MAX].into(), Ttl::Infinite);
+        mesh.request(owner, run([ValueStep::new(key(name), edit)]));
+    }
+    mesh.run(3_000);
+    mesh.machines.remove(&owner);
+    let restarted = Incarnation(owner.0 + RESTART_OFFSET);
+    mesh.machines.insert(restarted, StateMachine::new(restarted, SETTINGS, 4));
+    let mut writer = Writer { links: SlowLinks::new(mesh, 100_000, 10), node: follower, count: 0 };
+    writer.set_cluster_state(&[restarted, follower, spare], &[]);
+    writer.links.run(3_000);
+    assert_eq!(writer.links.mesh.values_on(restarted), VALUES);
+    writer.write_until(|mesh| mesh.owns_alice(restarted));
 }
 
 #[test]

@@ -1,9 +1,12 @@
-//! A test harness whose links have a bandwidth and a latency. As on a real link, lanes are served by priority.
+//! A test harness whose links have a bandwidth and a latency. As on a real link, lanes are served by priority, and
+//! drop frames when they are full.
 use super::*;
-use orbweb_protocol::peer::Lane;
+use orbweb_protocol::peer::{FRAME_BYTES_MAX, Lane};
 
 /// The resolution of the simulated time.
 const STEP_MS: u64 = 10;
+/// The capacity of a lane's queue, as in the transport.
+const QUEUE_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
 
 /// The state machines of a [`Mesh`], connected by slow links.
 pub(super) struct SlowLinks {
@@ -37,7 +40,10 @@ impl SlowLinks {
                     for to in to {
                         self.sent_bytes += bytes.len();
                         let queue = self.queues.entry((node, to, lane)).or_default();
-                        queue.push_back((bytes.len(), frame.clone()));
+                        let queued: usize = queue.iter().map(|(unsent, _)| unsent).sum();
+                        if queued + bytes.len() <= QUEUE_BYTES_MAX {
+                            queue.push_back((bytes.len(), frame.clone()));
+                        }
                     }
                 }
                 Action::Reply { to, reply } => drop(self.mesh.replies.insert(to.number, reply)),

@@ -10,15 +10,17 @@ use crate::procedures::slots::Slots;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotSnapshot};
+use orbweb_protocol::peer::{FRAME_BYTES_MAX, Lane, PeerFrame, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 
-/// The maximum number of unacknowledged parts per node. The byte budget is this times
-/// [`SNAPSHOT_PART_BYTES`](crate::data::slot_data::SNAPSHOT_PART_BYTES).
+/// The maximum number of unacknowledged parts per node.
 pub const PARTS_IN_FLIGHT: u64 = 16;
 /// The smaller maximum for background pulls, which no claim waits for. It leaves capacity for the snapshots that a
 /// claim waits for.
 const BACKGROUND_PARTS_IN_FLIGHT: u64 = 4;
+/// No part is sent on the bulk lane while this many bytes are unacknowledged. A part with a large value may fill a
+/// frame, and the lane drops what exceeds two of these.
+const BYTES_IN_FLIGHT: usize = FRAME_BYTES_MAX / 2;
 /// The maximum number of pulls served at once. A node whose pull isn't served retries.
 const PULLS_MAX: usize = 1_024;
 
@@ -34,7 +36,8 @@ struct ServedPull {
     parts: VecDeque<SlotSnapshot>,
     snapshot: Option<SnapshotParts>,
     sent: u64,
-    acknowledged: u64,
+    /// The sizes of the unacknowledged parts, oldest first.
+    unacknowledged: VecDeque<usize>,
     /// Whether the last part was sent.
     all_sent: bool,
     /// The timer for the next acknowledgement.
@@ -43,7 +46,7 @@ struct ServedPull {
 
 impl ServedPull {
     fn in_flight(&self) -> u64 {
-        self.sent - self.acknowledged
+        self.unacknowledged.len() as u64
     }
 
     /// Builds the next part for the node `to`. Returns its size, or `None` if no slot is left.
@@ -77,28 +80,26 @@ impl ServedPull {
         false
     }
 
-    /// Sends up to `limit` more parts. Returns how many it sent.
-    fn send_parts(
+    /// Sends the next part, and returns its size.
+    fn send_part(
         &mut self,
         to: Incarnation,
-        limit: u64,
         slot_table: &Slots,
         now: Millis,
         out: &mut Output,
-    ) -> u64 {
-        let before = self.sent;
-        while self.sent < before + limit && !self.all_sent {
-            while self.parts.is_empty() && self.load_next_part(to, slot_table, now).is_some() {}
-            // There is no snapshot if this node has no data left for the last requested slots.
-            let snapshots: Vec<SlotSnapshot> = self.parts.pop_front().into_iter().collect();
-            self.sent += 1;
-            self.all_sent =
-                self.parts.is_empty() && self.snapshot.is_none() && self.remaining_slots.is_empty();
-            let (PullId { claim, pull }, number, last) = (self.id, self.sent, self.all_sent);
-            out.send(to, self.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
-            self.timer = ResponseTimer::start(now);
-        }
-        self.sent - before
+    ) -> usize {
+        while self.parts.is_empty() && self.load_next_part(to, slot_table, now).is_some() {}
+        // There is no snapshot if this node has no data left for the last requested slots.
+        let snapshots: Vec<SlotSnapshot> = self.parts.pop_front().into_iter().collect();
+        let bytes = snapshots.iter().map(snapshot_bytes).sum();
+        self.sent += 1;
+        self.unacknowledged.push_back(bytes);
+        self.all_sent =
+            self.parts.is_empty() && self.snapshot.is_none() && self.remaining_slots.is_empty();
+        let (PullId { claim, pull }, number, last) = (self.id, self.sent, self.all_sent);
+        out.send(to, self.lane, PeerFrame::Pulled { claim, pull, number, snapshots, last });
+        self.timer = ResponseTimer::start(now);
+        bytes
     }
 
     fn is_progressing(&self, now: Millis) -> bool {
@@ -126,7 +127,7 @@ impl ServedPulls {
         }
         let all_slots = slots.iter().map(|positions| positions.slot).collect();
         let (slots, parts) = (slots.into(), VecDeque::new());
-        let (sent, acknowledged, all_sent) = (0, 0, false);
+        let (sent, unacknowledged, all_sent) = (0, VecDeque::new(), false);
         let mut new = ServedPull {
             id,
             lane: Lane::Bulk,
@@ -135,7 +136,7 @@ impl ServedPulls {
             parts,
             snapshot: None,
             sent,
-            acknowledged,
+            unacknowledged,
             all_sent,
             timer: ResponseTimer::start(now),
         };
@@ -157,10 +158,12 @@ impl ServedPulls {
         out: &mut Output,
     ) {
         let Some(served) = self.0.get_mut(&(to, pull)) else { return };
+        let acknowledged = served.sent - served.in_flight();
         if number == CANCEL_PULL {
             self.0.remove(&(to, pull));
-        } else if number > served.acknowledged && number <= served.sent {
-            (served.acknowledged, served.timer) = (number, ResponseTimer::start(now));
+        } else if number > acknowledged && number <= served.sent {
+            served.unacknowledged.drain(..(number - acknowledged) as usize);
+            served.timer = ResponseTimer::start(now);
             if served.all_sent && served.in_flight() == 0 {
                 self.0.remove(&(to, pull));
             }
@@ -181,13 +184,19 @@ impl ServedPulls {
     /// Sends a node the next parts of its pulls, as far as the budget allows.
     fn send_parts(&mut self, to: Incarnation, slot_table: &Slots, now: Millis, out: &mut Output) {
         let mut in_flight: u64 = self.pulls_of(to).map(|served| served.in_flight()).sum();
+        let mut bytes: usize = self.pulls_of(to).flat_map(|served| &served.unacknowledged).sum();
         let mut pulls: Vec<_> = self.pulls_of(to).filter(|served| !served.all_sent).collect();
         pulls.sort_by_key(|it| rank_of(it.id.claim == NO_CLAIM, it.sent, it.id.pull));
         for served in pulls {
             let is_background = served.id.claim == NO_CLAIM;
             let limit = if is_background { BACKGROUND_PARTS_IN_FLIGHT } else { PARTS_IN_FLIGHT };
-            in_flight +=
-                served.send_parts(to, limit.saturating_sub(in_flight), slot_table, now, out);
+            while !served.all_sent
+                && in_flight < limit
+                && (bytes < BYTES_IN_FLIGHT || served.lane != Lane::Bulk)
+            {
+                bytes += served.send_part(to, slot_table, now, out);
+                in_flight += 1;
+            }
         }
     }
 
