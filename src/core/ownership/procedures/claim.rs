@@ -367,7 +367,7 @@ impl Ownership {
         }
         let Some(claim) = self.claims.open.get_mut(&number) else { return };
         let Some(acceptor) = claim.acceptors.get_mut(&from) else { return };
-        acceptor.reset_timers(now);
+        acceptor.record_frame(now);
         acceptor.record_part(response.attempt, response.part, response.last);
         acceptor.pulls.extend(pulls);
         acceptor.skips_announcement = omissions.is_unaffected;

@@ -252,25 +252,66 @@ fn writes_go_on_while_a_replica_that_was_cut_off_catches_up() {
     }
 }
 
+/// Replaces the slot's owner by a node without data, which must pull the slot in its claim.
+fn restart_owner(mut mesh: Mesh, bytes_per_ms: usize) -> (Writer, Incarnation) {
+    let [owner, follower, spare] = mesh.roles();
+    mesh.machines.remove(&owner);
+    let restarted = Incarnation(owner.0 + RESTART_OFFSET);
+    mesh.machines.insert(restarted, StateMachine::new(restarted, SETTINGS, 4));
+    let mut writer =
+        Writer { links: SlowLinks::new(mesh, bytes_per_ms, 10), node: follower, count: 0 };
+    writer.set_cluster_state(&[restarted, follower, spare], &[]);
+    (writer, restarted)
+}
+
 /// Each value is a part of its own, and together they exceed the queue of a lane.
 #[test]
 fn a_claimant_without_a_replica_pulls_values_of_the_maximum_size() {
     const VALUES: usize = 6;
     let mut mesh = Mesh::new();
-    let [owner, follower, spare] = mesh.roles();
+    let [owner, ..] = mesh.roles();
     for name in 0..VALUES {
         let edit = ValueEdit::Set(vec![b'v'; VALUE_BYTES_MAX].into(), Ttl::Infinite);
         mesh.request(owner, run([ValueStep::new(key(name), edit)]));
     }
     mesh.run(3_000);
-    mesh.machines.remove(&owner);
-    let restarted = Incarnation(owner.0 + RESTART_OFFSET);
-    mesh.machines.insert(restarted, StateMachine::new(restarted, SETTINGS, 4));
-    let mut writer = Writer { links: SlowLinks::new(mesh, 100_000, 10), node: follower, count: 0 };
-    writer.set_cluster_state(&[restarted, follower, spare], &[]);
+    let (mut writer, restarted) = restart_owner(mesh, 100_000);
     writer.links.run(3_000);
     assert_eq!(writer.links.mesh.values_on(restarted), VALUES);
     writer.write_until(|mesh| mesh.owns_alice(restarted));
+}
+
+/// The replicas time out once, so the claim is won without their values. The copy then outlasts the wait for missing
+/// replicas, and may lose a part.
+#[test]
+fn a_replica_that_is_sending_its_values_causes_no_unclean_failover() {
+    for (pause_ms, second_loss_ms) in [(3_000, 0), (3_000, 300), (20_000, 300)] {
+        let mut mesh = Mesh::new();
+        let [owner, follower, _] = mesh.roles();
+        let increment = || run([ValueStep::new(key("count"), ValueEdit::Add(1))]);
+        mesh.request(owner, increment());
+        mesh.fill_slot(owner, SIZES[1]);
+        let (Writer { mut links, .. }, restarted) = restart_owner(mesh, LINK_BYTES_PER_MS);
+        for (loss_ms, pause_ms) in [(2_000, pause_ms), (second_loss_ms, 0)] {
+            links.mesh.drop_if = |frame| matches!(frame, PeerFrame::Pulled { .. });
+            links.run(loss_ms);
+            links.mesh.drop_if = |_| false;
+            links.run(pause_ms);
+        }
+        assert!(links.mesh.owns_alice(restarted) && links.mesh.values_on(restarted) == 0);
+        let deadline = links.mesh.now + 90_000;
+        loop {
+            assert!(links.mesh.now < deadline, "the slot is never served");
+            if let Reply::Values(ValueReply::Executed(outcomes)) =
+                links.request(follower, alice(), increment())
+            {
+                assert_eq!(outcomes[0].status, StepStatus::Done(2));
+                break;
+            }
+            links.run(200);
+        }
+        assert_eq!(links.mesh.machines[&restarted].status().counters.values_merged, 0);
+    }
 }
 
 #[test]

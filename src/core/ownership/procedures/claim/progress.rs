@@ -33,6 +33,8 @@ pub(super) struct AcceptorProgress {
     pub(super) promised: bool,
     /// The numbers of the open pulls from it.
     pub(super) pulls: BTreeSet<u64>,
+    /// When the last part of its response or of a snapshot arrived.
+    pub(super) heard_at: Millis,
     /// Whether it has timed out, so that the claim can be won without it.
     pub(super) missing: bool,
     /// Whether its last response says that it needs no announcement when the slots are won.
@@ -52,6 +54,7 @@ impl AcceptorProgress {
             responses: BTreeMap::new(),
             promised: false,
             pulls: BTreeSet::new(),
+            heard_at: Millis(0),
             missing: false,
             skips_announcement: false,
             lacks_vote: false,
@@ -62,6 +65,12 @@ impl AcceptorProgress {
     pub(super) fn reset_timers(&mut self, now: Millis) {
         self.timer = ResponseTimer::start(now);
         self.retry.restart(now);
+    }
+
+    /// Records that a frame has arrived from it.
+    pub(super) fn record_frame(&mut self, now: Millis) {
+        self.heard_at = now;
+        self.reset_timers(now);
     }
 
     /// Whether it has promised, and its data has been pulled.

@@ -32,10 +32,12 @@ impl AcceptorProgress {
         now: Millis,
     ) -> Option<u32> {
         if self.promised && self.pulls.iter().any(|pull| !pulls.is_open(*pull)) {
-            // A pull has failed: one of its parts was lost, or couldn't be applied. The retries are limited, because
-            // this node can also pull the data later, as an orphaned replica.
+            // A pull has failed: one of its parts was lost, or couldn't be applied. Only the first retries are
+            // immediate. Later ones wait for the timeout below.
             self.missing |= self.attempt >= ATTEMPTS_MAX;
-            return (!self.missing).then(|| self.restart());
+            if !self.missing {
+                return Some(self.restart());
+            }
         }
         if self.is_done() || now.since(self.timer.started_at()) < RETRY_MS {
             return None;
@@ -69,7 +71,7 @@ impl Claims {
         }
         let acceptor = self.open.values_mut().filter_map(|claim| claim.acceptors.get_mut(&from));
         for acceptor in acceptor.filter(|acceptor| acceptor.promised) {
-            acceptor.reset_timers(now);
+            acceptor.record_frame(now);
         }
     }
 }

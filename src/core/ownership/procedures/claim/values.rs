@@ -4,8 +4,8 @@
 //! owner refuses requests for the slot's values, and the claim stays open.
 //!
 //! With `partition = "majority"`, this lasts until a replica returns, all replicas have restarted, or an operator
-//! accepts the loss of the missing values. Otherwise the owner does an *unclean failover* after a few seconds: it
-//! serves the values that it has.
+//! accepts the loss of the missing values. Otherwise the owner does an *unclean failover* once all replicas have been
+//! silent for a few seconds: it serves the values that it has.
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
@@ -82,6 +82,12 @@ impl ValueRecovery {
         self.responded.contains(&replica.incarnation)
             || self.successor_is_complete(replica).is_some()
             || self.responded.iter().any(has_same_name)
+    }
+
+    /// Whether a node is a replica, or a later incarnation with its disk.
+    fn is_run_of(&self, node: Incarnation, replica: &NodeId) -> bool {
+        let successor = self.successors.get(&replica.incarnation);
+        node == replica.incarnation || successor.is_some_and(|(it, _)| *it == node)
     }
 
     /// Whether no node can have later values for a slot than the claimant.
@@ -163,7 +169,13 @@ impl Ownership {
             .extend(acceptors.iter().filter(|(_, it)| it.is_done()).map(|(node, _)| *node));
         let NodeState { cluster, registry, pending, abandoned, .. } = &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
-        let is_overdue = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
+        // A replica that still responds isn't missing, however long its data takes to arrive.
+        let senders: Vec<Incarnation> = acceptors
+            .iter()
+            .filter(|(_, it)| !it.is_done() && now.since(it.heard_at) < REJOIN_WINDOW_MS)
+            .map(|(node, _)| *node)
+            .collect();
+        let has_waited = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
         let must_serve = force || is_disabled(Rule::NoValuesWhileIncomplete);
         for slot in std::mem::take(&mut values.undecided) {
             // The slot may have been lost, or won again by a later claim.
@@ -173,6 +185,9 @@ impl Ownership {
             };
             let set = registry.get(slot).map(|known| &*known.set);
             let is_complete = values.is_complete(slot, set, cluster);
+            let mut replicas = set.iter().flat_map(|set| &set.replicas);
+            let is_overdue = has_waited
+                && !replicas.any(|it| senders.iter().any(|node| values.is_run_of(*node, it)));
             // Without `partition = "majority"`, nodes that became unreachable recently may have kept serving with
             // another replica set.
             let is_early = !has_majority_rule && set.is_some() && owned.state.may_miss_data(now);
