@@ -77,6 +77,45 @@ async def test_a_paused_process_keeps_its_liveness_connections_and_is_detected_b
         await c.settled()
 
 
+async def pause_until_removed(c, node, key):
+    node.pause()
+    try:
+        await c.gone(node, key)
+    finally:
+        node.resume()
+
+
+async def flap(c, *nodes):
+    """Pauses the nodes in turn, until flap damping would keep each out of the view for 8 s."""
+    keys = [await c.key(node) for node in nodes]
+    for node, key in 2 * list(zip(nodes, keys, strict=True)):
+        await pause_until_removed(c, node, key)
+        await c.settled()
+    for node, key in zip(nodes, keys, strict=True):
+        await pause_until_removed(c, node, key)
+
+
+@pytest.mark.timing
+async def test_two_flapping_nodes_of_three_serve_as_soon_as_they_run():
+    async with cluster(3) as c:
+        await flap(c, c[1], c[2])
+        with time_limit(3):
+            for channel in range(10):
+                await c[0].publish_until_acknowledged(f"chat:{channel}", "after")
+
+
+@pytest.mark.timing
+async def test_a_flapping_node_reenters_as_soon_as_the_quorum_needs_it():
+    async with cluster(5, args=("--set", "partition=majority")) as c:
+        await flap(c, c[2])
+        # The delay begins when the others hear from it again.
+        await c[2].publish_until_acknowledged("chat:1", "resumed")
+        c[3].kill()
+        c[4].kill()
+        with time_limit(4):
+            await c.settled()
+
+
 ONE_COPY = "copies = 1\n"
 
 

@@ -238,6 +238,10 @@ impl MemberTracker {
             }
             majority
         });
+        // The view tracker counts live nodes, whereas the quorum also counts the members that are down.
+        if majority.as_ref().is_some_and(|it| !it.is_present && it.is_live == Some(true)) {
+            self.view_tracker.end_delays(now);
+        }
         self.prune(now, &members, majority.as_ref());
         // A relay would bypass the handshake, which refuses a member that is too old.
         let mut relays = relays(&self.me.id, &members, inputs.linked);

@@ -91,17 +91,27 @@ impl ViewTracker {
             self.admit(now, member.id.incarnation, &eligibility.qualified);
         }
         let distrusted = self.distrusted();
-        let mut view =
+        let view =
             eligibility.eligible.without_distrusted(&eligibility.candidates, self.me, &distrusted);
-        if view.is_empty() && !eligibility.eligible.is_empty() {
-            // The majority distrusts every eligible node. An empty view would be useless, so all of them enter.
-            view = eligibility.eligible.clone();
-            for member in view.members() {
-                self.enter(now, member.id.incarnation, &eligibility.qualified);
+        let is_majority = 2 * view.len() > eligibility.eligible.len();
+        let view = if is_majority { view } else { eligibility.eligible.clone() };
+        self.last = Some(eligibility);
+        if !is_majority {
+            self.end_delays(now);
+        }
+        view
+    }
+
+    /// Stops distrusting the eligible nodes, because the view has no majority without them. A minority may not serve,
+    /// which is worse than slots that move.
+    pub fn end_delays(&mut self, now: Millis) {
+        let Some(last) = self.last.take() else { return };
+        for node in last.eligible.members().iter().map(|member| member.id.incarnation) {
+            if matches!(self.statuses.get(&node), Some(ViewStatus::Outside { .. })) {
+                self.enter(now, node, &last.qualified);
             }
         }
-        self.last = Some(eligibility);
-        view
+        self.last = Some(last);
     }
 
     /// Removes every ineligible node immediately.
@@ -308,6 +318,19 @@ mod tests {
             let mut nodes = Cluster::new(&all);
             nodes.converged_view();
             assert_eq!(nodes.partition_and_heal(sides), all);
+        }
+    }
+
+    #[test]
+    fn nodes_that_flap_in_turn_leave_a_majority_in_the_view() {
+        for all in ["abc", "abcd", "abcde", "abcdefg"] {
+            let mut nodes = Cluster::new(all);
+            nodes.converged_view();
+            for paused in all.chars() {
+                nodes.observe(&[&all.replace(paused, "")]);
+                let view = nodes.converged_view();
+                assert!(2 * view.len() > all.len(), "{view} of {all} after a pause of {paused}");
+            }
         }
     }
 
