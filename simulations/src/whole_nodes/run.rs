@@ -49,7 +49,7 @@ pub(crate) fn in_process(spec: &RunSpec, arguments: &Arguments) -> anyhow::Resul
 fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> {
     let started_at = Instant::now();
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
-    orbweb_redis::disable_offloading();
+    orbweb_runtime::offload::disable_offloading();
     let trace = Trace::new(arguments.trace);
     let failure_trace = trace.clone();
     LocalSet::new()

@@ -11,7 +11,6 @@
 //! - [`values`]: key-value commands. `cluster_wide.rs`: commands that query all nodes.
 //! - `blocking.rs`: pops that wait. `expired.rs`: notifications about expired keys.
 //! - [`script`]: Lua scripting. `remote.rs` runs scripts and complex commands on the node that owns their slot.
-//!   `offload.rs` moves such work to other threads.
 //! - `pubsub.rs`: subscriptions and their messages. [`glob`]: pattern matching.
 //! - `refusals.rs` reports unsupported commands to operators. `errors.rs` has the shared error replies.
 #![forbid(unsafe_code)]
@@ -25,7 +24,6 @@ mod context;
 mod errors;
 mod expired;
 pub mod glob;
-mod offload;
 mod pipeline;
 mod pubsub;
 mod refusals;
@@ -39,6 +37,5 @@ pub mod values;
 pub use commands::is_supported;
 pub use context::RedisContext;
 pub use expired::publish_expired_keys;
-pub use offload::disable_offloading;
 pub use remote::RemoteRunner;
 pub use service::RedisService;

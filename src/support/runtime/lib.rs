@@ -14,6 +14,7 @@ pub mod log;
 pub mod memory;
 pub mod metrics;
 pub mod nonblocking_writer;
+pub mod offload;
 pub mod pending_calls;
 pub mod rate_limit;
 pub mod request_body;

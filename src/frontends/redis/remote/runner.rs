@@ -8,7 +8,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::{OwnedSlot, RemoteReply, RemoteRequest, Work, encode};
-use crate::offload::offload;
 use crate::resp::Resp;
 use crate::script::{CompiledScripts, ScriptLimits};
 use crate::values::{ValueOverlay, complete_interrupted_moves, run_parts};
@@ -19,6 +18,7 @@ use orbweb_protocol::value::{
     ClusterLayout, ScriptJob, ScriptResult, TRANSACTION_BYTES_MAX, Transaction, ValueKey,
 };
 use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::offload::offload;
 
 /// The maximum number of jobs that run at the same time, each on its own thread.
 const RUNNING_MAX: usize = 4;

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::offload::offload;
 use crate::resp::Resp;
+use orbweb_runtime::offload::offload;
 
 /// Maximum number of scripts that run or compile concurrently.
 const RUNNING_MAX: usize = 2;

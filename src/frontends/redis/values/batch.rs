@@ -11,7 +11,6 @@ use super::commit::{
 };
 use super::{ConflictRetry, PartResult, PlanPart, ValueOverlay, ValuePlan, is_one_slot, run_parts};
 use crate::errors::{NO_MEMORY_FOR_REPLY, REPLY_BYTES_MAX, is_try_again, reply_too_large};
-use crate::offload::offload;
 use crate::remote::{RemoteReply, Work, run_at_owner};
 use crate::resp::Resp;
 use orbweb_client::store::{Store, StoreError};
@@ -22,6 +21,7 @@ use orbweb_protocol::value::{
     ValueStep,
 };
 use orbweb_runtime::memory::MemoryTracker;
+use orbweb_runtime::offload::offload;
 
 /// The values that a batch returns need no reservation up to this total size.
 const FREE_VALUE_BYTES_MAX: usize = 64 << 10;

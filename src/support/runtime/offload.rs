@@ -1,4 +1,4 @@
-//! Runs CPU-bound work, such as Lua, on blocking threads, so that it delays neither clients nor the state machines.
+//! Runs CPU-bound work, such as Lua, on blocking threads, so that it doesn't delay the tasks of the calling thread.
 use std::cell::Cell;
 
 use tokio::task::{JoinError, spawn_blocking};
@@ -14,7 +14,7 @@ pub fn disable_offloading() {
 }
 
 /// Fails if the work panics.
-pub(crate) async fn offload<T: Send + 'static>(
+pub async fn offload<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     if IS_DISABLED.get() { Ok(work()) } else { spawn_blocking(work).await }
