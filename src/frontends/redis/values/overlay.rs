@@ -13,7 +13,7 @@ use crate::remote::OwnedSlot;
 use crate::resp::Resp;
 use orbweb_client::store::Store;
 use orbweb_protocol::collection::{
-    Collection, CollectionKind, CollectionOp, MemberChange, MemberStamp, PAGE_BYTES, Pair,
+    Collection, CollectionKind, CollectionOp, ListOp, MemberChange, MemberStamp, PAGE_BYTES, Pair,
 };
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit,
@@ -75,6 +75,15 @@ impl OverlayEntry {
     fn record(&mut self, edit: ValueEdit) {
         if matches!(edit, ValueEdit::Delete | ValueEdit::Set(_, Ttl::Infinite | Ttl::Ms(_))) {
             self.edits.clear();
+        }
+        // For a second edit of a collection, the owner would have to apply the first one to a copy.
+        if let (Some(ValueEdit::Collection(last)), ValueEdit::Collection(next)) =
+            (self.edits.last_mut(), &edit)
+            && let CollectionOp::List(ListOp::Push { end, elements, .. }) = &mut **last
+            && let CollectionOp::List(ListOp::Push { end: next_end, elements: more, .. }) = &**next
+            && end == next_end
+        {
+            return elements.extend_from_slice(more);
         }
         self.edits.push(edit);
     }
