@@ -16,6 +16,7 @@ use orbweb_ports::{
     SavedSession, SocketEvent, yield_if_due,
 };
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
+use orbweb_runtime::offload::offload;
 
 /// Many client libraries write a whole pipeline before they read. So the node keeps reading, up to this limit, while
 /// its replies are blocked.
@@ -26,6 +27,8 @@ const ARG_BYTES: usize = 96;
 const FREE_ARGS_MAX: usize = 64;
 /// A larger reply needs its memory before it is encoded.
 const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
+/// Encoding a larger reply would delay the other tasks of the thread, which may include the node's heartbeats.
+const INLINE_REPLY_BYTES_MAX: usize = 16 << 20;
 
 impl PortService for RedisService {
     type Resumed = Option<Box<SavedRedisSession>>;
@@ -152,7 +155,7 @@ impl RedisConnection {
                     .map_or(StopReason::NeedsInput, StopReason::InvalidInput));
             };
             if let Some(reply) = reply {
-                write_reply(&reply, self.session.version, &mut self.socket);
+                write_reply(reply, self.session.version, &mut self.socket).await;
             }
             if let RequestOutcome::Blocked(pop) = outcome {
                 Box::pin(self.serve_blocked(*pop)).await?;
@@ -220,7 +223,7 @@ impl RedisConnection {
             }
         }
         self.session.report_activity(false);
-        write_reply(&reply.unwrap_or(Resp::NilArray), self.session.version, &mut self.socket);
+        write_reply(reply.unwrap_or(Resp::NilArray), self.session.version, &mut self.socket).await;
         Ok(())
     }
 
@@ -231,7 +234,7 @@ impl RedisConnection {
         while !self.socket.is_congested()
             && let Some(reply) = pipeline.next_reply(&service.context, *version).await
         {
-            write_reply(&reply, *version, &mut self.socket);
+            write_reply(reply, *version, &mut self.socket).await;
         }
         if self.socket.is_congested() {
             pipeline.drop_large_values().await;
@@ -312,11 +315,22 @@ fn try_charge_args(memory: &mut MemoryTracker, args: usize) -> bool {
 }
 
 /// Appends a reply to the output, or an error if the node has no memory for it.
-fn write_reply(reply: &Resp, version: RespVersion, socket: &mut BufferedSocket) {
+async fn write_reply(reply: Resp, version: RespVersion, socket: &mut BufferedSocket) {
     let bytes = reply.encoded_size();
     // The size is an estimate.
-    match bytes <= SMALL_REPLY_BYTES_MAX || socket.try_reserve_output(bytes + bytes / 64) {
-        true => reply.write(version, &mut socket.output),
-        false => NO_MEMORY_FOR_REPLY.write(version, &mut socket.output),
+    if bytes > SMALL_REPLY_BYTES_MAX && !socket.try_reserve_output(bytes + bytes / 64) {
+        NO_MEMORY_FOR_REPLY.write(version, &mut socket.output);
+    } else if bytes <= INLINE_REPLY_BYTES_MAX {
+        reply.write(version, &mut socket.output);
+    } else {
+        let mut spare = socket.output.split_off(socket.output.len());
+        let encode = move || {
+            reply.write(version, &mut spare);
+            spare
+        };
+        match Box::pin(offload(encode)).await {
+            Ok(encoded) => socket.output.unsplit(encoded),
+            Err(_) => NO_MEMORY_FOR_REPLY.write(version, &mut socket.output),
+        }
     }
 }
