@@ -137,6 +137,8 @@ enum SimEvent {
     StartWorkers,
     CollectionStep,
     FinishScript(Incarnation, Box<(ScriptJob, ScriptResult)>),
+    /// The heartbeat of a long script.
+    ContinueScript(Incarnation, Box<ScriptJob>),
     InvokeRandomOperation,
     Disrupt,
     /// From now on, nodes tick at this interval.
@@ -438,6 +440,7 @@ impl World {
             SimEvent::PowerOn(number) => self.power_on(number),
             SimEvent::Recover(number) => self.recover(number),
             SimEvent::StartWorkers => self.start_workers(),
+            SimEvent::ContinueScript(node, job) => self.dispatch(node, Event::ScriptRunning(job)),
             SimEvent::FinishScript(node, it) => self.dispatch(node, Event::ScriptFinished(it)),
             SimEvent::Rejoin(node) => self.rejoin(node),
             // Real links refuse a second node with the same name, but they are not simulated here.

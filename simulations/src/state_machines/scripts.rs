@@ -1,16 +1,23 @@
 //! Scripts on the node of a slot's owner. A script reads when it starts, and its result arrives a little later.
+use std::ops::Range;
+
 use anyhow::bail;
 use rand::Rng;
 
+use orbweb_delivery::event::SCRIPT_HEARTBEAT_MS;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
 use orbweb_protocol::value::ScriptJob;
 
 use super::script_run::ScriptRun;
 use super::{SimEvent, World, collection_workload, history_recorder};
 
-/// The longest time that a script runs.
+/// The longest time that most scripts run.
 const DURATION_MS_MAX: u64 = 20;
+/// A few outlast the timeout of requests, or even the TTL of cached replies.
+const LONG_MS: Range<u64> = OWNER_TIMEOUT_MS - 500..3 * OWNER_TIMEOUT_MS;
+/// One in this many does, if it then ends before the faults do.
+const LONG_ONE_IN: u32 = 200;
 
 impl World {
     pub(super) fn start_script(&mut self, node: Incarnation, job: ScriptJob) -> anyhow::Result<()> {
@@ -24,8 +31,19 @@ impl World {
             }
             _ => bail!("no client has sent {job:?}"),
         };
-        let finished = Box::new((job, run.finish(reply)));
-        let delay_ms = self.rng.random_range(0..=DURATION_MS_MAX);
+        let finished = Box::new((job.clone(), run.finish(reply)));
+        let mut delay_ms = self.rng.random_range(0..=DURATION_MS_MAX);
+        if self.rng.random_ratio(1, LONG_ONE_IN) {
+            let long_ms = self.rng.random_range(LONG_MS);
+            if self.now + long_ms < self.config.fault_phase_ms {
+                self.outcome.mark("long script", 1);
+                delay_ms = long_ms;
+            }
+        }
+        for count in 1..=delay_ms / SCRIPT_HEARTBEAT_MS {
+            let heartbeat = SimEvent::ContinueScript(node, job.clone().into());
+            self.schedule(heartbeat, count * SCRIPT_HEARTBEAT_MS);
+        }
         self.schedule(SimEvent::FinishScript(node, finished), delay_ms);
         Ok(())
     }

@@ -192,7 +192,7 @@ fn limits_table() -> String {
     // Configurable limits are shown with their defaults.
     let configurable = |limit: String, key: &str| format!("{limit} (`{key}`)");
     let limits = ClientLimits::DEFAULT;
-    let rows: [(&str, String, &str); 43] = [
+    let rows: [(&str, String, &str); 44] = [
         ("client command", configurable(kib(limits.message_bytes()), "message_max"), "error 106"),
         ("client message", mib(gateway::ws::MESSAGE_BYTES_MAX), "close code 3100"),
         (
@@ -312,6 +312,11 @@ fn limits_table() -> String {
         (
             "time until the outcome of a pending request counts as unknown",
             seconds(delivery::operations::OPERATION_TIMEOUT_MS),
+            "error 100",
+        ),
+        (
+            "the same for values, during a long script or a large write",
+            seconds(orbweb_protocol::time::BUSY_TIMEOUT_MS),
             "error 100",
         ),
         (

@@ -3,10 +3,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thiserror::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 
 use orbweb_ownership::parked::PARKED_MAX;
 use orbweb_protocol::channel::Channel;
+use orbweb_runtime::offload::offload;
 
 use orbweb_delivery::event::{Event, RemoteRequestId, Reply};
 use orbweb_delivery::operations::OPERATIONS_MAX;
@@ -24,27 +25,51 @@ pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
 
 /// The state machine behind a lock that readers share. Only the engine modifies it.
 #[derive(Clone, Debug)]
-pub struct SharedStateMachine(Arc<RwLock<StateMachine>>);
+pub struct SharedStateMachine {
+    machine: Arc<RwLock<StateMachine>>,
+    /// Held during [`Self::write_offloaded`].
+    offloaded: Arc<Mutex<()>>,
+}
 
 impl SharedStateMachine {
     /// Puts a state machine behind its lock.
     pub fn new(machine: StateMachine) -> Self {
-        Self(Arc::new(RwLock::new(machine)))
+        Self { machine: Arc::new(RwLock::new(machine)), offloaded: Arc::default() }
     }
 
     /// Locks it for reading, unless the engine has the lock or waits for it.
     pub fn try_read(&self) -> Option<RwLockReadGuard<'_, StateMachine>> {
-        self.0.try_read().ok()
+        self.machine.try_read().ok()
     }
 
-    /// Locks it for reading. This blocks the thread while the engine handles a batch of events.
+    /// Locks it for reading. This blocks the thread while the engine handles a batch of events. A task must call
+    /// [`Self::wait_for_offloaded`] first.
     pub fn read(&self) -> RwLockReadGuard<'_, StateMachine> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.machine.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks it for the engine.
     pub fn write(&self) -> RwLockWriteGuard<'_, StateMachine> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.machine.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs long work of the engine on a blocking thread.
+    pub async fn write_offloaded<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut StateMachine) -> T + Send + 'static,
+    ) -> T {
+        let (_guard, shared) = (self.offloaded.lock().await, self.clone());
+        match offload(move || work(&mut shared.write())).await.map_err(|it| it.try_into_panic()) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and drops this task, too.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+
+    /// Waits for the end of such work, without blocking the thread.
+    pub async fn wait_for_offloaded(&self) {
+        drop(self.offloaded.lock().await);
     }
 }
 

@@ -87,6 +87,8 @@ pub enum Event {
     JournalSynced(u64),
     /// The node has run a script; see [`Action::RunScript`].
     ScriptFinished(Box<(ScriptJob, ScriptResult)>),
+    /// The heartbeat of a script that still runs. Its slot stays locked, and requests for it keep waiting.
+    ScriptRunning(Box<ScriptJob>),
     /// This node is leaving the cluster and must hand over its slots.
     Leave,
     /// An operator forces an unclean failover: values that only unreachable nodes have are given up. The slots resume
@@ -98,6 +100,8 @@ pub enum Event {
 
 /// The tick interval, in milliseconds.
 pub const TICK_MS: u64 = 50;
+/// The interval of [`Event::ScriptRunning`].
+pub const SCRIPT_HEARTBEAT_MS: u64 = 250;
 
 /// A request from a client or the server API about a channel.
 #[derive(Clone, Debug)]

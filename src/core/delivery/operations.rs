@@ -12,7 +12,7 @@ use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Operation, OperationBody};
 use orbweb_protocol::queue_pool::QueuePool;
 use orbweb_protocol::slot_set::SlotSet;
-use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
+use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS, extended_deadline};
 
 /// The maximum number of pending operations, over all slots.
 pub const OPERATIONS_MAX: usize = 65_536;
@@ -20,7 +20,7 @@ pub const OPERATIONS_MAX: usize = 65_536;
 pub const SLOT_OPERATIONS_MAX: usize = 8_192;
 /// The maximum payload bytes of all pending operations.
 pub const OPERATION_BYTES_MAX: usize = 128 << 20;
-/// How long an operation may stay pending.
+/// How long an operation may stay pending, unless its slot is busy. It is never sent after this time.
 pub const OPERATION_TIMEOUT_MS: u64 = OWNER_TIMEOUT_MS;
 /// The delay before the first retry of an unanswered operation. It doubles with each retry.
 pub const INITIAL_BACKOFF_MS: u64 = 250;
@@ -48,10 +48,18 @@ pub struct PendingOperation {
     to: Destination,
     body: OperationBody,
     started_at: Millis,
+    deadline: Millis,
     /// When it was last sent.
     sent_at: Option<Millis>,
     /// Whether it was sent to more than one node.
     pub was_rerouted: bool,
+}
+
+impl PendingOperation {
+    /// After a stall of this process or a wait for a busy slot, owners may have forgotten that they applied it.
+    fn is_too_old_to_send(&self, now: Millis) -> bool {
+        now.since(self.started_at) >= OPERATION_TIMEOUT_MS
+    }
 }
 
 /// The operations of one slot.
@@ -169,6 +177,7 @@ impl Operations {
             to,
             body,
             started_at: now,
+            deadline: now + OPERATION_TIMEOUT_MS,
             sent_at: None,
             was_rerouted: false,
         });
@@ -224,15 +233,16 @@ impl Operations {
             OperationsToSend::From(first) => queue.pending.partition_point(|it| it.number < first),
             OperationsToSend::FirstAndLast => 0,
         };
-        // After a stall of this process, owners may have forgotten that they applied an operation.
-        let unexpired = queue
-            .pending
-            .range_mut(skipped..)
-            .filter(|it| now.since(it.started_at) < OPERATION_TIMEOUT_MS);
-        let due = unexpired.filter(|pending| range.includes(pending.number, [lowest, highest]));
-        due.map(|pending| {
+        let selected = queue.pending.range_mut(skipped..);
+        let due = selected.filter(|pending| range.includes(pending.number, [lowest, highest]));
+        due.filter_map(|pending| {
+            if pending.is_too_old_to_send(now) {
+                // The owner accepts no later operation while this one is pending.
+                pending.deadline = now;
+                return None;
+            }
             pending.sent_at = Some(now);
-            Operation {
+            Some(Operation {
                 slot,
                 epoch,
                 lowest_pending: lowest,
@@ -240,7 +250,7 @@ impl Operations {
                 channel: pending.to.channel.clone(),
                 options: pending.to.options,
                 body: pending.body.clone(),
-            }
+            })
         })
         .collect()
     }
@@ -313,18 +323,27 @@ impl Operations {
         }
     }
 
+    /// Lets the operations on values wait longer for an owner whose slot is busy.
+    pub fn extend_deadlines(&mut self, slot: Slot, owner: Incarnation, now: Millis) {
+        let queue = self.queues.get_mut(slot).filter(|queue| queue.owner == Some(owner));
+        for pending in queue.into_iter().flat_map(|queue| &mut queue.pending) {
+            if matches!(pending.body, OperationBody::Values(_)) && now < pending.deadline {
+                pending.deadline = extended_deadline(pending.started_at, now);
+            }
+        }
+    }
+
     /// Removes and returns the operations that have timed out.
     pub fn expire(&mut self, now: Millis) -> Vec<PendingOperation> {
         let mut expired = Vec::new();
         for slot in self.pending_slots.take() {
             let queue = self.queues.of_pending_slot(slot);
             let before = expired.len();
-            while queue
-                .pending
-                .front()
-                .is_some_and(|p| now.since(p.started_at) >= OPERATION_TIMEOUT_MS)
-            {
-                expired.extend(queue.pending.pop_front());
+            let is_late = |it: &PendingOperation| now >= it.deadline;
+            if queue.pending.iter().take_while(|it| it.is_too_old_to_send(now)).any(is_late) {
+                let (late, waiting): (VecDeque<_>, _) = queue.pending.drain(..).partition(is_late);
+                queue.pending.extend(waiting);
+                expired.extend(late);
             }
             if expired.len() > before {
                 // The owner may have been waiting for one of them, and so have accepted none of the later ones.

@@ -145,6 +145,10 @@ impl Router {
                 self.operations.handle_inquiry_reply(from, &reply, context);
                 queries.handle_inquiry_reply(from, &reply, context);
             }
+            PeerFrame::Busy(slot) => {
+                self.operations.extend_deadlines(slot, from, context.now);
+                queries.extend_deadlines(slot, from, context.now);
+            }
             PeerFrame::NotOwner { number, owner } => {
                 queries.handle_not_owner(from, number, owner, context);
             }

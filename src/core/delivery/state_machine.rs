@@ -114,6 +114,7 @@ impl StateMachine {
                 let (job, result) = *finished;
                 self.ownership.finish_script(&job, result, now, &mut out);
             }
+            Event::ScriptRunning(job) => self.ownership.continue_script(&job, now, &mut out),
             Event::Headroom(headroom) => self.ownership.set_peer_headroom(headroom),
             Event::JournalSynced(number) => self.ownership.handle_synced(number, now, &mut out),
             Event::Leave => {
@@ -165,6 +166,20 @@ impl StateMachine {
         self.router.handle_request(request, &mut context);
         self.flush(&mut out, now, actions);
         self.out = out;
+    }
+
+    /// Whether an event may apply a large write. That is one step, and can take seconds.
+    pub fn may_take_long(&self, event: &Event, now: Millis) -> bool {
+        match event {
+            Event::ScriptFinished(finished) => self.ownership.has_long_script(finished.0.slot, now),
+            Event::Frames { frames, .. } => frames.iter().any(|frame| match frame {
+                PeerFrame::Replicate { tails } => {
+                    tails.iter().any(|tail| self.ownership.has_large_change(tail))
+                }
+                _ => false,
+            }),
+            _ => false,
+        }
     }
 
     /// Reads a key locally. Returns `None` if the read would need another node or would have to wait.

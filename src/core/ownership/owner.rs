@@ -140,6 +140,7 @@ impl Ownership {
     /// Runs all work that is due at `now`.
     pub fn tick(&mut self, now: Millis, out: &mut Output) {
         self.detect_stall(now);
+        self.report_large_writes(now, out);
         self.expire_parked(now, out);
         self.node.refusals.expire(now);
         self.pulls.expire(&self.slots, &mut self.node.transit, now, out);

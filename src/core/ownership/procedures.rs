@@ -3,6 +3,7 @@
 //!
 //! These files and `owner.rs` are one type, `Ownership`, so they import each other. Each file has the methods of one
 //! procedure, and defines the field with its state.
+mod busy;
 pub(crate) mod claim;
 pub mod disk;
 pub(crate) mod eviction;

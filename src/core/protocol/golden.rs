@@ -124,7 +124,7 @@ fn peer_frames_match_released_versions() {
         collections::frames(),
         sessions::frames(),
         large_slots::frames(),
-        vec![replicas::promise_with_predecessors()],
+        vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));

@@ -59,7 +59,7 @@ pub const PROTOCOL_OF_MUTED_JOINS: u16 = 6;
 /// (`ClaimResponse::predecessors`).
 pub const PROTOCOL_OF_MEMBERSHIP: u16 = 6;
 /// The first version in which a replica of a large slot catches up from recent changes (`SlotPositions::table`), and in
-/// which a change may be sent in parts (`Change::ValuesPart`).
+/// which a change may be sent in parts (`Change::ValuesPart`). It also has `PeerFrame::Busy`.
 pub const PROTOCOL_OF_LARGE_SLOTS: u16 = 6;
 /// The first version in which the layout of keys is state of the cluster, and owners refuse misplaced keys. It also has
 /// `ValueQuery::Many` and `ValueEdit::FlushSpace`. Only whole databases use the latter.

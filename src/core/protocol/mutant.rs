@@ -305,6 +305,8 @@ rules! {
     ReplicateRemovals = "replicate-removals",
     /// While a script runs, other writes to the values of its slot wait.
     ScriptLocksSlot = "script-locks-slot",
+    /// Requests for values don't time out while their owner runs a long script or replicates a large write.
+    WaitWhileBusy = "wait-while-busy",
     /// An owner doesn't append a publication after a later one of the same requester.
     NoLateAppend = "no-late-append",
     /// When a parked request expires, the owner serves those that were parked behind it.

@@ -476,6 +476,9 @@ pub enum PeerFrame {
         /// The requested slots for which the sender has promised a higher epoch, and that epoch.
         rejected: Vec<SlotEpoch>,
     },
+    /// The sender runs a long script in a slot, or replicates a large write. Requests for the slot's values wait longer
+    /// than usual (control lane).
+    Busy(Slot),
 }
 
 impl PeerFrame {

@@ -10,6 +10,16 @@ use serde::{Deserialize, Serialize};
 pub const OWNER_TIMEOUT_MS: u64 = 4_500;
 /// How long a request may stay parked while it waits for an owner. Its sender has timed out by then.
 pub const PARKED_TIMEOUT_MS: u64 = 5_000;
+/// How long a request for values waits after the owner has reported that its slot is busy. It covers the step in which
+/// the owner applies the largest write, and sends nothing.
+pub const BUSY_EXTENSION_MS: u64 = 10_000;
+/// How long such a request waits in total, and how long one script or write keeps a slot busy.
+pub const BUSY_TIMEOUT_MS: u64 = 60_000;
+
+/// The deadline of a request for values whose slot is busy at `now`.
+pub fn extended_deadline(started_at: Millis, now: Millis) -> Millis {
+    (now + BUSY_EXTENSION_MS).min(started_at + BUSY_TIMEOUT_MS)
+}
 
 /// Milliseconds on a monotonic clock that keeps running while the machine is suspended. Values are comparable only
 /// within one process. Nodes send each other times as remaining milliseconds.

@@ -36,8 +36,9 @@ pub const VALUE_BYTES_MAX: usize = 10 << 20;
 /// Maximum size of a transaction in bytes. The same limit applies to the values that it writes, and to those that it
 /// returns.
 pub const TRANSACTION_BYTES_MAX: usize = 11 << 20;
-/// Maximum size of what a script changes in its slot, in bytes. A member that it moves counts twice.
-pub const SCRIPT_CHANGE_BYTES_MAX: usize = 512 << 20;
+/// Maximum size of what a script changes in its slot, in bytes. A member that it moves counts twice, and a large reply
+/// counts, too.
+pub const SCRIPT_CHANGE_BYTES_MAX: usize = 1 << 30;
 /// Bytes of overhead that are counted for each step, guard and value, in addition to its key and content.
 pub const STEP_OVERHEAD_BYTES: usize = 96;
 /// The maximum TTL: a hundred years. Longer ones are clamped to it.

@@ -4,19 +4,29 @@
 mod owned_slot;
 mod runner;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::resp::Resp;
 use super::script::{RemoteCall, ScriptEffects};
 use super::values::{ConflictRetry, PartResult, PlanPart};
 use orbweb_client::store::{Store, StoreError};
+use orbweb_protocol::time::BUSY_EXTENSION_MS;
 use orbweb_protocol::value::{
     ClusterLayout, GroupId, ScriptRequest, VALUE_BYTES_MAX, ValueEdit, ValueGuard, ValueKey,
     ValueStep,
 };
+use orbweb_runtime::offload::offload;
 pub(crate) use owned_slot::{OwnedSlot, key_of_whole};
 pub use runner::RemoteRunner;
+
+/// The error of work that has timed out although its deadline was extended.
+pub(crate) const BUSY_TIMEOUT: Resp = Resp::static_error(
+    "ERR the outcome is unknown: the request timed out during a long script or a large write",
+);
 
 /// What the owner runs. It is encoded as MessagePack, and nodes of different versions exchange it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,6 +68,10 @@ pub(crate) enum RemoteReply {
 
 fn encode(message: &impl Serialize) -> Bytes {
     rmp_serde::to_vec(message).unwrap_or_default().into()
+}
+
+fn decode(bytes: &[u8]) -> Result<RemoteReply, Resp> {
+    rmp_serde::from_slice(bytes).map_err(|_| StoreError::OutcomeUnknown.into())
 }
 
 /// Sends work to the owner of `keys`: at least one key of its slot, and all that are known in advance. Nothing is written
@@ -102,19 +116,23 @@ async fn send(
     layout: &ClusterLayout,
     request: ScriptRequest,
 ) -> Result<RemoteReply, Resp> {
-    let decode =
-        |bytes: &[u8]| rmp_serde::from_slice(bytes).map_err(|_| StoreError::OutcomeUnknown);
     let mut retry = ConflictRetry::default();
     loop {
+        let sent_at = Instant::now();
         match store.run_script(request.clone()).await {
             Ok(Some(reply)) => match decode(&reply)? {
                 RemoteReply::NeedsKeys(keys) => store.move_keys(layout, &keys).await?,
-                RemoteReply::Stored(keys) => return Ok(decode(&download(store, keys).await?)?),
+                RemoteReply::Stored(keys) => return download(store, keys).await,
                 reply => return Ok(reply),
             },
             Ok(None) => {}
             Err(StoreError::NeedsUpgrade | StoreError::Limit(_)) => {
                 return Ok(RemoteReply::Declined);
+            }
+            Err(StoreError::OutcomeUnknown)
+                if sent_at.elapsed() >= Duration::from_millis(BUSY_EXTENSION_MS) =>
+            {
+                return Err(BUSY_TIMEOUT);
             }
             Err(error) => return Err(error.into()),
         }
@@ -123,18 +141,20 @@ async fn send(
 }
 
 /// Reads the parts of a reply, and deletes them.
-async fn download(store: &Store, keys: Vec<ValueKey>) -> Result<Vec<u8>, Resp> {
-    let mut bytes = Vec::new();
+async fn download(store: &Store, keys: Vec<ValueKey>) -> Result<RemoteReply, Resp> {
+    const LOST: Resp = Resp::static_error("ERR the command has run, but its reply was lost");
+    let mut parts = Vec::new();
     for key in &keys {
         let part = store.read(key.clone()).await.ok().and_then(|state| state.value);
-        bytes.extend_from_slice(
-            &part
-                .ok_or(Resp::static_error("ERR the command has run, but its reply was lost"))?
-                .bytes,
-        );
+        parts.push(part.ok_or(LOST)?.bytes);
     }
     delete(store, keys);
-    Ok(bytes)
+    let join_and_decode = move || {
+        let bytes = parts.concat();
+        drop(parts);
+        decode(&bytes)
+    };
+    offload(join_and_decode).await.map_err(|_| LOST)?
 }
 
 /// Doesn't wait for the result: the values expire anyway.

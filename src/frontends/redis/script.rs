@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 use super::errors::OOM;
 use super::errors::is_layout_changed;
-use super::remote::{RemoteReply, Work, key_of_whole, run_at_owner};
+use super::remote::{BUSY_TIMEOUT, RemoteReply, Work, key_of_whole, run_at_owner};
 use super::resp::{Resp, parse_integer};
 use super::values::{ValueOverlay, WatchedKeys, is_one_slot, watched_in_same_slots};
 use attempt::{ScriptAttempt, ScriptCall};
@@ -136,7 +136,7 @@ impl Scripts {
                 self.registry.flush().await.map(|()| Resp::OK)
             }
             (b"flush", _) => Err(Resp::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-            // No script runs long enough to be killed.
+            // A script ends at its limits instead.
             (b"kill", _) => Err(Resp::error("NOTBUSY No scripts in execution right now.")),
             _ => Err(Resp::error("ERR syntax error")),
         }
@@ -189,7 +189,8 @@ impl Scripts {
             true => budget::limit_error(format_args!("changes more than one transaction may")),
             false => error,
         };
-        if let Some(limit) = budget::as_limit_error(&error) {
+        let timeout = (error == BUSY_TIMEOUT).then_some("times out in a busy slot");
+        if let Some(limit) = budget::as_limit_error(&error).or(timeout) {
             self.store.stats().script_limits.add(1);
             if let Some(count) = self.store.throttle_log("script_limit") {
                 let script = script.map(|hash| hash.to_string());

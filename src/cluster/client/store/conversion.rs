@@ -102,6 +102,7 @@ impl Store {
         wanted: &Layout,
     ) -> Result<(), LayoutChangeError> {
         let counts = self.key_counts().await.unwrap_or_default();
+        self.wait_for_engine().await;
         let bytes_max = self.local_usage().map_or(u64::MAX, |usage| usage.bytes_max);
         let becomes_whole = |it: &u8| {
             wanted.is_whole(*it) && layout.current.is_sharded(*it) && layout.previous.is_none()
@@ -139,7 +140,7 @@ impl Store {
                 let _sender_lives = layouts.changed().await;
                 continue;
             };
-            if self.owns(FIRST_SLOT) {
+            if self.owns(FIRST_SLOT).await {
                 match Box::pin(direct.convert(&layout)).await {
                     Ok(()) | Err(StoreError::LayoutChanged) => {}
                     Err(error) => direct.report_failure(&layout, error).await,
@@ -163,7 +164,7 @@ impl Store {
                 spaces.filter_map(|space| counts.get(&space)).map(|count| count.keys).sum();
         }
         while let Some(database) = (progress.next.0..KeySpace::DATABASES).find(is_converting) {
-            if !self.owns(FIRST_SLOT) || self.known_layout().as_deref() != Some(layout) {
+            if !self.owns(FIRST_SLOT).await || self.known_layout().as_deref() != Some(layout) {
                 return Ok(());
             }
             let cursor = if progress.next.0 == database { progress.next.1 } else { 0 };

@@ -1,13 +1,26 @@
 //! Reads the slots that this node owns directly from the state machine, for the scripts that it runs. These calls wait
 //! for the state machine's lock.
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
 use super::{LocalReader, Store};
-use orbweb_delivery::event::Event;
+use orbweb_delivery::event::{Event, SCRIPT_HEARTBEAT_MS};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
     KeySpace, ScriptJob, ScriptResult, ValueKey, ValueResponse, ValueState, ValueUsage,
 };
 
 impl Store {
+    /// Waits while the engine applies a large write. A task calls this before the other methods, which would block its
+    /// thread for that time.
+    pub async fn wait_for_engine(&self) {
+        if let Some(local) = &self.inner.local {
+            local.state_machine.wait_for_offloaded().await;
+        }
+    }
+
     /// Reads a key for a script, committed or not.
     pub fn value_for_script(&self, key: &ValueKey) -> Option<ValueState> {
         let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
@@ -36,6 +49,19 @@ impl Store {
         Some(count.map_or(0, |count| count.keys))
     }
 
+    /// Awaits the run of a script, and sends its heartbeats to the state machine meanwhile.
+    pub async fn with_heartbeats<T>(&self, job: &ScriptJob, run: impl Future<Output = T>) -> T {
+        let mut run = pin!(run);
+        loop {
+            if let Ok(result) = timeout(Duration::from_millis(SCRIPT_HEARTBEAT_MS), &mut run).await
+            {
+                return result;
+            }
+            // This fails only when the node stops.
+            let _ignored = self.inner.engine.push(Event::ScriptRunning(job.clone().into())).await;
+        }
+    }
+
     /// Passes the result of a script to the state machine, which then commits it.
     pub async fn finish_script(&self, job: ScriptJob, result: ScriptResult) {
         // This fails only when the node stops.
@@ -43,7 +69,8 @@ impl Store {
     }
 
     /// Some keys of [`KeySpace::MOVES`] from each slot that this node serves. It may take a few seconds to find one.
-    pub fn owned_moves(&self) -> Vec<ValueKey> {
+    pub async fn owned_moves(&self) -> Vec<ValueKey> {
+        self.wait_for_engine().await;
         let Some(LocalReader { state_machine, clock }) = &self.inner.local else {
             return Vec::new();
         };
@@ -65,7 +92,8 @@ impl Store {
         usage.get(&space).and_then(|it| it.bytes.checked_div(it.keys))
     }
 
-    pub(super) fn owns(&self, slot: Slot) -> bool {
+    pub(super) async fn owns(&self, slot: Slot) -> bool {
+        self.wait_for_engine().await;
         self.inner.local.as_ref().is_some_and(|it| it.state_machine.read().ownership().owns(slot))
     }
 }

@@ -14,7 +14,7 @@ use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::Subscribed;
 use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::time::{Millis, extended_deadline};
 use orbweb_protocol::value::ValueQuery;
 
 /// The maximum number of pending queries of local clients.
@@ -76,6 +76,7 @@ pub(super) struct PendingQuery {
     /// this epoch.
     epoch: Epoch,
     started_at: Millis,
+    deadline: Millis,
     /// When it was last sent, unless a response to that has arrived.
     unanswered_since: Option<Millis>,
     retry: Backoff,
@@ -260,6 +261,7 @@ impl Queries {
             sent_to: None,
             epoch: Epoch::NONE,
             started_at: now,
+            deadline: now + QUERY_TIMEOUT_MS,
             unanswered_since: None,
             retry: Backoff::start(now, RETRY_INTERVAL_MS),
         };
@@ -427,11 +429,20 @@ impl Queries {
         self.retry(context, |pending, _| in_range(pending.to.slot).then_some(owner));
     }
 
-    /// The queries that have timed out. Queries are ordered by age, so these come first.
+    /// Lets the reads of values wait longer for an owner whose slot is busy.
+    pub(super) fn extend_deadlines(&mut self, slot: Slot, owner: Incarnation, now: Millis) {
+        for it in self.pending.values_mut() {
+            if (it.to.slot, it.sent_to) == (slot, Some(owner)) && it.query.reads_values() {
+                it.deadline = extended_deadline(it.started_at, now);
+            }
+        }
+    }
+
+    /// The queries that have timed out. Queries are ordered by age, so only the first ones are visited.
     pub(super) fn timed_out(&self, now: Millis) -> Vec<u64> {
-        let timed_out =
+        let old =
             self.pending.iter().take_while(|(_, q)| now.since(q.started_at) >= QUERY_TIMEOUT_MS);
-        timed_out.map(|(number, _)| *number).collect()
+        old.filter(|(_, query)| now >= query.deadline).map(|(number, _)| *number).collect()
     }
 
     /// The at-most-once queries that were sent to nodes that are gone. Their outcome is unknown.

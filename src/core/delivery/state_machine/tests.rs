@@ -3,6 +3,7 @@ mod absence;
 mod await_applied;
 mod backup;
 mod branches;
+mod busy_slots;
 mod claims;
 mod collections;
 mod control;

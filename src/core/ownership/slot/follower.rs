@@ -115,6 +115,11 @@ impl FollowerState {
         self.transfer_bytes_max.max(BUFFERED_BYTES_MAX)
     }
 
+    /// Whether it has the first parts of a change.
+    pub(crate) fn has_parts(&self) -> bool {
+        self.partial.is_some()
+    }
+
     /// Returns the change to apply for the next one of the log: none for a part, and the whole after the last part.
     pub(super) fn join_parts<'a>(&mut self, next: &'a Arc<Change>) -> Option<Cow<'a, Arc<Change>>> {
         match (&**next, self.partial.take()) {

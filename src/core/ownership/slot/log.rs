@@ -16,6 +16,7 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::small_map::SmallMap;
+use orbweb_protocol::time::Millis;
 pub(crate) use uncommitted::{DEFERRED_MAX, DeferredResponse, UncommittedChange, Waiters};
 
 /// The maximum number of committed changes per slot that are retained for lagging followers. A follower that lags
@@ -63,6 +64,8 @@ pub(crate) struct Log {
     refused: BTreeMap<OperationId, ErrorCode>,
     /// The index of the last change at the previous call of `shrink`.
     last_at_shrink: u64,
+    /// The index at which the latest change in parts ends, and when it was made.
+    pub(crate) last_large_change: (u64, Millis),
 }
 
 impl Log {
@@ -87,6 +90,7 @@ impl Log {
             decided: SmallMap::default(),
             refused: BTreeMap::new(),
             last_at_shrink: 0,
+            last_large_change: (0, Millis(0)),
         }
     }
 
@@ -140,6 +144,12 @@ impl Log {
     /// The number of uncommitted changes.
     pub(crate) fn uncommitted_len(&self) -> usize {
         (self.last() - self.committed) as usize
+    }
+
+    /// When a change in parts was made that isn't committed yet.
+    pub(crate) fn replicates_large_change_since(&self) -> Option<Millis> {
+        let (index, made_at) = self.last_large_change;
+        (index > self.committed).then_some(made_at)
     }
 
     /// The size of all retained changes.

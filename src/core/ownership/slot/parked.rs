@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, Operation, Outcome, PeerFrame};
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
 pub use orbweb_protocol::time::PARKED_TIMEOUT_MS;
+use orbweb_protocol::time::{Millis, extended_deadline};
 
 /// The maximum number of parked frames in all slots together.
 pub const PARKED_MAX: usize = 65_536;
@@ -25,6 +25,8 @@ pub struct OwnerRequest {
     pub frame: PeerFrame,
     /// When it was received.
     pub received_at: Millis,
+    /// It is dropped if it is still parked after this time.
+    pub deadline: Millis,
 }
 
 impl OwnerRequest {
@@ -62,7 +64,8 @@ impl Parked {
         now: Millis,
     ) -> OwnerRequest {
         self.requests += 1;
-        OwnerRequest { sequence: self.requests, from, frame, received_at: now }
+        let deadline = now + PARKED_TIMEOUT_MS;
+        OwnerRequest { sequence: self.requests, from, frame, received_at: now, deadline }
     }
 
     /// The number of requests received so far. Each later one has a higher [`OwnerRequest::sequence`].
@@ -137,21 +140,29 @@ impl Parked {
         self.slots.keys().copied().collect()
     }
 
+    /// Lets the requests for the values of a busy slot wait longer.
+    pub(crate) fn extend_deadlines(&mut self, slot: Slot, now: Millis) {
+        for request in self.slots.get_mut(&slot).into_iter().flatten() {
+            let is_for_values = match &request.frame {
+                PeerFrame::Operation(it) => matches!(it.body, OperationBody::Values(_)),
+                PeerFrame::Query { query, .. } => query.reads_values(),
+                _ => false,
+            };
+            if is_for_values {
+                request.deadline = extended_deadline(request.received_at, now);
+            }
+        }
+    }
+
     /// Drops requests that have waited too long. Returns their slots, where other requests may have waited only for them.
     pub fn expire(&mut self, now: Millis) -> Vec<Slot> {
-        let has_expired = |it: &mut OwnerRequest| now.since(it.received_at) > PARKED_TIMEOUT_MS;
-        let mut slots = Vec::new();
-        self.slots.retain(|slot, queue| {
-            let before = queue.len();
-            while let Some(expired) = queue.pop_front_if(has_expired) {
-                self.len -= 1;
-                self.bytes -= payload_bytes(&expired.frame);
-            }
-            if queue.len() < before {
-                slots.push(*slot);
-            }
-            !queue.is_empty()
-        });
+        let has_expired = |it: &OwnerRequest| now > it.deadline;
+        let is_old = |it: &&OwnerRequest| now.since(it.received_at) > PARKED_TIMEOUT_MS;
+        let mut slots = self.slots();
+        slots.retain(|slot| self.iter(*slot).take_while(is_old).any(has_expired));
+        for slot in &slots {
+            self.drop_if(*slot, has_expired);
+        }
         let all = || self.slots.values().flatten();
         debug_assert_eq!(self.len, all().count(), "parked requests");
         debug_assert_eq!(self.bytes, all().map(|it| payload_bytes(&it.frame)).sum::<usize>());
@@ -194,7 +205,13 @@ mod tests {
 
     fn request(sequence: u64, since: u64) -> OwnerRequest {
         let frame = PeerFrame::Inspect { number: 1 };
-        OwnerRequest { sequence, from: Incarnation(1), frame, received_at: Millis(since) }
+        OwnerRequest {
+            sequence,
+            from: Incarnation(1),
+            frame,
+            received_at: Millis(since),
+            deadline: Millis(since) + PARKED_TIMEOUT_MS,
+        }
     }
 
     #[test]

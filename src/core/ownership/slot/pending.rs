@@ -39,6 +39,10 @@ pub(crate) struct PendingWork {
     pub(crate) lease_requested: BTreeSet<Slot>,
     /// Slots that got too few confirmations. If they have a replica set, the next read lease request goes to all nodes.
     pub(crate) lease_timed_out: BTreeSet<Slot>,
+    /// Slots that may have an uncommitted change in parts.
+    pub(crate) large_writes: BTreeSet<Slot>,
+    /// When they were last reported as busy.
+    pub(crate) large_writes_reported_at: Millis,
     /// Slots with subscribers.
     pub(crate) with_subscribers: BTreeSet<Slot>,
     /// Slots that may have webhook events to dispatch.

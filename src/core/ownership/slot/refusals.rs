@@ -9,13 +9,13 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
 
 /// The sequence number and the error of the last refused operation, by slot and requester (the sending node).
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;
 
-/// A deduplication cache: the refused operations of the current period and of the previous one. A period is as long as
-/// the TTL of a reply.
+/// A deduplication cache: the refused operations of the current period and of the previous one. A period is longer than
+/// a duplicate can be in transit and parked.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedOperations {
     recent: LastRefused,
@@ -38,7 +38,7 @@ impl RefusedOperations {
     }
 
     pub(crate) fn expire(&mut self, now: Millis) {
-        if now.since(self.period_start) >= REPLY_TTL_MS {
+        if now.since(self.period_start) >= REPLY_TTL_MS + BUSY_TIMEOUT_MS {
             (self.previous, self.period_start) = (std::mem::take(&mut self.recent), now);
         }
     }

@@ -118,6 +118,8 @@ impl OwnedSlot<'_> {
         let (slot, stamp) = (self.id, Stamp { epoch: self.epoch, index: link.index });
         let log = self.log_or_open(cx);
         cx.node.journal.append_change(slot, stamp, log.committed(), &whole);
+        log.last_large_change = (link.index, cx.now);
+        cx.node.pending.large_writes.insert(slot);
         for (number, part) in (0..).zip(parts) {
             self.push_to_log(Change::ValuesPart { change: part.into(), link, number }, cx);
         }

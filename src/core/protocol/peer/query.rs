@@ -58,6 +58,11 @@ pub enum Query {
 }
 
 impl Query {
+    /// Whether it reads values, and doesn't only wait for them to appear.
+    pub fn reads_values(&self) -> bool {
+        matches!(self, Self::Values(query) if !query.is_wait())
+    }
+
     /// Whether the requester must not retry the query, because the owner may have acted on it.
     pub fn is_at_most_once(&self) -> bool {
         matches!(self, Self::Fanout(_))

@@ -24,7 +24,7 @@ use orbweb_runtime::offload::offload;
 const RUNNING_MAX: usize = 4;
 /// A larger reply is stored as values, from which the sender reads it.
 const REPLY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX / 2;
-/// The state machine has given up on a job after this time.
+/// The state machine has given up on a job that hasn't started after this time.
 const JOB_TIMEOUT: Duration = Duration::from_millis(OWNER_TIMEOUT_MS);
 
 /// Runs the jobs of the engine.
@@ -55,7 +55,7 @@ impl RemoteRunner {
     /// Creates a runner for the values of `store`. Scripts ask `bus` for the numbers of subscribers.
     pub fn new(store: Store, bus: Bus, wall_clock: WallClock, memory: &MemoryBudget) -> Self {
         let limits = ScriptLimits::for_node(memory);
-        Self { store, scripts: CompiledScripts::new(bus, wall_clock, limits), limits }
+        Self { store, scripts: CompiledScripts::new(bus, wall_clock), limits }
     }
 
     /// Runs until the engine stops. Each job comes with the time of its arrival.
@@ -77,7 +77,8 @@ impl RemoteRunner {
         let failed = |_| {
             RemoteReply::Failed(Resp::error("ERR the node couldn't run the script; see its log"))
         };
-        let finished = offload(move || runner.execute(&input)).await.map_err(failed);
+        let run = offload(move || runner.execute(&input));
+        let finished = self.store.with_heartbeats(&job, run).await.map_err(failed);
         let mut finished = finished.flatten().unwrap_or_else(Finished::from);
         if let Some((layout, keys)) = &finished.used {
             let unmoved = self.store.unmoved_keys(layout, keys.iter()).await;
@@ -107,8 +108,10 @@ impl RemoteRunner {
         }
         let mut values = ValueOverlay::on_slot(slot);
         let lists_written = matches!(work, Work::Script(_)) && !watched.is_empty();
-        let run_script =
-            |call, values: &mut _| self.scripts.run(call, layout.clone(), values, lists_written);
+        let limits = if is_upgraded { self.limits } else { self.limits.during_upgrade() };
+        let run_script = |call, values: &mut _| {
+            self.scripts.run(call, layout.clone(), values, limits, lists_written)
+        };
         let reply = match work {
             Work::Parts(parts) => {
                 RemoteReply::Parts(run_parts(parts, &layout.current, &mut values, run_script)?)

@@ -33,9 +33,14 @@ impl ScriptLimits {
         let memory_bytes = usize::try_from(memory.max() / 8).unwrap_or(usize::MAX);
         Self {
             instructions: 100_000_000,
-            cpu_time: Duration::from_secs(2),
-            memory_bytes: memory_bytes.clamp(Self::MEMORY_BYTES_MIN, SCRIPT_CHANGE_BYTES_MAX),
+            cpu_time: Duration::from_secs(20),
+            memory_bytes: memory_bytes.clamp(Self::MEMORY_BYTES_MIN, SCRIPT_CHANGE_BYTES_MAX / 2),
         }
+    }
+
+    /// The requests of release 0.4 time out even while a script runs.
+    pub(crate) fn during_upgrade(self) -> Self {
+        Self { cpu_time: Duration::from_secs(2), ..self }
     }
 
     /// The error of a script that has exhausted its budget.

@@ -64,12 +64,11 @@ pub(crate) struct CompiledScripts {
     cache: Mutex<ScriptCache>,
     bus: Bus,
     wall_clock: WallClock,
-    limits: ScriptLimits,
 }
 
 impl CompiledScripts {
-    pub(crate) fn new(bus: Bus, wall_clock: WallClock, limits: ScriptLimits) -> Self {
-        Self { cache: Mutex::default(), bus, wall_clock, limits }
+    pub(crate) fn new(bus: Bus, wall_clock: WallClock) -> Self {
+        Self { cache: Mutex::default(), bus, wall_clock }
     }
 
     /// Runs a script on this thread. Its writes go into the overlay.
@@ -78,6 +77,7 @@ impl CompiledScripts {
         call: RemoteCall,
         layout: Arc<ClusterLayout>,
         values: &mut ValueOverlay,
+        limits: ScriptLimits,
         lists_written: bool,
     ) -> Result<ScriptEffects, RemoteReply> {
         let RemoteCall {
@@ -97,7 +97,7 @@ impl CompiledScripts {
             std::mem::take(values),
             self.bus.clone(),
             self.wall_clock,
-            self.limits,
+            limits,
         );
         let reply = sandbox::run(&mut attempt);
         if attempt.must_restart() {

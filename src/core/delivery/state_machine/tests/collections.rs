@@ -13,7 +13,7 @@ fn step(op: CollectionOp) -> ValueStep {
     ValueStep::new(key(), op.into())
 }
 
-fn push(elements: impl IntoIterator<Item = impl ToString>) -> ValueStep {
+pub(super) fn push(elements: impl IntoIterator<Item = impl ToString>) -> ValueStep {
     let elements = elements.into_iter().map(|it| it.to_string().into()).collect();
     step(CollectionOp::List(ListOp::Push { end: End::Back, elements, if_exists: false }))
 }
@@ -22,18 +22,18 @@ fn pop() -> ValueStep {
     step(CollectionOp::Any(List, MemberOp::Pop(End::Front, 1)))
 }
 
-fn operation(request: ValueRequest) -> RequestKind {
+pub(super) fn operation(request: ValueRequest) -> RequestKind {
     RequestKind::Operation(OperationBody::Values(request.into()))
 }
 
 impl Mesh {
-    fn write(&mut self, node: Incarnation, step: ValueStep) {
+    pub(super) fn write(&mut self, node: Incarnation, step: ValueStep) {
         let reply = self.request(node, operation(ValueRequest::Run(step.into())));
         assert!(matches!(reply, Reply::Values(ValueReply::Executed(_))), "{reply:?}");
     }
 
     /// The elements of the list that a node stores.
-    fn elements(&self, node: Incarnation) -> Vec<String> {
+    pub(super) fn elements(&self, node: Incarnation) -> Vec<String> {
         let data = self.machines[&node].ownership().slot_data(key().slot(SLOTS));
         let list =
             data.and_then(|data| data.values.state(&key(), Millis(self.now)).value?.collection);

@@ -7,20 +7,30 @@ use super::OwnedValues;
 use crate::slot::node_state::SlotContext;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
-use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
+use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis, OWNER_TIMEOUT_MS};
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueRequest};
 
 /// The script that a slot's writes wait for.
 #[derive(Debug)]
 pub(crate) struct RunningScript {
     operation: OperationId,
-    started_at: Millis,
+    pub(crate) started_at: Millis,
+    /// Without a heartbeat, the script counts as lost at this time.
+    expires_at: Millis,
     /// Whether the slot's data was merged since. Versions don't show that.
     is_stale: bool,
     result: Option<ScriptResult>,
 }
 
 impl RunningScript {
+    /// Renews the lock after a heartbeat of an operation's script. Returns whether that script holds it.
+    pub(crate) fn renew(&mut self, operation: OperationId, now: Millis) -> bool {
+        if self.operation == operation {
+            self.expires_at = (now + OWNER_TIMEOUT_MS).min(self.started_at + BUSY_TIMEOUT_MS);
+        }
+        self.operation == operation && now < self.expires_at
+    }
+
     /// Discards the result, because the script may have read members that are gone.
     pub(crate) fn invalidate(&mut self) {
         self.is_stale = true;
@@ -35,8 +45,7 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        // Its sender has given up by then.
-        self.0.state.script.take_if(|it| cx.now.since(it.started_at) >= OWNER_TIMEOUT_MS);
+        self.0.state.script.take_if(|it| cx.now >= it.expires_at);
         match (&self.0.state.script, request) {
             (Some(running), _) if running.operation == operation => running.result.is_none(),
             (Some(_), ValueRequest::Script(_)) => true,
@@ -45,8 +54,13 @@ impl OwnedValues<'_, '_> {
                 if !self.table().replies().contains(operation)
                     && !self.0.state.may_miss_values(cx.now) =>
             {
-                let running =
-                    RunningScript { operation, started_at: cx.now, is_stale: false, result: None };
+                let running = RunningScript {
+                    operation,
+                    started_at: cx.now,
+                    expires_at: cx.now + OWNER_TIMEOUT_MS,
+                    is_stale: false,
+                    result: None,
+                };
                 self.0.state.script = Some(Box::new(running));
                 cx.out.scripts.push(ScriptJob {
                     slot: self.0.id,

@@ -1,0 +1,114 @@
+//! Requests wait for a long script or a large write, but only while its owner works on it.
+use super::collections::{operation, push};
+use super::locks::key;
+use super::slow_links::SlowLinks;
+use super::*;
+use crate::event::SCRIPT_HEARTBEAT_MS;
+use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
+use orbweb_protocol::time::{BUSY_EXTENSION_MS, BUSY_TIMEOUT_MS};
+use orbweb_protocol::value::{
+    ScriptRequest, ScriptResult, ValueQuery, ValueReply, ValueRequest, ValueStep,
+};
+
+const TIMED_OUT: Reply = Reply::Failed(ErrorCode::Internal);
+
+impl Mesh {
+    fn start_script(&mut self, node: Incarnation) -> u64 {
+        self.write(node, push(["before"]));
+        let script = ValueRequest::Script(ScriptRequest { key: key(), code: "code".into() });
+        self.start_request(node, alice(), operation(script))
+    }
+
+    fn start_push(&mut self, node: Incarnation) -> u64 {
+        self.start_request(node, alice(), operation(ValueRequest::Run(push(["after"]).into())))
+    }
+
+    /// Advances the clock while the script sends heartbeats.
+    fn run_script(&mut self, ms: u64) {
+        let until = self.now + ms;
+        while self.now < until {
+            self.run(SCRIPT_HEARTBEAT_MS);
+            let (node, job) = self.scripts[0].clone();
+            self.inject(node, Event::ScriptRunning(job.into()));
+        }
+    }
+
+    /// The event that ends the running script, and the node that gets it.
+    fn script_result(&mut self, step: ValueStep) -> (Incarnation, Event) {
+        let result = ScriptResult { transaction: step.into(), reply: "done".into() };
+        let (node, job) = self.scripts.remove(0);
+        (node, Event::ScriptFinished((job, result).into()))
+    }
+}
+
+#[test]
+fn requests_wait_for_a_script_that_outlasts_their_timeout() {
+    for role in 0..3 {
+        let mut mesh = Mesh::new();
+        let (node, follower) = (mesh.roles()[role], mesh.roles()[1]);
+        let (script, write) = (mesh.start_script(node), mesh.start_push(node));
+        let read = RequestKind::Read(Query::Values(ValueQuery::Read(key())));
+        let read = mesh.start_request(node, alice(), read);
+        mesh.run_script(2 * BUSY_EXTENSION_MS);
+        let (owner, result) = mesh.script_result(push(["script"]));
+        mesh.inject(owner, result);
+        mesh.run(500);
+        assert_eq!(mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+        assert!(matches!(mesh.replies[&write], Reply::Values(ValueReply::Executed(_))));
+        assert!(matches!(mesh.replies[&read], Reply::Value(_)));
+        assert_eq!(mesh.elements(follower), ["before", "script", "after"]);
+        assert!(mesh.scripts.is_empty(), "the script runs again");
+    }
+}
+
+#[test]
+fn a_script_waits_for_a_replication_that_outlasts_its_timeout() {
+    let mut mesh = Mesh::new();
+    let [_, follower, requester] = mesh.roles();
+    let script = mesh.start_script(requester);
+    mesh.run(20);
+    let mut links = SlowLinks::new(mesh, 1_500, 10);
+    let (owner, result) = links.mesh.script_result(push(vec!["x".repeat(100_000); 120]));
+    links.inject(owner, result);
+    links.run(OPERATION_TIMEOUT_MS + 500);
+    assert_eq!(links.mesh.replies.get(&script), None);
+    links.run(2 * BUSY_EXTENSION_MS);
+    assert_eq!(links.mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+    assert_eq!(links.mesh.elements(follower).len(), 121);
+}
+
+#[test]
+fn a_script_that_never_ends_times_out_and_unlocks_its_slot() {
+    let mut mesh = Mesh::new();
+    let [.., requester] = mesh.roles();
+    let script = mesh.start_script(requester);
+    let publish = mesh.start_request(requester, alice(), publication("1"));
+    mesh.run_script(OPERATION_TIMEOUT_MS + 500);
+    assert_eq!((mesh.replies.get(&script), &mesh.replies[&publish]), (None, &TIMED_OUT));
+    mesh.run_script(BUSY_TIMEOUT_MS - OPERATION_TIMEOUT_MS);
+    assert_eq!(mesh.replies[&script], TIMED_OUT);
+    mesh.write(requester, push(["after"]));
+}
+
+#[test]
+fn the_wait_ends_with_the_owner_and_holds_up_no_later_write() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, requester] = mesh.roles();
+    let script = mesh.start_script(requester);
+    mesh.run_script(OPERATION_TIMEOUT_MS + 500);
+    let write = mesh.start_push(requester);
+    mesh.kill(owner);
+    assert_eq!(mesh.replies[&script], TIMED_OUT);
+    mesh.run(1_500);
+    assert!(matches!(mesh.replies[&write], Reply::Values(ValueReply::Executed(_))));
+    assert_eq!(mesh.elements(follower), ["before", "after"]);
+}
+
+#[test]
+fn nodes_of_an_earlier_version_get_no_report() {
+    let mut mesh = Mesh::new();
+    mesh.use_protocol(PROTOCOL_OF_LARGE_SLOTS - 1);
+    let script = mesh.start_script(mesh.roles()[2]);
+    mesh.run_script(OPERATION_TIMEOUT_MS + 500);
+    assert_eq!(mesh.replies[&script], TIMED_OUT);
+}

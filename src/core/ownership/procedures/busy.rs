@@ -1,0 +1,73 @@
+//! *Busy* slots: their owner runs a long script, or replicates a large write. That can take longer than the timeout of a
+//! request, and a retry would take as long again. So the owner reports it periodically, and requests for the slot's values
+//! keep waiting, both here and on their requesters.
+use crate::owner::Ownership;
+use crate::slot::output::Output;
+use orbweb_protocol::collection::MEMBERS_PER_STEP;
+use orbweb_protocol::ids::Slot;
+use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
+use orbweb_protocol::mutant::{Rule, is_disabled};
+use orbweb_protocol::peer::{Change, Lane, PeerFrame, SlotTail};
+use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
+use orbweb_protocol::value::ScriptJob;
+
+/// The interval between two reports of a large write.
+const REPORT_INTERVAL_MS: u64 = 250;
+/// A script counts as long after this time. Applying its writes can take about as long as making them did.
+const LONG_SCRIPT_MS: u64 = 50;
+
+impl Ownership {
+    /// Handles the heartbeat of a script that this node still runs.
+    pub fn continue_script(&mut self, job: &ScriptJob, now: Millis, out: &mut Output) {
+        let script = self.slots.get_mut(job.slot).and_then(|it| it.owner_mut()?.script.as_mut());
+        if script.is_some_and(|script| script.renew(job.operation, now)) {
+            self.report_busy(job.slot, now, out);
+        }
+    }
+
+    /// Reports the slots whose large writes aren't committed yet.
+    pub(crate) fn report_large_writes(&mut self, now: Millis, out: &mut Output) {
+        let pending = &mut self.node.pending;
+        if now.since(pending.large_writes_reported_at) < REPORT_INTERVAL_MS {
+            return;
+        }
+        pending.large_writes_reported_at = now;
+        for slot in std::mem::take(&mut pending.large_writes) {
+            let since =
+                self.slots.get(slot).and_then(|it| it.log()?.replicates_large_change_since());
+            if since.is_some_and(|since| now.since(since) < BUSY_TIMEOUT_MS) {
+                self.node.pending.large_writes.insert(slot);
+                self.report_busy(slot, now, out);
+            }
+        }
+    }
+
+    fn report_busy(&mut self, slot: Slot, now: Millis, out: &mut Output) {
+        let cluster = &self.node.cluster;
+        if cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS
+            && cluster.required_replicas() > 0
+            && !is_disabled(Rule::WaitWhileBusy)
+        {
+            self.node.parked.extend_deadlines(slot, now);
+            let nodes = Vec::from_iter(cluster.live.iter().copied());
+            out.send_all(&nodes, Lane::Control, PeerFrame::Busy(slot));
+        }
+    }
+
+    /// Whether the slot's script has run for so long that applying its result may take long, too.
+    pub fn has_long_script(&self, slot: Slot, now: Millis) -> bool {
+        let script = self.slots.get(slot).and_then(|it| it.owner()?.script.as_ref());
+        script.is_some_and(|script| now.since(script.started_at) >= LONG_SCRIPT_MS)
+    }
+
+    /// Whether a follower may have to apply a large write when it gets these changes.
+    pub fn has_large_change(&self, tail: &SlotTail) -> bool {
+        let has_parts = || self.slots.get(tail.slot)?.follower().map(|it| it.has_parts());
+        tail.changes.iter().any(|change| match &**change {
+            Change::Values { change, .. } => {
+                change.entry_count() > MEMBERS_PER_STEP || has_parts() == Some(true)
+            }
+            change => matches!(change, Change::ValuesPart { .. }),
+        })
+    }
+}
