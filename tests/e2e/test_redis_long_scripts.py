@@ -1,0 +1,86 @@
+"""Scripts that outlast the timeout of a request, and whose writes take longer to apply than the failure detection."""
+
+import asyncio
+
+import pytest
+from harness import Cluster
+from harness.redis import RedisClient, RedisError, owner_first, redis_cluster
+
+pytestmark = pytest.mark.timing
+
+MEMORY = ("--set", "memory_max=8GiB")
+JOBS = 100_000
+JOB_BYTES = 1_500
+# Like Laravel's queue, it notifies the workers once for each job, and returns the jobs.
+MOVE_DUE_JOBS = """
+local due = redis.call('ZRANGE', 'delayed', 0, -1)
+redis.call('ZREMRANGEBYRANK', 'delayed', 0, #due - 1)
+for first = 1, #due, 100 do redis.call('RPUSH', 'queue', unpack(due, first, math.min(first + 99, #due))) end
+for _ in ipairs(due) do redis.call('RPUSH', 'notify', 1) end
+return due
+"""
+
+
+async def run_beside_clients(c: Cluster, client: RedisClient, script: str) -> object:
+    """Returns the script's reply. Meanwhile, no command on any node may fail, and no slot may move."""
+
+    async def count(port: int) -> None:
+        other, total = await RedisClient.connect(port), 0
+        while not reply.done():
+            total += 1
+            assert await other.pipeline([["INCR", port], ["GET", port]]) == [total, b"%d" % total]
+
+    async def monitor(port: int) -> None:
+        other = await RedisClient.connect(port)
+        while not (await asyncio.wait([reply], timeout=0.1))[0]:
+            assert b"used_memory" in await other("INFO", "memory")
+
+    won = [await node.counter("orbweb_slot_won_total") for node in c]
+    assert all(won)
+    reply = asyncio.create_task(client("EVAL", script, 0))
+    await asyncio.gather(*(work(node.redis_port) for node in c for work in (count, monitor)))
+    assert [await node.counter("orbweb_slot_won_total") for node in c] == won
+    return await reply
+
+
+@pytest.mark.parametrize("on_disk", [False, True])
+async def test_very_many_due_jobs_are_moved_and_survive_the_owner(on_disk: bool) -> None:
+    jobs = [(b"%d" % n).ljust(JOB_BYTES) for n in range(JOBS)]
+    async with redis_cluster(3, on_disk, args=MEMORY) as c:
+        owner, other, _ = await owner_first(c)
+        client = await RedisClient.connect(other.redis_port)
+        for first in range(0, JOBS, 250):
+            assert (
+                await client(
+                    "ZADD", "delayed", *(it for n in range(first, first + 250) for it in (n, jobs[n]))
+                )
+                == 250
+            )
+        reply = await run_beside_clients(c, client, MOVE_DUE_JOBS)
+        assert not isinstance(reply, RedisError)
+        assert all(got == job for got, job in zip(reply, jobs, strict=True))
+        owner.kill()
+        await c.settled()
+        reads = [["ZCARD", "delayed"], ["LLEN", "queue"], ["LLEN", "notify"], ["LINDEX", "queue", -1]]
+        assert await client.pipeline(reads) == [0, JOBS, JOBS, jobs[-1]]
+
+
+async def test_a_script_writes_and_deletes_very_many_keys() -> None:
+    async with redis_cluster(3, args=MEMORY) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        for command, keys in [("'SET', 'key:' .. n, n", 200_000), ("'DEL', 'key:' .. n", 0)]:
+            assert (
+                await run_beside_clients(c, client, f"for n = 1, 200000 do redis.call({command}) end") is None
+            )
+            await client("DEL", *(node.redis_port for node in c))
+            assert await client("DBSIZE") == keys
+
+
+async def test_a_script_that_never_ends_is_logged_and_fails_no_other_client() -> None:
+    async with redis_cluster(3, args=MEMORY) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        script = "redis.call('SET', 'half', 1) local text = ('a'):rep(1e6) while true do text:upper() end"
+        assert "20 s; nothing was written" in (await run_beside_clients(c, client, script)).text
+        assert await client("EXISTS", "half") == 0
+        await c[0].wait_for_log("redis.script_limit")
+        assert await c[0].counter("orbweb_redis_script_limits_total") == 1
