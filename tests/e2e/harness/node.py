@@ -220,6 +220,9 @@ class Node:
     def pause(self):
         """SIGSTOP: the process is suspended, but its kernel still responds on its sockets."""
         self.process.send_signal(signal.SIGSTOP)
+        if self.running:
+            # The other threads go on until the one that gets the signal is scheduled.
+            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
