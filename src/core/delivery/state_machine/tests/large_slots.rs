@@ -4,7 +4,7 @@ use super::moves::four_nodes;
 use super::replicas::heal;
 use super::slow_links::SlowLinks;
 use super::*;
-use orbweb_protocol::peer::TailAck;
+use orbweb_protocol::peer::{SlotPositions, TailAck};
 use orbweb_protocol::value::{
     KeySpace, StepStatus, Transaction, Ttl, VALUE_BYTES_MAX, ValueEdit, ValueReply, ValueRequest,
     ValueStep,
@@ -262,6 +262,27 @@ fn restart_owner(mut mesh: Mesh, bytes_per_ms: usize) -> (Writer, Incarnation) {
         Writer { links: SlowLinks::new(mesh, bytes_per_ms, 10), node: follower, count: 0 };
     writer.set_cluster_state(&[restarted, follower, spare], &[]);
     (writer, restarted)
+}
+
+/// The parts of a second snapshot would continue those of the first, without the keys that were written in between.
+#[test]
+fn a_duplicate_pull_starts_no_second_snapshot() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, _] = mesh.roles();
+    mesh.fill_slot(owner, SIZES[0]);
+    let sends_parts = |mesh: &mut Mesh| {
+        let slots = vec![SlotPositions { slot: alice().slot(SLOTS), streams: vec![], table: None }];
+        let frames = vec![PeerFrame::Pull { claim: 0, pull: 1_000, slots }];
+        let (machine, mut actions) = (mesh.machines.get_mut(&owner).expect("the owner"), vec![]);
+        machine.handle(Event::Frames { from: follower, frames }, Millis(mesh.now), &mut actions);
+        actions.iter().any(
+            |it| matches!(it, Action::Send(it) if matches!(it.frame, PeerFrame::Pulled { .. })),
+        )
+    };
+    assert!(sends_parts(&mut mesh));
+    assert!(!sends_parts(&mut mesh), "while the pull is served");
+    mesh.run(10_000);
+    assert!(!sends_parts(&mut mesh), "after it has timed out");
 }
 
 /// Each value is a part of its own, and together they exceed the queue of a lane.

@@ -107,12 +107,18 @@ impl ServedPull {
     }
 }
 
-/// The pulls of other nodes, by node and pull number.
+/// The pulls of other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct ServedPulls(BTreeMap<(Incarnation, u64), ServedPull>);
+pub(crate) struct ServedPulls {
+    /// By node and pull number.
+    open: BTreeMap<(Incarnation, u64), ServedPull>,
+    /// The latest pulls that were started, newest first. Their receivers may still wait for one that was dropped here.
+    recent: VecDeque<(Incarnation, u64)>,
+}
 
 impl ServedPulls {
-    /// Starts to send the data that a node is missing.
+    /// Starts to send the data that a node is missing. A duplicate request is ignored: the node would join the parts of
+    /// two different snapshots.
     pub(crate) fn start(
         &mut self,
         to: Incarnation,
@@ -122,9 +128,15 @@ impl ServedPulls {
         now: Millis,
         out: &mut Output,
     ) {
-        if self.0.len() >= PULLS_MAX {
+        let key = (to, id.pull);
+        if self.open.len() >= PULLS_MAX
+            || self.open.contains_key(&key)
+            || self.recent.contains(&key)
+        {
             return;
         }
+        self.recent.truncate(PULLS_MAX - 1);
+        self.recent.push_front(key);
         let all_slots = slots.iter().map(|positions| positions.slot).collect();
         let (slots, parts) = (slots.into(), VecDeque::new());
         let (sent, unacknowledged, all_sent) = (0, VecDeque::new(), false);
@@ -144,7 +156,7 @@ impl ServedPulls {
         if id.claim != NO_CLAIM && new.fits_one_part(to, slot_table, now) {
             new.lane = Lane::Data;
         }
-        self.0.insert((to, id.pull), new);
+        self.open.insert(key, new);
         self.send_parts(to, slot_table, now, out);
     }
 
@@ -157,15 +169,15 @@ impl ServedPulls {
         now: Millis,
         out: &mut Output,
     ) {
-        let Some(served) = self.0.get_mut(&(to, pull)) else { return };
+        let Some(served) = self.open.get_mut(&(to, pull)) else { return };
         let acknowledged = served.sent - served.in_flight();
         if number == CANCEL_PULL {
-            self.0.remove(&(to, pull));
+            self.open.remove(&(to, pull));
         } else if number > acknowledged && number <= served.sent {
             served.unacknowledged.drain(..(number - acknowledged) as usize);
             served.timer = ResponseTimer::start(now);
             if served.all_sent && served.in_flight() == 0 {
-                self.0.remove(&(to, pull));
+                self.open.remove(&(to, pull));
             }
         } else {
             return;
@@ -178,7 +190,7 @@ impl ServedPulls {
     }
 
     fn pulls_of(&mut self, node: Incarnation) -> impl Iterator<Item = &mut ServedPull> {
-        self.0.range_mut((node, 0)..=(node, u64::MAX)).map(|(_, served)| served)
+        self.open.range_mut((node, 0)..=(node, u64::MAX)).map(|(_, served)| served)
     }
 
     /// Sends a node the next parts of its pulls, as far as the budget allows.
@@ -202,20 +214,20 @@ impl ServedPulls {
 
     /// The slots that are being sent, with their receivers.
     pub(crate) fn slots_in_flight(&self, now: Millis) -> BTreeSet<(Incarnation, Slot)> {
-        let pulls = self.0.iter().filter(|(_, pull)| pull.is_progressing(now));
+        let pulls = self.open.iter().filter(|(_, pull)| pull.is_progressing(now));
         pulls.flat_map(|((to, _), pull)| pull.all_slots.iter().map(|slot| (*to, *slot))).collect()
     }
 
     /// Whether a slot is being sent to a node.
     pub(crate) fn is_sending(&self, to: Incarnation, slot: Slot, now: Millis) -> bool {
         let mut pulls =
-            self.0.range((to, 0)..=(to, u64::MAX)).filter(|(_, pull)| pull.is_progressing(now));
+            self.open.range((to, 0)..=(to, u64::MAX)).filter(|(_, pull)| pull.is_progressing(now));
         pulls.any(|(_, pull)| pull.all_slots.contains(&slot))
     }
 
     /// Aborts a node's pulls, because parts on the old link are lost, and notifies the node.
     pub(super) fn abort_pulls(&mut self, node: Incarnation, out: &mut Output) {
-        for (_, served) in self.0.extract_if((node, 0)..=(node, u64::MAX), |_, _| true) {
+        for (_, served) in self.open.extract_if((node, 0)..=(node, u64::MAX), |_, _| true) {
             let ServedPull { id: PullId { claim, pull }, sent, .. } = served;
             // This skips a number, so that the node detects a missing part.
             let (number, snapshots, last) = (sent + 2, vec![], true);
@@ -232,7 +244,7 @@ impl ServedPulls {
         out: &mut Output,
     ) {
         let mut unblocked = BTreeSet::new();
-        self.0.retain(|(node, _), pull| {
+        self.open.retain(|(node, _), pull| {
             let timed_out = has_expired(&mut pull.timer, *node, transit, now);
             unblocked.extend(timed_out.then_some(*node));
             !timed_out
