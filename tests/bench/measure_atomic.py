@@ -1,7 +1,7 @@
 """Measures very large atomic writes on two nodes, and on a Redis with a replica; run by `tests/bench/measure atomic`.
 
 Each write reads one sorted set with random scores. Its time ends when the replica has it. The pause is the longest
-time that a `PING` on either server has waited meanwhile.
+time that a `GET` in another database has waited on either server meanwhile.
 """
 
 import argparse
@@ -16,11 +16,12 @@ from harness.redis import RedisClient
 from measure_collections import FILL_STEP, Command, member, send
 from measure_redis import RedisSystem, start_systems
 
-PING_PAUSE_S = 0.005
+READ_PAUSE_S = 0.005
 MOVE_DUE_JOBS = """
 local due = redis.call('ZRANGE', KEYS[1], 0, -1)
 redis.call('ZREMRANGEBYRANK', KEYS[1], 0, #due - 1)
 for first = 1, #due, 100 do redis.call('RPUSH', KEYS[2], unpack(due, first, math.min(first + 99, #due))) end
+return due
 """
 WRITES: dict[str, Command] = {
     "ZUNIONSTORE": ["ZUNIONSTORE", "union", 1, "delayed"],
@@ -34,18 +35,19 @@ async def time_write(system: RedisSystem, command: Command) -> dict[str, int]:
         await send(system, [[command]])
         return time.monotonic() - started
 
-    async def longest_ping(port: int) -> float:
+    async def longest_read(port: int) -> float:
         longest = 0.0
         with contextlib.closing(await RedisClient.connect(port)) as client:
+            await client("SELECT", 1)
             while not written.done():
                 started = time.monotonic()
-                await client("PING")
+                await client("GET", "key")
                 longest = max(longest, time.monotonic() - started)
-                await asyncio.sleep(PING_PAUSE_S)
+                await asyncio.sleep(READ_PAUSE_S)
         return longest
 
     written = asyncio.create_task(write())
-    pauses = await asyncio.gather(*map(longest_ping, system.ports))
+    pauses = await asyncio.gather(*map(longest_read, system.ports))
     return {"time_ms": round(await written * 1000), "pause_ms": round(max(pauses) * 1000)}
 
 
@@ -54,7 +56,8 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     async with contextlib.AsyncExitStack() as stack:
         for system in [it for it in await start_systems(stack) if len(it.pids) == 2]:
             for first in range(0, options.members, FILL_STEP):
-                pairs = ((str(random.random()), member(n)) for n in range(options.members)[first : first + FILL_STEP])
+                numbers = range(options.members)[first : first + FILL_STEP]
+                pairs = ((str(random.random()), member(n).ljust(options.bytes)) for n in numbers)
                 await send(system, [[["ZADD", "delayed", *(arg for pair in pairs for arg in pair)]]])
             for name, command in WRITES.items():
                 found["cases"][f"{name}, {system.name}"] = await time_write(system, command)
@@ -63,7 +66,8 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def main() -> None:
-    options = add_int_options(parser(__doc__, "atomic"), {"members": (100_000, "members in each write")}).parse_args()
+    sizes = {"members": (100_000, "members in each write"), "bytes": (1, "the least size of a member")}
+    options = add_int_options(parser(__doc__, "atomic"), sizes).parse_args()
     found = asyncio.run(measure(options))
     rows = [(case, "{time_ms} ms, pause {pause_ms} ms".format(**it)) for case, it in found["cases"].items()]
     print_results(found, rows, options.json)
