@@ -9,7 +9,6 @@ from harness.redis import RedisClient, RedisError, owner_first, redis_cluster
 pytestmark = pytest.mark.timing
 
 MEMORY = ("--set", "memory_max=8GiB")
-JOBS = 100_000
 JOB_BYTES = 1_500
 # Like Laravel's queue, it notifies the workers once for each job, and returns the jobs.
 MOVE_DUE_JOBS = """
@@ -19,6 +18,7 @@ for first = 1, #due, 100 do redis.call('RPUSH', 'queue', unpack(due, first, math
 for _ in ipairs(due) do redis.call('RPUSH', 'notify', 1) end
 return due
 """
+ENDLESS = "redis.call('SET', 'half', 1) local text = ('a'):rep(1e6) while true do text:upper() end"
 
 
 async def run_beside_clients(c: Cluster, client: RedisClient, script: str) -> object:
@@ -43,13 +43,13 @@ async def run_beside_clients(c: Cluster, client: RedisClient, script: str) -> ob
     return await reply
 
 
-@pytest.mark.parametrize("on_disk", [False, True])
-async def test_very_many_due_jobs_are_moved_and_survive_the_owner(on_disk: bool) -> None:
-    jobs = [(b"%d" % n).ljust(JOB_BYTES) for n in range(JOBS)]
+@pytest.mark.parametrize(("count", "on_disk"), [(200_000, False), (100_000, True)])
+async def test_very_many_due_jobs_are_moved_and_survive_the_owner(count: int, on_disk: bool) -> None:
+    jobs = [(b"%d" % n).ljust(JOB_BYTES) for n in range(count)]
     async with redis_cluster(3, on_disk, args=MEMORY) as c:
         owner, other, _ = await owner_first(c)
         client = await RedisClient.connect(other.redis_port)
-        for first in range(0, JOBS, 250):
+        for first in range(0, count, 250):
             assert (
                 await client(
                     "ZADD", "delayed", *(it for n in range(first, first + 250) for it in (n, jobs[n]))
@@ -62,7 +62,7 @@ async def test_very_many_due_jobs_are_moved_and_survive_the_owner(on_disk: bool)
         owner.kill()
         await c.settled()
         reads = [["ZCARD", "delayed"], ["LLEN", "queue"], ["LLEN", "notify"], ["LINDEX", "queue", -1]]
-        assert await client.pipeline(reads) == [0, JOBS, JOBS, jobs[-1]]
+        assert await client.pipeline(reads) == [0, count, count, jobs[-1]]
 
 
 async def test_a_script_writes_and_deletes_very_many_keys() -> None:
@@ -79,8 +79,19 @@ async def test_a_script_writes_and_deletes_very_many_keys() -> None:
 async def test_a_script_that_never_ends_is_logged_and_fails_no_other_client() -> None:
     async with redis_cluster(3, args=MEMORY) as c:
         client = await RedisClient.connect(c[0].redis_port)
-        script = "redis.call('SET', 'half', 1) local text = ('a'):rep(1e6) while true do text:upper() end"
-        assert "20 s; nothing was written" in (await run_beside_clients(c, client, script)).text
+        assert "20 s; nothing was written" in (await run_beside_clients(c, client, ENDLESS)).text
         assert await client("EXISTS", "half") == 0
         await c[0].wait_for_log("redis.script_limit")
         assert await c[0].counter("orbweb_redis_script_limits_total") == 1
+
+
+async def test_a_script_that_waits_for_a_minute_times_out_and_is_counted() -> None:
+    async with redis_cluster(3, args=MEMORY) as c:
+        clients = [await RedisClient.connect(c[0].redis_port) for _ in range(4)]
+        for client in clients:
+            client.send([["EVAL", ENDLESS, 0]])
+        # Each runs for 20 s, so the last one can't finish in time.
+        async with asyncio.timeout(65):
+            replies = [await client.reader.readline() for client in clients]
+        assert any(b"timed out during a long script" in reply for reply in replies), replies
+        assert await c[0].counter("orbweb_redis_script_limits_total") == len(clients)
