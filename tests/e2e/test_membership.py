@@ -100,8 +100,10 @@ async def test_two_flapping_nodes_of_three_serve_as_soon_as_they_run():
     async with cluster(3) as c:
         await flap(c, c[1], c[2])
         with time_limit(3):
-            for channel in range(10):
-                await c[0].publish_until_acknowledged(f"chat:{channel}", "after")
+            # Until they hear from the last node again, the other two are a majority anyway.
+            for node in (c[2], c[1], c[0]):
+                for channel in range(10):
+                    await node.publish_until_acknowledged(f"chat:{channel}", "after")
 
 
 @pytest.mark.timing
