@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from harness import Cluster
+from harness import Cluster, eventually
 from harness.redis import RedisClient, RedisError, owner_first, redis_cluster
 
 pytestmark = pytest.mark.timing
@@ -18,7 +18,16 @@ for first = 1, #due, 100 do redis.call('RPUSH', 'queue', unpack(due, first, math
 for _ in ipairs(due) do redis.call('RPUSH', 'notify', 1) end
 return due
 """
+LENGTHS = [["ZCARD", "delayed"], ["LLEN", "queue"], ["LLEN", "notify"]]
 ENDLESS = "redis.call('SET', 'half', 1) local text = ('a'):rep(1e6) while true do text:upper() end"
+
+
+async def add_delayed_jobs(client: RedisClient, count: int) -> list[bytes]:
+    jobs = [(b"%d" % n).ljust(JOB_BYTES) for n in range(count)]
+    for first in range(0, count, 250):
+        members = (it for n in range(first, first + 250) for it in (n, jobs[n]))
+        assert await client("ZADD", "delayed", *members) == 250
+    return jobs
 
 
 async def run_beside_clients(c: Cluster, client: RedisClient, script: str) -> object:
@@ -45,24 +54,44 @@ async def run_beside_clients(c: Cluster, client: RedisClient, script: str) -> ob
 
 @pytest.mark.parametrize(("count", "on_disk"), [(200_000, False), (100_000, True)])
 async def test_very_many_due_jobs_are_moved_and_survive_the_owner(count: int, on_disk: bool) -> None:
-    jobs = [(b"%d" % n).ljust(JOB_BYTES) for n in range(count)]
     async with redis_cluster(3, on_disk, args=MEMORY) as c:
         owner, other, _ = await owner_first(c)
         client = await RedisClient.connect(other.redis_port)
-        for first in range(0, count, 250):
-            assert (
-                await client(
-                    "ZADD", "delayed", *(it for n in range(first, first + 250) for it in (n, jobs[n]))
-                )
-                == 250
-            )
+        jobs = await add_delayed_jobs(client, count)
         reply = await run_beside_clients(c, client, MOVE_DUE_JOBS)
         assert not isinstance(reply, RedisError)
         assert all(got == job for got, job in zip(reply, jobs, strict=True))
         owner.kill()
         await c.settled()
-        reads = [["ZCARD", "delayed"], ["LLEN", "queue"], ["LLEN", "notify"], ["LINDEX", "queue", -1]]
-        assert await client.pipeline(reads) == [0, count, count, jobs[-1]]
+        assert await client.pipeline([*LENGTHS, ["LINDEX", "queue", -1]]) == [0, count, count, jobs[-1]]
+
+
+@pytest.mark.parametrize("victim", ["owner", "follower"])
+@pytest.mark.parametrize("phase", ["script", "replication"])
+async def test_a_kill_during_a_large_write_moves_all_jobs_or_none(phase: str, victim: str) -> None:
+    count = 60_000
+    async with redis_cluster(3, args=(*MEMORY, "--set", "copies=3")) as c:
+        owner, follower, other = await owner_first(c)
+        client = await RedisClient.connect(other.redis_port)
+        jobs = await add_delayed_jobs(client, count)
+        # The owner's memory grows while the script reads the jobs, and a follower's while it receives the write.
+        watched = owner if phase == "script" else follower
+        threshold = watched.anonymous_bytes() + count * JOB_BYTES // 3
+        request = asyncio.create_task(client("EVAL", MOVE_DUE_JOBS, 0))
+        await eventually(lambda: watched.anonymous_bytes() > threshold, poll=0.005)
+        assert not request.done()
+        (owner if victim == "owner" else follower).kill()
+        reply = await request
+        await c.settled()
+        if isinstance(reply, RedisError):
+            assert victim == "owner", reply
+            assert await client.pipeline(LENGTHS) in ([count, 0, 0], [0, count, count])
+            assert isinstance(await client("EVAL", MOVE_DUE_JOBS, 0), list)
+        else:
+            assert len(reply) == count
+        assert await client.pipeline(LENGTHS) == [0, count, count]
+        queue = await client("LRANGE", "queue", 0, -1)
+        assert all(got == job for got, job in zip(queue, jobs, strict=True))
 
 
 async def test_a_script_writes_and_deletes_very_many_keys() -> None:
