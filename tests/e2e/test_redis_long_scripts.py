@@ -85,7 +85,12 @@ async def test_a_kill_during_a_large_write_moves_all_jobs_or_none(phase: str, vi
         await c.settled()
         if isinstance(reply, RedisError):
             assert victim == "owner", reply
-            assert await client.pipeline(LENGTHS) in ([count, 0, 0], [0, count, count])
+            lengths = await client.pipeline(LENGTHS)
+            if reply.text.startswith("TRYAGAIN"):
+                assert lengths == [count, 0, 0]
+            else:
+                assert reply.text.startswith("ERR the outcome is unknown"), reply
+                assert lengths in ([count, 0, 0], [0, count, count])
             assert isinstance(await client("EVAL", MOVE_DUE_JOBS, 0), list)
         else:
             assert len(reply) == count
