@@ -100,7 +100,7 @@ async def test_two_flapping_nodes_of_three_serve_as_soon_as_they_run():
     async with cluster(3) as c:
         await flap(c, c[1], c[2])
         with time_limit(3):
-            # Until they hear from the last node again, the other two are a majority anyway.
+            # Start with the node that resumed last: its delay begins only when the others hear from it.
             for node in (c[2], c[1], c[0]):
                 for channel in range(10):
                     await node.publish_until_acknowledged(f"chat:{channel}", "after")
