@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from harness import Cluster, cluster, eventually
-from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
+from harness.advice import FEW_CLIENTS, advises, restart, run, setting
 from harness.node import BINARY, Node
 from harness.redis import (
     RedisClient,
@@ -290,29 +290,25 @@ async def test_status_warns_of_a_database_that_nears_the_memory_of_a_node() -> N
 
 
 @pytest.mark.upgrade
-async def test_the_data_of_a_release_stays_sharded_until_it_is_converted(released: str) -> None:
-    async with cluster(0, args=WHOLE) as c:
-        for _ in range(3):
-            open_redis(c.node(binary=released))
+@pytest.mark.parametrize("converter", ["released", "current"])
+async def test_a_mixed_cluster_converts_its_layout_and_keeps_it_in_a_rollback(released: str, converter: str) -> None:
+    async with cluster(0, args=SHARDED) as c:
+        for binary in (released, BINARY, released if converter == "current" else BINARY):
+            open_redis(c.node(binary=binary))
         c.seed_with_all_peers()
         await start_all(c)
-        await fill(await RedisClient.connect(c[0].redis_port))
-        for node in c:
-            if node is c[2]:
-                code, said = await run(c[0], "layout", "--whole", "0")
-                assert code == 1 and "upgrade" in said, said
-            node.binary = BINARY
-            await restart(node)
-            await wait_replicated(c)
-            await expect_filled(await RedisClient.connect(node.redis_port))
         client = await RedisClient.connect(c[0].redis_port)
-        assert "all databases" in await change(c[0])
+        await fill(client)
         assert await cross_slot(c, client) == 1
-        await advises(c[1], "orbweb layout --whole")
-        await change(c[1], "--whole", "*")
-        await ends_healthy(c[1])
+
+        await change(c[0] if converter == "released" else c[1], "--whole", "*")
         await expect_filled(client)
         assert await cross_slot(c, client) == 1
-        old = c.node(binary=released)
-        old.launch()
-        await old.wait_for_log("link.refused")
+
+        for node in c:
+            node.binary = released if node.binary == BINARY else BINARY
+            await restart(node)
+            await wait_replicated(c)
+            client = await RedisClient.connect(node.redis_port)
+            await expect_filled(client)
+        assert await cross_slot(c, client) == 0

@@ -20,9 +20,7 @@ MAJORITY = ("partition=majority", "bootstrap_expect=3")
 @contextlib.asynccontextmanager
 async def with_values(size: int, *settings: str, disks: bool = False, **options: object) -> AsyncIterator[Cluster]:
     """A cluster whose first node is the only seed. The keys are sharded, and each has its name as its value."""
-    args = setting(FEW_CLIENTS, "slots=256", "drain_notice=0s", *settings)
-    # A release shards without this setting.
-    args += [] if "binary" in options else setting('values.sharded=["*"]')
+    args = setting(FEW_CLIENTS, "slots=256", "drain_notice=0s", 'values.sharded=["*"]', *settings)
     async with cluster(size, start=False, args=args, **options) as c:
         for node in c if disks else ():
             node.args += setting(f"data_dir={c.directory}/{node.name}", "data_wait=1s")

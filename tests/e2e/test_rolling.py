@@ -86,9 +86,9 @@ async def test_a_mixed_cluster_survives_the_loss_of_a_zone(released, survivor):
 async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(released):
     settings = ["--set", "session.offline_messages=true", "--set", "session.push_attributes=true"]
     users = [f"user{number}" for number in range(8)]
-    async with cluster(3, peers=True, binary=released) as c, TcpRelay(*c) as relay:
+    async with cluster(3, peers=True, binary=released, args=settings) as c, TcpRelay(*c) as relay:
         for step, (upgrades, node) in enumerate(itertools.product((True, False), c)):
-            node.binary, node.args = (BINARY, settings) if upgrades else (released, [])
+            node.binary = BINARY if upgrades else released
             await restart(c, node)
             for user, each in zip(users, itertools.cycle(c), strict=False):
                 await call(each, "subscribe", user=user, channel=f"chat:{step}")
@@ -96,9 +96,8 @@ async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(
                 await call(each, "send", users=[user], data=step)
                 async with await connect("python", relay, token=token(user)) as page:
                     await page.events.count(step + 2, "subscribed")
-                    if all(it.binary == BINARY for it in c):
-                        await page.events.next("publication", data=step)
-                        await page.events.next("publication", data={"attributes": {"step": step}})
+                    await page.events.next("publication", data=step)
+                    await page.events.next("publication", data={"attributes": {"step": step}})
                     await call(each, "send", users=[user], data="live")
                     await page.events.next("publication", data="live")
                 assert await call(node, "session_get", user=user) == {"attributes": {"step": step}}

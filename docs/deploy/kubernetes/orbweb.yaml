@@ -98,7 +98,7 @@ spec:
         app.kubernetes.io/instance: orbweb
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: cb863ab5232b06bacb686bdb76704d187fee3a7daae40edafeff717b6423e361
+        checksum/values: 13a87e5049aa68336c89ceb447100c3f8c8e9704116385d2915977f8f0fab90a
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
@@ -128,7 +128,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: orbweb
-          image: orbweb:0.5.0
+          image: orbweb:0.6.0
           args: [serve]
           env:
             # The same after a restart, so that the node gets its old places in the cluster.

@@ -1,7 +1,7 @@
 # `helm` refuses values that aren't in this file; values.schema.json has their types.
 
 # The image that `Dockerfile` makes, in a registry that your cluster reaches.
-image: orbweb:0.5.0
+image: orbweb:0.6.0
 # "" = what Kubernetes does by default.
 imagePullPolicy: ""
 # Such as: [{ name: registry }]
