@@ -9,8 +9,8 @@ use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::link::upgrade_advice;
 use orbweb_protocol::time::Millis;
 
-/// How long a member counts after it was last seen, unless its name returns with another version. Nodes of release 0.4
-/// replicate as 0.3 does for 30 s after a node of 0.3 has gone, so this must be longer.
+/// How long a member counts after it was last seen, unless its name returns with another version. It must not be shorter
+/// than in the previous release, whose nodes follow the rules of an older member for as long.
 pub const RETENTION_MS: u64 = 35_000;
 
 /// The lowest protocol version in the cluster.
@@ -163,7 +163,8 @@ mod tests {
             VersionTracker::new(5).observe(&members, Millis(0)).problem()
         };
         assert_eq!(problem(5), None);
-        let expected = "b supports only protocol version 4: upgrade all nodes to release 0.4 first";
+        let expected =
+            "b supports only protocol version 4: upgrade all nodes to release 0.4, and then to 0.5";
         assert_eq!(problem(4).as_deref(), Some(expected));
     }
 }

@@ -15,9 +15,9 @@ use super::msgpack;
 pub const ALPN: &[u8] = b"orbweb/1";
 /// The oldest version of peer frames that this build supports: that of the previous release. When you raise it, delete
 /// the comparisons with versions up to it, and extend [`upgrade_advice`].
-pub const PROTOCOL_MIN: u16 = 5;
-/// The newest version of peer frames that this build supports. Release 0.4 uses version 5, which has the frames in
-/// `tests/fixtures/golden/frames-1.txt` to `frames-5.txt`. Version 6 adds those in `frames-6.txt`.
+pub const PROTOCOL_MIN: u16 = 6;
+/// The newest version of peer frames that this build supports. Release 0.5 uses version 6, which has the frames in
+/// `tests/fixtures/golden/frames-1.txt` to `frames-6.txt`.
 ///
 /// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
@@ -76,8 +76,9 @@ pub const PROOFS_MAX: usize = 4;
 /// The advice for the operator if a node's newest version is too old for another node.
 pub fn upgrade_advice(version: u16) -> &'static str {
     match version {
-        ..=3 => "upgrade all nodes to release 0.3, and then to 0.4",
-        4 => "upgrade all nodes to release 0.4 first",
+        ..=3 => "upgrade all nodes to release 0.3, then to 0.4, and then to 0.5",
+        4 => "upgrade all nodes to release 0.4, and then to 0.5",
+        5 => "upgrade all nodes to release 0.5 first",
         _ => "upgrade all nodes one release at a time",
     }
 }
