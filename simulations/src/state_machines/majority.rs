@@ -100,8 +100,7 @@ impl World {
         let states =
             self.quorum_states(|other| self.sides.side_of(other) == self.sides.side_of(number));
         let (me, view, live) = (Incarnation(number as u128), &View::default(), &peers(&states));
-        let observation =
-            QuorumObservation { me, stalled: false, view, live, missing_seeds: 0, is_mixed: false };
+        let observation = QuorumObservation { me, stalled: false, view, live, missing_seeds: 0 };
         self.new_quorum(Some(disk)).observe(Millis(self.now), observation).is_live
     }
 
@@ -167,8 +166,7 @@ impl World {
         let seeds = seeds.filter(|seed| view.members().iter().all(|it| it.id.name != *seed));
         *missing_seeds = seeds.map(|seed| seed.to_string()).collect();
         let missing_seeds = missing_seeds.len();
-        let observation =
-            QuorumObservation { me, stalled, view, live, missing_seeds, is_mixed: false };
+        let observation = QuorumObservation { me, stalled, view, live, missing_seeds };
         let majority = quorum.observe(Millis(self.now), observation);
         *sets = majority.sets;
         Some(majority.is_present)

@@ -298,9 +298,8 @@ impl GossipTask {
                     state.set(metadata::IMPAIRMENT, metadata.encode_impairment());
                 }
                 if metadata.quorum != announced.quorum {
-                    for (key, value) in metadata::quorum::encode(&metadata.quorum) {
-                        state.set(key, value);
-                    }
+                    let quorum = metadata::quorum::encode(&metadata.quorum);
+                    state.set(metadata::quorum::MEMBERSHIP, quorum);
                 }
                 if let Some(layout) = &metadata.layout {
                     state.set(metadata::LAYOUT, layout);

@@ -21,7 +21,6 @@ use super::view_tracker::ViewTracker;
 use orbweb_ownership::quorum::{Majority, Peer, Quorum, QuorumObservation};
 use orbweb_ownership::view::{Candidate, NameHash, View};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
-use orbweb_protocol::link::PROTOCOL_OF_MEMBERSHIP;
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
 use orbweb_protocol::time::Millis;
 
@@ -230,7 +229,6 @@ impl MemberTracker {
                 view: &view,
                 live: &peers(&members),
                 missing_seeds: missing_seeds.len(),
-                is_mixed: lowest_version.version < PROTOCOL_OF_MEMBERSHIP,
             };
             let majority = quorum.observe(now, observation);
             if self.me.metadata.quorum != *quorum.state() {

@@ -197,7 +197,7 @@ impl MemberMetadata {
             pairs.push((LAYOUT, layout.clone()));
         }
         if self.quorum != QuorumState::default() {
-            pairs.splice(0..0, quorum::encode(&self.quorum));
+            pairs.insert(0, (quorum::MEMBERSHIP, quorum::encode(&self.quorum)));
         }
         if self.impairment.is_some() {
             pairs.push((IMPAIRMENT, self.encode_impairment().to_owned()));

@@ -1,7 +1,7 @@
 //! Tests of the gossip encoding of the metadata.
 use std::collections::BTreeMap;
 
-use super::quorum::{MEMBERSHIP, UNVERSIONED_SETS};
+use super::quorum::MEMBERSHIP;
 use super::*;
 use orbweb_ownership::quorum::{Durability, MemberSet, Membership, REMOVED_MAX};
 
@@ -92,7 +92,7 @@ fn the_list_of_missing_links_can_replace_the_list_of_links() {
 }
 
 #[test]
-fn the_membership_is_gossiped_with_versions_and_also_for_release_0_4() {
+fn the_membership_is_gossiped_with_versions() {
     let set = |version, names: &[u32]| MemberSet {
         version,
         names: names.iter().copied().map(NameHash).collect(),
@@ -103,7 +103,6 @@ fn the_membership_is_gossiped_with_versions_and_also_for_release_0_4() {
             sets: [set(10, &[1, 2, 3]), set(11, &[2])].into(),
             removed: vec![NameHash(4)],
         },
-        is_unversioned: false,
         durability: Durability::Unsaved,
         former_name: Some(NameHash(7)),
     };
@@ -113,7 +112,6 @@ fn the_membership_is_gossiped_with_versions_and_also_for_release_0_4() {
         pairs[MEMBERSHIP],
         "a;unsaved;00000007;a:000000010000000200000003,b:00000002;00000004"
     );
-    assert_eq!(pairs[UNVERSIONED_SETS], "000000010000000200000003,00000002");
     assert_eq!(parse_pairs(&pairs), Ok(metadata));
 
     let too_many_removed = format!(
@@ -133,19 +131,12 @@ fn the_membership_is_gossiped_with_versions_and_also_for_release_0_4() {
         assert_eq!(parse_pairs(&pairs), Err(invalid_value(MEMBERSHIP, invalid)));
     }
 
-    pairs.remove(MEMBERSHIP);
-    let of_old_node = parse_pairs(&pairs).unwrap().quorum;
-    assert!(of_old_node.is_unversioned);
-    assert_eq!(of_old_node.membership.sets, [set(0, &[1, 2, 3]), set(0, &[2])].into());
     let list = |first: usize| {
         (first..first + LINKS_MAX).map(|name| format!("{name:08x}")).collect::<String>()
     };
-    pairs.insert(UNVERSIONED_SETS.to_owned(), format!("{},{}", list(0), list(1)));
+    pairs.insert(MEMBERSHIP.to_owned(), format!("a;saved;;a:{},b:{}", list(0), list(1)));
     let refused = parse_pairs(&pairs);
-    assert!(
-        matches!(refused, Err(MetadataError::Invalid { key: UNVERSIONED_SETS, .. })),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(MetadataError::Invalid { key: MEMBERSHIP, .. })), "{refused:?}");
 }
 
 #[test]

@@ -11,9 +11,6 @@
 //! next set: at once if nodes are leaving or have joined, and otherwise after 10 s without a change. The set is
 //! committed when all present nodes have it, and a majority of each set has it on disk. Earlier sets then no longer
 //! count, however many nodes still remember them.
-//!
-//! Nodes of release 0.4 gossip sets without versions, and remove a leaving node from them at once. While the cluster has
-//! such a node, the others do the same, and store nothing.
 use std::collections::BTreeSet;
 
 use crate::cluster::serving::STABLE_AFTER_MS;
@@ -53,8 +50,6 @@ pub enum Durability {
 pub struct QuorumState {
     /// Empty if the node has another `partition` setting, or hasn't served since it lost its memory.
     pub membership: Membership,
-    /// Whether the node is of release 0.4. Its sets count whatever their versions are.
-    pub is_unversioned: bool,
     /// Whether the node's disk has the membership.
     pub durability: Durability,
     /// The name under which the node is a member, if it has restarted with its disk under a new one.
@@ -92,8 +87,6 @@ pub struct QuorumObservation<'a> {
     pub live: &'a [Peer<'a>],
     /// How many of this node's seeds aren't in the view.
     pub missing_seeds: usize,
-    /// Whether a member is of release 0.4, or was a moment ago.
-    pub is_mixed: bool,
 }
 
 /// The result of an observation.
@@ -140,7 +133,7 @@ impl Quorum {
     pub fn with_disk(self, membership: Membership, former_name: Option<NameHash>) -> Self {
         let saved = Some(membership.sets.clone());
         let durability = Durability::Saved;
-        let state = QuorumState { membership, is_unversioned: false, durability, former_name };
+        let state = QuorumState { membership, durability, former_name };
         Self { state, saved, ..self }
     }
 
@@ -180,10 +173,10 @@ impl Quorum {
 
     /// Processes an observation, and returns whether this node may serve.
     pub fn observe(&mut self, now: Millis, observation: QuorumObservation<'_>) -> Majority {
-        let QuorumObservation { me, stalled, view, live, is_mixed, .. } = observation;
-        self.update_durability(is_mixed);
+        let QuorumObservation { me, stalled, view, live, .. } = observation;
+        self.update_durability();
         // These leaving nodes won't count after a restart, so they can be removed without their consent.
-        let is_removed = |peer: &Peer<'_>| peer.is_leaving && (is_mixed || !peer.state.remembers());
+        let is_removed = |peer: &Peer<'_>| peer.is_leaving && !peer.state.remembers();
         let own = self.state.clone();
         let with_own = |peer: &Peer<'_>| peer.id.incarnation == me;
         let live: Vec<Peer<'_>> = live
@@ -214,21 +207,21 @@ impl Quorum {
             return Majority { is_present, is_live, sets };
         }
         self.state.membership = membership;
-        self.update_durability(is_mixed);
+        self.update_durability();
         if view.contains(me) {
             let own = self.state.clone();
             let present = present
                 .iter()
                 .map(|it| if with_own(it) { Peer { state: &own, ..*it } } else { *it });
             self.change(now, me, &present.collect::<Vec<_>>());
-            self.update_durability(is_mixed);
+            self.update_durability();
         }
         let (_, sets) = merge(&present, &self.state.membership, &removed);
         Majority { is_present, is_live, sets }
     }
 
-    fn update_durability(&mut self, is_mixed: bool) {
-        self.state.durability = match self.saved.as_ref().filter(|_| !is_mixed) {
+    fn update_durability(&mut self) {
+        self.state.durability = match &self.saved {
             None => Durability::Memory,
             Some(saved) if self.state.membership.sets.is_subset(saved) => Durability::Saved,
             Some(_) => Durability::Unsaved,
@@ -281,9 +274,7 @@ impl Quorum {
         }
         // While many nodes join, each member sees them in another order. If all proposed each of their views, the sets
         // wouldn't fit. So one member does, and waits for each commit.
-        let voters = present
-            .iter()
-            .filter(|it| !it.is_leaving && it.state.remembers() && !it.state.is_unversioned);
+        let voters = present.iter().filter(|it| !it.is_leaving && it.state.remembers());
         let is_first = voters.map(|it| it.id).min().is_some_and(|first| first.incarnation == me);
         let is_due = is_first
             && !is_pending
@@ -326,22 +317,15 @@ impl Quorum {
 
 /// Merges the memberships of these nodes with this node's own. Also returns all sets that count.
 fn merge(peers: &[Peer<'_>], own: &Membership, excluded: &Names) -> (Membership, BTreeSet<Names>) {
-    let of = |is_unversioned: bool| {
-        let states = peers.iter().map(|peer| peer.state);
-        states.filter(move |it| it.is_unversioned == is_unversioned).map(|it| &it.membership)
-    };
-    let versioned = || of(false).chain([own]).filter(|it| !it.sets.is_empty());
-    let last_commit = versioned().map(|it| (it.committed, &it.removed)).max();
+    let gossiped = || peers.iter().map(|peer| &peer.state.membership);
+    let remembered = || gossiped().chain([own]).filter(|it| !it.sets.is_empty());
+    let last_commit = remembered().map(|it| (it.committed, &it.removed)).max();
     let committed = last_commit.map_or(0, |(committed, _)| committed);
     let current: BTreeSet<&MemberSet> =
-        versioned().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
-    let mut sets: BTreeSet<MemberSet> = without(current, excluded).collect();
-    let unversioned: BTreeSet<MemberSet> =
-        without(of(true).flat_map(|it| &it.sets), excluded).collect();
-    let counted = sets.iter().chain(&unversioned).map(|set| set.names.clone()).collect();
-    if sets.is_empty() {
-        sets = unversioned.into_iter().map(|set| MemberSet { version: committed, ..set }).collect();
-    }
+        remembered().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
+    let sets: BTreeSet<MemberSet> = without(current, excluded).collect();
+
+    let counted = sets.iter().map(|set| set.names.clone()).collect();
     let removed = last_commit.map(|(_, removed)| removed.clone()).unwrap_or_default();
     (Membership { committed, sets, removed }, counted)
 }
@@ -356,10 +340,7 @@ fn has_quorum(peers: &[Peer<'_>], sets: &BTreeSet<Names>) -> bool {
 /// Whether `latest` may replace all other sets.
 fn is_accepted(latest: &MemberSet, sets: &BTreeSet<MemberSet>, present: &[Peer<'_>]) -> bool {
     let voters = || present.iter().filter(|peer| peer.state.remembers());
-    let knows = |peer: &Peer<'_>| match peer.state.is_unversioned {
-        true => peer.state.membership.sets.iter().any(|set| set.names == latest.names),
-        false => peer.state.membership.sets.contains(latest),
-    };
+    let knows = |peer: &Peer<'_>| peer.state.membership.sets.contains(latest);
     let has_stored = |peer: &&Peer<'_>| {
         peer.state.durability != Durability::Unsaved || is_disabled(Rule::StoreMembership)
     };

@@ -14,7 +14,6 @@ struct Nodes {
     leaving: String,
     seeds: String,
     expected: Option<usize>,
-    is_mixed: bool,
     now: Millis,
 }
 
@@ -32,7 +31,6 @@ impl Nodes {
             leaving: String::new(),
             seeds: names.to_owned(),
             expected: None,
-            is_mixed: false,
             now: Millis(0),
         }
     }
@@ -70,7 +68,6 @@ impl Nodes {
                     view: &view,
                     live: &live,
                     missing_seeds: self.seeds.chars().filter(|seed| !side.contains(*seed)).count(),
-                    is_mixed: self.is_mixed,
                 };
                 let quorum = self.quorums.get_mut(&name).unwrap();
                 if quorum.observe(self.now, observation).is_present {
@@ -367,24 +364,6 @@ fn an_operator_makes_the_live_nodes_the_cluster() {
         "a lost node that returns is a new member"
     );
     assert_eq!(nodes.sets('b'), ["abde"]);
-}
-
-#[test]
-fn beside_release_0_4_a_leaving_node_is_removed_at_once_and_nothing_is_stored() {
-    let mut nodes = Nodes { is_mixed: true, ..Nodes::with_disks("abc") };
-    nodes.leaving = "c".to_owned();
-    nodes.observe(&["abc"]);
-    assert_eq!(nodes.sets('a'), ["ab"]);
-    assert_eq!(nodes.disks[&'a'], Membership::default());
-}
-
-#[test]
-fn a_join_is_proposed_at_once_even_if_the_first_member_runs_release_0_4() {
-    let mut nodes = Nodes { is_mixed: true, ..Nodes::new("abc") };
-    nodes.observe_for(500, &["ab"]);
-    nodes.quorums.get_mut(&'a').unwrap().state.is_unversioned = true;
-    nodes.observe(&["abc"]);
-    assert!(nodes.sets('b').contains(&"abc".to_owned()));
 }
 
 /// Random partitions and restarts of seven nodes, each for a random duration: at most one side serves.
