@@ -235,12 +235,8 @@ impl Ownership {
             PeerFrame::Followed { slots } => {
                 self.slots.handle_snapshot_acks(from, &slots, &mut self.node.context(now, out));
             }
-            PeerFrame::LeaseRequest { number, slots } => {
-                self.handle_lease_request(from, number, slots, now, out);
-            }
-            PeerFrame::LeaseGrant { number, slots } => {
-                self.handle_lease_grant(from, number, slots, now, out);
-            }
+            // Release 0.5 sends these only beside 0.4, and this node serves in no such cluster.
+            PeerFrame::LeaseRequest { .. } | PeerFrame::LeaseGrant { .. } => {}
             PeerFrame::NodeLeaseRequest { number, slots } => {
                 self.handle_node_lease_request(from, number, &slots, now, out);
             }

@@ -305,7 +305,7 @@ pub enum PeerFrame {
         /// One acknowledgement for each slot.
         slots: Vec<FollowAck>,
     },
-    /// Asks whether the sender's epochs are still the highest that the receiver has promised (control lane).
+    /// Requests a lease for single slots. It is decoded, because a node of 0.5 may send it, and then ignored.
     #[serde(rename = "Confirm")]
     LeaseRequest {
         /// Chosen by the owner. The `LeaseGrant` repeats it.
@@ -313,7 +313,7 @@ pub enum PeerFrame {
         /// The slots, with the terms of the sender's epochs.
         slots: Vec<SlotTerm>,
     },
-    /// The response to `LeaseRequest`: these epochs are still the highest. `Fenced` lists the others (control lane).
+    /// The response to `LeaseRequest`. It is ignored, too.
     #[serde(rename = "Confirmed")]
     LeaseGrant {
         /// The number of the `LeaseRequest`.

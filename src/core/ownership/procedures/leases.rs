@@ -1,6 +1,5 @@
 //! Requests and grants read leases: other nodes, the *lease grantors*, confirm that an owner still owns its slots.
-//! `slot/lease.rs` explains why. A cluster that has an older member uses a lease for each slot, and any other uses
-//! node leases (`procedures/node_leases.rs`).
+//! `slot/lease.rs` explains why. One lease covers all slots of an owner; `procedures/node_leases.rs` has its frames.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::owner::Ownership;
@@ -9,16 +8,14 @@ use crate::slot::node_lease::SentRequest;
 use crate::slot::output::Output;
 use crate::slot::parked::PARKED_TIMEOUT_MS;
 use crate::slot::state::SlotState;
-use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, PeerFrame, SlotTerm};
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::SlotTerm;
 use orbweb_protocol::time::Millis;
 
 /// If this process has handled no event for this long, it has stalled. Another node may have taken over its slots.
 const STALL_MS: u64 = 300;
 /// After this time a lease has expired, even if the owner's clock runs slower than that of its grantor.
 const GRANT_MS: u64 = LEASE_MS / 4 * 5;
-/// The maximum number of slots in one frame.
-const SLOTS_PER_FRAME: usize = 2_048;
 
 /// The leases that this node has requested and granted.
 #[derive(Debug, Default)]
@@ -117,15 +114,7 @@ impl Ownership {
             }
         }
         for (node, slots) in requests {
-            if self.node.uses_node_leases() {
-                self.request_node_lease(node, &slots, now, out);
-                continue;
-            }
-            for slots in slots.chunks(SLOTS_PER_FRAME) {
-                let (number, slots) =
-                    (self.leases.start_request(now, false).number, slots.to_vec());
-                out.send(node, Lane::Control, PeerFrame::LeaseRequest { number, slots });
-            }
+            self.request_node_lease(node, &slots, now, out);
         }
     }
 
@@ -147,28 +136,6 @@ impl Ownership {
         }
     }
 
-    /// Confirms to an owner which of its epochs are still the highest that this node has promised.
-    pub(crate) fn handle_lease_request(
-        &mut self,
-        owner: Incarnation,
-        number: u64,
-        slots: Vec<SlotTerm>,
-        now: Millis,
-        out: &mut Output,
-    ) {
-        let mut confirmed = Vec::new();
-        for SlotTerm { slot, term } in slots {
-            match self.promise_to(slot, Epoch { term, owner }, now) {
-                None => confirmed.push(SlotTerm { slot, term }),
-                Some(higher) => self.node.replies.fence(owner, slot, higher),
-            }
-        }
-        if !confirmed.is_empty() && self.try_grant(owner, now) {
-            let slots = confirmed;
-            out.send(owner, Lane::Control, PeerFrame::LeaseGrant { number, slots });
-        }
-    }
-
     /// Whether this node may grant a lease. If so, it records the grant, so that the next owner waits for its end.
     pub(super) fn try_grant(&mut self, owner: Incarnation, now: Millis) -> bool {
         // A node that sees too few others may have missed a claim, just like the requesting owner.
@@ -179,23 +146,6 @@ impl Ownership {
             self.leases.granted.insert(owner, now);
         }
         !is_partitioned
-    }
-
-    /// Handles a confirmation. If it is the last one that a slot needs, serves the parked requests.
-    pub(crate) fn handle_lease_grant(
-        &mut self,
-        grantor: Incarnation,
-        number: u64,
-        slots: Vec<SlotTerm>,
-        now: Millis,
-        out: &mut Output,
-    ) {
-        let Some(SentRequest { at, .. }) = self.leases.request(number) else { return };
-        for slot_term in slots {
-            if self.confirm_slot(slot_term, grantor, at) {
-                self.serve_parked(slot_term.slot, now, out);
-            }
-        }
     }
 
     /// Records that a grantor has confirmed a slot, in response to a request sent at `at`. Returns whether enough

@@ -78,7 +78,7 @@ impl Ownership {
         for slot in waiting.into_keys() {
             self.serve_parked(slot, now, out);
         }
-        if needs_list && self.node.uses_node_leases() {
+        if needs_list {
             self.send_list(grantor, now, out);
         }
     }

@@ -33,10 +33,10 @@ pub(super) enum LeaseState {
 
 impl LeaseState {
     /// The state for a read that arrived at `received_at`, if the last confirmed request was sent at `confirmed_at`.
-    fn new(confirmed_at: Option<Millis>, received_at: Millis, node: &NodeState) -> Self {
+    fn new(confirmed_at: Option<Millis>, received_at: Millis) -> Self {
         match confirmed_at.map(|at| received_at.since(at)) {
             None | Some(LEASE_MS..) => Self::Missing,
-            Some(RENEW_AFTER_MS..) if node.uses_node_leases() => Self::Expiring,
+            Some(RENEW_AFTER_MS..) => Self::Expiring,
             Some(_) => Self::Fresh,
         }
     }
@@ -139,7 +139,7 @@ impl OwnerState {
         let Some(set) = set.filter(|_| !is_disabled(Rule::LeaseFromReplicas)) else { return state };
         let confirmed_at = node.confirmed_by_replicas(set, &self.lease);
         let confirmed_at = confirmed_at.max(self.values.lease_confirmed_at);
-        state.min(LeaseState::new(confirmed_at, received_at, node))
+        state.min(LeaseState::new(confirmed_at, received_at))
     }
 
     /// The lease for all other reads. All changes inherited from earlier owners must be committed, and enough nodes must
@@ -152,7 +152,7 @@ impl OwnerState {
             LeaseState::Fresh
         } else {
             let confirmed_at = node.confirmed_by_grantors(slot, &self.lease);
-            LeaseState::new(confirmed_at.max(self.lease.confirmed_at), received_at, node)
+            LeaseState::new(confirmed_at.max(self.lease.confirmed_at), received_at)
         }
     }
 

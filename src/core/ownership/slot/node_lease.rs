@@ -16,7 +16,6 @@ use super::lease::{Lease, RETRY_MS};
 use super::node_state::NodeState;
 use crate::cluster::placement::PREFERENCE_LIST_LEN;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_NODE_LEASES;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ReplicaSet;
 use orbweb_protocol::time::Millis;
@@ -140,11 +139,6 @@ fn is_listed(slot: &Lease, list: u64) -> bool {
 }
 
 impl NodeState {
-    /// Whether all members know node leases. If not, each slot requests its own lease.
-    pub(crate) fn uses_node_leases(&self) -> bool {
-        self.cluster.protocol_version >= PROTOCOL_OF_NODE_LEASES
-    }
-
     /// The latest time at which enough grantors of a slot had confirmed it with node leases.
     pub(super) fn confirmed_by_grantors(&self, slot: Slot, lease: &Lease) -> Option<Millis> {
         let grantors = self.cluster.grantors(self.me, slot);

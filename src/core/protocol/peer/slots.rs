@@ -39,7 +39,7 @@ pub struct RangeTerm {
 /// A slot, and a term in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotTerm {
-    /// A slot that the sender of the `LeaseRequest` owns.
+    /// A slot that the requester of a lease owns.
     pub slot: Slot,
     /// The term of an owner's epoch.
     pub term: u64,

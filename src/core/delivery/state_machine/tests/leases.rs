@@ -1,21 +1,17 @@
-//! Read leases: one for all slots of an owner, or one for each slot while a member has an older protocol.
+//! Read leases: one for all slots of an owner.
 use super::locks::{is_granted, key, lock, lock_holder, read};
 use super::replicas::five_nodes_without_values;
 use super::*;
 use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::link::PROTOCOL_OF_NODE_LEASES;
-use orbweb_protocol::peer::{RangeTerm, SlotRange, SlotTerm};
+use orbweb_protocol::peer::{RangeTerm, SlotRange};
 use orbweb_protocol::value::{KeySpace, ValueQuery};
-
-/// The protocol versions without and with node leases.
-pub(super) const LEASE_VERSIONS: [u16; 2] = [PROTOCOL_OF_NODE_LEASES - 1, PROTOCOL_OF_NODE_LEASES];
 
 fn is_node_lease(frame: &PeerFrame) -> bool {
     matches!(frame, PeerFrame::NodeLeaseRequest { .. } | PeerFrame::NodeLeaseGrant { .. })
 }
 
 fn is_grant(frame: &PeerFrame) -> bool {
-    matches!(frame, PeerFrame::LeaseGrant { .. } | PeerFrame::NodeLeaseGrant { .. })
+    matches!(frame, PeerFrame::NodeLeaseGrant { .. })
 }
 
 /// One key in each slot of an owner.
@@ -156,15 +152,12 @@ fn a_replica_that_has_not_registered_its_set_grants_no_lease_for_values() {
 
 #[test]
 fn a_majority_confirms_in_place_of_a_replica() {
-    for version in LEASE_VERSIONS {
-        let (mut mesh, [owner, follower, ..]) = five_nodes_without_values();
-        mesh.use_protocol(version);
-        assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
-        mesh.lose_if = Box::new(move |sent| sent.from == follower && is_grant(&sent.frame));
-        let number = mesh.start_request(owner, alice(), read());
-        mesh.run(200);
-        assert_eq!(mesh.replies.remove(&number).and_then(lock_holder), Some("a".into()));
-    }
+    let (mut mesh, [owner, follower, ..]) = five_nodes_without_values();
+    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+    mesh.lose_if = Box::new(move |sent| sent.from == follower && is_grant(&sent.frame));
+    let number = mesh.start_request(owner, alice(), read());
+    mesh.run(200);
+    assert_eq!(mesh.replies.remove(&number).and_then(lock_holder), Some("a".into()));
 }
 
 #[test]
@@ -193,57 +186,36 @@ fn a_renewal_from_before_a_stall_covers_no_other_slot() {
 }
 
 #[test]
-fn an_owner_requests_a_lease_for_each_slot_once_an_older_node_is_a_member() {
-    let mut mesh = leased_mesh();
-    let [owner, ..] = mesh.roles();
-    mesh.use_protocol(PROTOCOL_OF_NODE_LEASES - 1);
-    mesh.drop_if = is_node_lease;
-    for key in keys_of(&mesh, owner).iter().cycle().take(20) {
-        mesh.run(100);
-        assert!(is_served(&mut mesh, owner, key));
-    }
-    assert!(mesh.dropped.is_empty());
-}
-
-#[test]
 fn a_lease_needs_as_many_nodes_as_a_claim() {
-    for version in LEASE_VERSIONS {
-        let mut mesh = Mesh::with_copies(3);
-        mesh.use_protocol(version);
-        let ([owner, one, _], slot) = (mesh.roles(), alice().slot(SLOTS));
-        let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
-        let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
-        mesh.drop_if = is_grant;
-        mesh.inject(owner, Event::Frames { from: one, frames: vec![read] });
-        let grants = std::mem::take(&mut mesh.dropped);
-        let responses = [0, 0, 1].map(|index| {
-            let (grantor, grant) = &grants[index];
-            let sent = mesh.inject_frame(owner, *grantor, grant.frame.clone());
-            sent.iter().any(|frame| matches!(frame, PeerFrame::Response { .. }))
-        });
-        assert_eq!(responses, [false, false, true]);
-    }
+    let mut mesh = Mesh::with_copies(3);
+    let ([owner, one, _], slot) = (mesh.roles(), alice().slot(SLOTS));
+    let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
+    let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
+    mesh.drop_if = is_grant;
+    mesh.inject(owner, Event::Frames { from: one, frames: vec![read] });
+    let grants = std::mem::take(&mut mesh.dropped);
+    let responses = [0, 0, 1].map(|index| {
+        let (grantor, grant) = &grants[index];
+        let sent = mesh.inject_frame(owner, *grantor, grant.frame.clone());
+        sent.iter().any(|frame| matches!(frame, PeerFrame::Response { .. }))
+    });
+    assert_eq!(responses, [false, false, true]);
 }
 
 #[test]
 fn a_node_that_may_have_missed_a_claim_grants_no_lease() {
     for is_partitioned in [false, true] {
         let mut mesh = Mesh::new();
-        let ([owner, _, grantor], slot) = (mesh.roles(), alice().slot(SLOTS));
+        let [owner, _, grantor] = mesh.roles();
         let ownership = mesh.machines[&grantor].ownership();
-        let slots = vec![SlotTerm { slot, term: ownership.promised(slot).term }];
         if is_partitioned {
             let cluster_state = ClusterState::clone(ownership.cluster_state());
             let cluster_state =
                 ClusterState { view: view(&[grantor]), serving: Serving::No, ..cluster_state };
             mesh.inject(grantor, Event::ClusterState(Arc::new(cluster_state)));
         }
-        for request in [
-            PeerFrame::LeaseRequest { number: 1, slots },
-            PeerFrame::NodeLeaseRequest { number: 2, slots: vec![] },
-        ] {
-            let sent = mesh.inject_frame(grantor, owner, request);
-            assert_eq!(sent.iter().any(is_grant), !is_partitioned);
-        }
+        let request = PeerFrame::NodeLeaseRequest { number: 1, slots: vec![] };
+        let sent = mesh.inject_frame(grantor, owner, request);
+        assert_eq!(sent.iter().any(is_grant), !is_partitioned);
     }
 }

@@ -1,6 +1,5 @@
 //! Values with `partition = "majority"`, in a partitioned cluster of five. Nodes detect a partition only when a test
 //! gives them another view.
-use super::leases::LEASE_VERSIONS;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use orbweb_ownership::user::RECORD_TTL_MIN_MS;
@@ -275,30 +274,23 @@ fn a_substitute_keeps_its_replica_although_it_has_missed_the_set_that_names_it()
 
 #[test]
 fn an_owner_in_the_minority_gets_no_lease_from_a_non_replica() {
-    for version in LEASE_VERSIONS {
-        let (mut mesh, [owner, _, grantor, ..]) = five_nodes_with_lock();
-        mesh.use_protocol(version);
-        mesh.partitioned = vec![owner, grantor];
-        assert_eq!(reply_within(&mut mesh, owner, read(), 1_000), None);
-    }
+    let (mut mesh, [owner, _, grantor, ..]) = five_nodes_with_lock();
+    mesh.partitioned = vec![owner, grantor];
+    assert_eq!(reply_within(&mut mesh, owner, read(), 1_000), None);
 }
 
 #[test]
 fn a_new_owner_writes_nothing_while_the_previous_one_has_a_lease() {
-    for version in LEASE_VERSIONS {
-        let (mut mesh, [owner, successor, ..]) = five_nodes_with_lock();
-        mesh.use_protocol(version);
-        assert_eq!(lock_holder(mesh.request(owner, read())), Some("a".into()));
-        run_without(&mut mesh, &[owner], 20);
-        let unlock_request = mesh.start_request(successor, alice(), unlock());
-        for _ in 0..50 {
-            mesh.run(20);
-            let returns_lock =
-                mesh.machines[&owner].try_read_value(&key(), Millis(mesh.now)).is_some();
-            assert!(!(returns_lock && mesh.replies.contains_key(&unlock_request)), "a stale read");
-        }
-        assert_eq!(mesh.replies.remove(&unlock_request).map(is_granted), Some(Ok(true)));
+    let (mut mesh, [owner, successor, ..]) = five_nodes_with_lock();
+    assert_eq!(lock_holder(mesh.request(owner, read())), Some("a".into()));
+    run_without(&mut mesh, &[owner], 20);
+    let unlock_request = mesh.start_request(successor, alice(), unlock());
+    for _ in 0..50 {
+        mesh.run(20);
+        let returns_lock = mesh.machines[&owner].try_read_value(&key(), Millis(mesh.now)).is_some();
+        assert!(!(returns_lock && mesh.replies.contains_key(&unlock_request)), "a stale read");
     }
+    assert_eq!(mesh.replies.remove(&unlock_request).map(is_granted), Some(Ok(true)));
 }
 
 #[test]
