@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::event::{DeliveryBody, TICK_MS};
 use crate::router::QUERY_TIMEOUT_MS;
-use orbweb_protocol::ids::{ClientId, Incarnation};
+use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::{ClientInfo, PRESENCE_CLIENTS_MAX};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
@@ -28,9 +28,9 @@ pub struct MemberList {
     digest: u64,
     /// The memory of `clients` and `events`.
     bytes: usize,
-    /// The owner with which the list last agreed, if known, and when. Before that, it only has the clients that joined since the
-    /// first local subscription.
-    synced: Option<(Option<Incarnation>, Millis)>,
+    /// Whether the list has ever agreed with an owner. Before that, it only has the clients that joined since the first
+    /// local subscription.
+    is_synced: bool,
     /// The clients of the latest joins and leaves, oldest first.
     recent: VecDeque<(Millis, ClientId)>,
     events: VecDeque<MemberEvent>,
@@ -51,20 +51,14 @@ impl MemberList {
         self.recent.push_back((now, info.client));
         if joined {
             self.insert(info);
-        } else if !self.remove(info.client) && self.synced.is_none() {
+        } else if !self.remove(info.client) && !self.is_synced {
             self.queue(info, false);
         }
     }
 
     /// Replaces the list with an owner's response. `sent_at` is set if the response may be older than the events that
     /// have arrived since then. The clients of those events keep their state.
-    pub fn sync(
-        &mut self,
-        present: &[ClientInfo],
-        owner: Option<Incarnation>,
-        sent_at: Option<Millis>,
-        now: Millis,
-    ) {
+    pub fn sync(&mut self, present: &[ClientInfo], sent_at: Option<Millis>, now: Millis) {
         let newer =
             self.recent.iter().filter(|(at, _)| sent_at.is_some_and(|sent_at| *at >= sent_at));
         let newer: BTreeSet<ClientId> = newer.map(|(_, client)| *client).collect();
@@ -75,10 +69,8 @@ impl MemberList {
         }
         // The first response has the clients that were present before the local subscribers. They haven't joined, unless
         // a queued leave says that they were gone.
-        let queued: Option<BTreeSet<ClientId>> = self
-            .synced
-            .is_none()
-            .then(|| self.events.iter().map(|event| event.info.client).collect());
+        let queued: Option<BTreeSet<ClientId>> =
+            (!self.is_synced).then(|| self.events.iter().map(|event| event.info.client).collect());
         for info in present.iter().filter(|info| !newer.contains(&info.client)) {
             match self.clients.get(&info.client) {
                 Some(known) if known == info => {}
@@ -88,21 +80,16 @@ impl MemberList {
                 _ => self.insert(info.clone()),
             }
         }
-        self.confirm(owner, now);
+        self.confirm(now);
     }
 
     /// Records that an owner has the same list.
-    pub fn confirm(&mut self, owner: Option<Incarnation>, now: Millis) {
-        self.synced = Some((owner, now));
+    pub fn confirm(&mut self, now: Millis) {
+        self.is_synced = true;
         self.prune(now);
         if self.recent.is_empty() {
             self.recent = VecDeque::new();
         }
-    }
-
-    /// When the list last agreed with this owner, unless it has agreed with another one since.
-    pub fn synced_with(&self, owner: Incarnation) -> Option<Millis> {
-        self.synced.filter(|(node, _)| *node == Some(owner)).map(|(_, at)| at)
     }
 
     /// Returns the next event, unless this tick's budget for so many subscribers is spent.

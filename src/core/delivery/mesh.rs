@@ -109,8 +109,6 @@ pub struct Mesh {
     pub announced_to: Vec<Incarnation>,
     /// The replication factor.
     pub copies: u8,
-    /// The lowest protocol version of any member, for the next views.
-    pub protocol_version: u16,
     /// One side of a network partition: these nodes reach only each other.
     pub partitioned: Vec<Incarnation>,
     /// The stable membership, with `partition = "majority"`.
@@ -152,7 +150,6 @@ impl Mesh {
             delivery_targets: vec![],
             announced_to: vec![],
             copies: config.settings.copies,
-            protocol_version: PROTOCOL_MAX,
             partitioned: vec![],
             stable_membership: None,
             seeds: vec![],
@@ -197,7 +194,7 @@ impl Mesh {
             joining,
             live,
             copies,
-            protocol_version: self.protocol_version,
+            protocol_version: PROTOCOL_MAX,
             serving,
             zones: self.zones.clone(),
             memberships: self.stable_membership.as_ref().map(|stable| {

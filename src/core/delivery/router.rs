@@ -25,13 +25,9 @@ use await_applied::ApplyWaits;
 pub use context::Context;
 use control::ControlCommands;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::peer::OperationBody;
 use orbweb_protocol::peer::{ControlCommand, ControlResult, Lane, PeerFrame, Query, RangeTerm};
-use orbweb_protocol::user::PositionField;
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
@@ -86,13 +82,6 @@ impl Router {
         match kind {
             RequestKind::Unsubscribe { client } => {
                 subscriptions.unsubscribe(to.slot, to.channel, client, queries, context);
-            }
-            RequestKind::Operation(OperationBody::User(change))
-                if PositionField::of(&change).is_some()
-                    && context.protocol_version() < PROTOCOL_OF_SESSIONS =>
-            {
-                let knows = context.knows_cluster();
-                context.fail(id, if knows { ErrorCode::NotAvailable } else { ErrorCode::Internal });
             }
             RequestKind::Operation(body) => self.operations.submit(id, to, body, context),
             RequestKind::Subscribe { client, info, recover } => {
@@ -183,7 +172,7 @@ impl Router {
             }
             PeerFrame::DigestResponse { slots } => {
                 for compared in slots {
-                    let stale = subscriptions.compare_members(from, &compared, context);
+                    let stale = subscriptions.compare_members(&compared, context);
                     subscriptions.handle_digest_response(from, compared, queries, context);
                     // These queries follow any interest that was just sent, so their responses include it.
                     for to in stale {

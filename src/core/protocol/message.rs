@@ -150,17 +150,6 @@ pub enum Recover {
     Unread(Option<Position>),
 }
 
-impl Recover {
-    /// The closest kind that nodes before [`PROTOCOL_OF_SESSIONS`](crate::link::PROTOCOL_OF_SESSIONS) know.
-    pub fn without_sessions(self) -> Self {
-        match self {
-            Self::Last | Self::Unread(None) => Self::No,
-            Self::Since(position) | Self::Unread(Some(position)) => Self::From(position),
-            Self::No | Self::From(_) | Self::Offset(_) | Self::Unknown => self,
-        }
-    }
-}
-
 /// Which part of a stream to read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct HistoryQuery {

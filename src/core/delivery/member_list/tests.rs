@@ -6,8 +6,6 @@ use proptest::prelude::*;
 
 use super::*;
 
-const OWNER: Option<Incarnation> = Some(Incarnation(1));
-
 fn client(id: u128, info: u8) -> ClientInfo {
     let (conn_info, chan_info) = (Bytes::from(info.to_string()), Bytes::new());
     ClientInfo { user: "ann".into(), client: ClientId(id), conn_info, chan_info }
@@ -30,10 +28,10 @@ fn members_from_before_the_first_subscription_do_not_join() {
     let mut list = MemberList::default();
     list.record(client(1, 0), true, Millis(1));
     list.record(client(9, 0), false, Millis(1));
-    list.sync(&[client(2, 0)], OWNER, None, Millis(2));
+    list.sync(&[client(2, 0)], None, Millis(2));
     let expected = [(client(1, 0), true), (client(9, 0), false), (client(1, 0), false)];
     assert_eq!(events(&mut list, 1, 2), expected);
-    list.sync(&[client(2, 0), client(3, 0)], OWNER, None, Millis(3));
+    list.sync(&[client(2, 0), client(3, 0)], None, Millis(3));
     assert_eq!(events(&mut list, 1, 3), [(client(3, 0), true)]);
 }
 
@@ -41,14 +39,14 @@ fn members_from_before_the_first_subscription_do_not_join() {
 fn a_queued_leave_does_not_remove_a_member_of_the_first_response() {
     let mut list = MemberList::default();
     list.record(client(1, 0), false, Millis(1));
-    list.sync(&[client(1, 0)], OWNER, None, Millis(2));
+    list.sync(&[client(1, 0)], None, Millis(2));
     assert_eq!(events(&mut list, 1, 2), [(client(1, 0), false), (client(1, 0), true)]);
 }
 
 #[test]
 fn a_client_with_new_info_leaves_and_joins() {
     let mut list = MemberList::default();
-    list.sync(&[client(1, 0)], OWNER, None, Millis(1));
+    list.sync(&[client(1, 0)], None, Millis(1));
     for info in [0, 1, 1] {
         list.record(client(1, info), true, Millis(2));
     }
@@ -58,11 +56,11 @@ fn a_client_with_new_info_leaves_and_joins() {
 #[test]
 fn an_overtaken_response_undoes_no_later_event() {
     let mut list = MemberList::default();
-    list.sync(&[client(1, 0), client(2, 0)], OWNER, None, Millis(1));
+    list.sync(&[client(1, 0), client(2, 0)], None, Millis(1));
     list.record(client(1, 0), false, Millis(20));
     list.record(client(3, 0), true, Millis(20));
     assert_eq!(events(&mut list, 1, 20).len(), 2);
-    list.sync(&[client(1, 0)], OWNER, Some(Millis(10)), Millis(30));
+    list.sync(&[client(1, 0)], Some(Millis(10)), Millis(30));
     assert_eq!(events(&mut list, 1, 30), [(client(2, 0), false)]);
     assert_eq!(list.clients().collect::<Vec<_>>(), [&client(3, 0)]);
 }
@@ -74,8 +72,8 @@ fn a_full_list_is_replaced_in_bounded_steps() {
     };
     for (subscribers, per_tick) in [(1, EVENTS_PER_TICK), (100_000, 5)] {
         let mut list = MemberList::default();
-        list.sync(&full(0), OWNER, None, Millis(0));
-        list.sync(&full(PRESENCE_CLIENTS_MAX), OWNER, None, Millis(0));
+        list.sync(&full(0), None, Millis(0));
+        list.sync(&full(PRESENCE_CLIENTS_MAX), None, Millis(0));
         for tick in 1..=2 * PRESENCE_CLIENTS_MAX / per_tick {
             assert_eq!(events(&mut list, subscribers, tick as u64 * TICK_MS).len(), per_tick);
         }
@@ -116,7 +114,7 @@ proptest! {
                 Step::Event { id, info, joined } => list.record(client(id, info), joined, Millis(now)),
                 Step::Response { members, is_overtaken, is_read } => {
                     let present: Vec<_> = members.into_iter().map(|(id, info)| client(id, info)).collect();
-                    list.sync(&present, OWNER, is_overtaken.then_some(Millis(now - TICK_MS)), Millis(now));
+                    list.sync(&present, is_overtaken.then_some(Millis(now - TICK_MS)), Millis(now));
                     page = if is_read { Some(snapshot(&list)) } else { page };
                 }
                 Step::Tick => now += TICK_MS,

@@ -68,16 +68,6 @@ impl Context<'_> {
         self.ownership.cluster_state().is_live(node) && !is_disabled(Rule::InquireBeforeResending)
     }
 
-    /// Whether this node has had a cluster state. Until then, the protocol version is unknown.
-    pub(super) fn knows_cluster(&self) -> bool {
-        self.protocol_version() > 0
-    }
-
-    /// The lowest protocol version of any member.
-    pub(super) fn protocol_version(&self) -> u16 {
-        self.ownership.cluster_state().protocol_version
-    }
-
     pub(super) fn reply(&mut self, to: RequestId, reply: Reply) {
         self.actions.push(Action::Reply { to, reply });
     }

@@ -24,7 +24,6 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, NodeName};
-use orbweb_protocol::link::PROTOCOL_OF_MUTED_JOINS;
 use orbweb_protocol::peer::{
     ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, Lane, PeerFrame, Query,
     Response,
@@ -105,7 +104,6 @@ impl ControlCommands {
         let Response::Requesters(nodes) = response else {
             return context.reply(request, response.into());
         };
-        let command = for_version(command, context.protocol_version());
         if self.calls.len() >= QUERIES_MAX {
             return context.fail(request, ErrorCode::TooManyRequests);
         }
@@ -263,16 +261,4 @@ impl ControlCommands {
 fn node_names(cluster_state: &ClusterState) -> BTreeMap<Incarnation, NodeName> {
     let members = cluster_state.view.members().iter().chain(&cluster_state.joining);
     members.map(|member| (member.id.incarnation, member.id.name.clone())).collect()
-}
-
-/// The command in a form that nodes of this protocol version can decode.
-fn for_version(mut command: Arc<ControlCommand>, version: u16) -> Arc<ControlCommand> {
-    if version < PROTOCOL_OF_MUTED_JOINS
-        && let ControlCommand::Connections {
-            action: ConnectionAction::Subscribe(subscription), ..
-        } = Arc::make_mut(&mut command)
-    {
-        subscription.mutes_join_leave = false;
-    }
-    command
 }

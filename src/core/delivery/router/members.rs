@@ -8,13 +8,10 @@ use crate::event::DeliveryBody;
 use crate::operations::Destination;
 use orbweb_ownership::subscribers::members_digest;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::ids::Slot;
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Response, SlotComparison, UNSOLICITED};
-
-/// How often the presence is read while owners send no fingerprints, because a node of an earlier version is a member.
-const SYNC_INTERVAL_MS: u64 = 15_000;
 
 impl Subscriptions {
     /// Handles a join or a leave from an owner.
@@ -39,7 +36,6 @@ impl Subscriptions {
     /// Compares the member lists of a slot with its owner's. Returns the channels whose presence must be read.
     pub(super) fn compare_members(
         &mut self,
-        owner: Incarnation,
         compared: &SlotComparison,
         context: &Context<'_>,
     ) -> Vec<Destination> {
@@ -50,22 +46,17 @@ impl Subscriptions {
         let local = members_digest(self.interests.member_digests(slot));
         let channels = self.interests.member_digests(slot).map(|(channel, _)| channel.clone());
         let channels: Vec<Channel> = channels.collect();
+
+        if compared.members_digest == Some(local) {
+            for channel in &channels {
+                self.interests.update_members(slot, channel, |list| list.confirm(now));
+            }
+            return Vec::new();
+        }
+
         let stale = channels.into_iter().filter_map(|channel| {
-            let is_current =
-                self.interests.update_members(slot, &channel, |list| {
-                    match compared.members_digest {
-                        Some(digest) if digest == local => {
-                            list.confirm(Some(owner), now);
-                            true
-                        }
-                        Some(_) => false,
-                        None => list
-                            .synced_with(owner)
-                            .is_some_and(|at| now.since(at) < SYNC_INTERVAL_MS),
-                    }
-                })?;
             let options = self.interests.get(slot, &channel)?.options;
-            (!is_current).then_some(Destination { slot, channel, options })
+            Some(Destination { slot, channel, options })
         });
         stale.collect()
     }
@@ -79,12 +70,12 @@ impl Subscriptions {
         context: &mut Context<'_>,
     ) -> Response {
         let Response::Presence(present) = &response else { return response };
-        let (owner, sent_at) = pending.last_sent();
+        let sent_at = pending.last_sent_at();
         let Destination { slot, channel, .. } = &pending.to;
         // Joins and leaves can overtake a response in another lane.
         let sent_at = Some(sent_at).filter(|_| response.lane() != Lane::Data);
         let merged = self.interests.update_members(*slot, channel, |list| {
-            list.sync(present, owner, sent_at, context.now);
+            list.sync(present, sent_at, context.now);
             sent_at.map(|_| Response::Presence(list.clients().cloned().collect()))
         });
         self.deliver_member_events(*slot, channel.clone(), context);

@@ -10,9 +10,7 @@ use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::message::Recover;
-use orbweb_protocol::peer::Subscribed;
 use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
 use orbweb_protocol::time::{Millis, extended_deadline};
 use orbweb_protocol::value::ValueQuery;
@@ -84,22 +82,21 @@ pub(super) struct PendingQuery {
 
 impl PendingQuery {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
-        // An owner may announce itself before this node knows which form of the query the cluster supports.
-        if !context.knows_cluster() || self.sent_to.is_some() && self.query.is_at_most_once() {
+        if self.sent_to.is_some() && self.query.is_at_most_once() {
             return;
         }
         (self.sent_to, self.retry) = (Some(owner), Backoff::start(context.now, RETRY_INTERVAL_MS));
         self.unanswered_since = Some(context.now);
         self.epoch = context.ownership.promised(self.to.slot);
         let Destination { slot, channel, options } = self.to.clone();
-        let (epoch, query) = (self.epoch, self.query.for_version(context.protocol_version()));
+        let (epoch, query) = (self.epoch, self.query.clone());
         let frame = PeerFrame::Query { number, slot, epoch, channel, options, query };
         context.out.send(owner, Lane::Data, frame);
     }
 
-    /// The node to which the query was last sent, if it hasn't refused it, and when.
-    pub(super) fn last_sent(&self) -> (Option<Incarnation>, Millis) {
-        (self.sent_to, self.unanswered_since.unwrap_or(self.started_at))
+    /// When the query was last sent, or earlier.
+    pub(super) fn last_sent_at(&self) -> Millis {
+        self.unanswered_since.unwrap_or(self.started_at)
     }
 
     /// Whether the query or its response may still be in transit, or wait at the owner.
@@ -133,29 +130,6 @@ impl PendingQuery {
         {
             (*started, *recover) = (true, Recover::From(position));
         }
-    }
-
-    /// Continues a query for the last publication that an owner got in the form of an earlier protocol version. The
-    /// response then only has the position. Returns whether the query was sent again.
-    pub(super) fn ask_for_last(
-        &mut self,
-        number: u64,
-        from: Incarnation,
-        response: &Response,
-        context: &mut Context<'_>,
-    ) -> bool {
-        if context.protocol_version() < PROTOCOL_OF_SESSIONS
-            && let Query::Subscribe { recover: recover @ Recover::Last, .. } = &mut self.query
-            && let Response::Subscribed(Subscribed {
-                position: Some(last), recovered: false, ..
-            }) = response
-            && let Some(offset) = last.offset.checked_sub(1)
-        {
-            *recover = Recover::From(Position { offset, ..*last });
-            self.send(number, from, context);
-            return true;
-        }
-        false
     }
 
     /// Whether a retry is due. `links_down` lists the nodes to which this node has no link.

@@ -16,9 +16,6 @@ impl Router {
         let Some(pending) = self.queries.match_response(number, from, &response, context) else {
             return;
         };
-        if pending.ask_for_last(number, from, &response, context) {
-            return;
-        }
         if let Response::Subscribed(Subscribed { position, recovered, replay, .. }) = &response
             && matches!(pending.purpose, Purpose::Subscribe { .. })
             && !self.subscriptions.can_start_at(&pending.to, *position)

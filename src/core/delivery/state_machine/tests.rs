@@ -193,12 +193,6 @@ impl Mesh {
         }
     }
 
-    /// Makes all nodes use a protocol version, as if a member had no later one.
-    fn use_protocol(&mut self, version: u16) {
-        self.protocol_version = version;
-        self.set_view(&self.machines.keys().copied().collect::<Vec<_>>());
-    }
-
     /// Crashes a node, removes it from all views, and lets the others fail over.
     fn kill(&mut self, node: Incarnation) {
         self.machines.remove(&node);

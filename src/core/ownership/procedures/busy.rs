@@ -5,7 +5,6 @@ use crate::owner::Ownership;
 use crate::slot::output::Output;
 use orbweb_protocol::collection::MEMBERS_PER_STEP;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, SlotTail};
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
@@ -44,10 +43,7 @@ impl Ownership {
 
     fn report_busy(&mut self, slot: Slot, now: Millis, out: &mut Output) {
         let cluster = &self.node.cluster;
-        if cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS
-            && cluster.required_replicas() > 0
-            && !is_disabled(Rule::WaitWhileBusy)
-        {
+        if cluster.required_replicas() > 0 && !is_disabled(Rule::WaitWhileBusy) {
             self.node.parked.extend_deadlines(slot, now);
             let nodes = Vec::from_iter(cluster.live.iter().copied());
             out.send_all(&nodes, Lane::Control, PeerFrame::Busy(slot));

@@ -204,7 +204,7 @@ impl Claims {
             let known = local == Some(remote.digest) || in_flight.contains(*remote);
             claim.slots.contains(&remote.slot) && !known
         };
-        let positions = |remote: &SlotDigest| pulls.stream_positions(slots, remote.slot, node);
+        let positions = |remote: &SlotDigest| pulls.stream_positions(slots, remote.slot);
         digests.iter().filter(differs).map(positions).collect()
     }
 

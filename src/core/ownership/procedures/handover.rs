@@ -10,7 +10,6 @@ use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotRange};
 use orbweb_protocol::time::Millis;
@@ -91,7 +90,10 @@ impl Ownership {
         let (promised, is_large) =
             (self.slots.promised(slot), self.node.large_slots.contains(&slot));
         let is_held = self.holder(slot).is_some();
-        if !is_large && !is_held || promised.owner == self.node.me || !self.holds_large_slots() {
+        if !is_large && !is_held
+            || promised.owner == self.node.me
+            || is_disabled(Rule::ReturnAfterCopy)
+        {
             return false;
         }
         let Some(table) = self.slots.data(slot).map(|data| &data.values) else { return is_held };
@@ -104,11 +106,6 @@ impl Ownership {
         let is_released = held
             .is_some_and(|it| it.slots.is_empty() && it.listed_at >= self.handovers.promised_at);
         !table.is_taken_over_in(promised) && !is_released && now < list_deadline
-    }
-
-    fn holds_large_slots(&self) -> bool {
-        self.node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS
-            && !is_disabled(Rule::ReturnAfterCopy)
     }
 
     /// Records of which owned slots a pulling node has commits that this node lacks.
@@ -175,7 +172,8 @@ impl Ownership {
 
     /// The large slots that this node can serve, and whose preferred owner is getting a replica from it.
     fn large_slots_to_hold(&self) -> impl Iterator<Item = Slot> {
-        let may_hold = self.holds_large_slots() && self.node.cluster.required_replicas() > 0;
+        let may_hold =
+            !is_disabled(Rule::ReturnAfterCopy) && self.node.cluster.required_replicas() > 0;
         self.node.large_slots.iter().copied().filter(move |slot| {
             let state = &self.slots[*slot];
             let next = state.remote_preferred_owner(&self.node).filter(|_| may_hold);

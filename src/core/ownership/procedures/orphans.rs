@@ -220,7 +220,7 @@ impl Ownership {
                 Some(false) => {}
                 None if self.pulls.is_pulling(from, orphan) => {}
                 None => {
-                    missing.push(self.pulls.stream_positions(&self.slots, slot, &self.node));
+                    missing.push(self.pulls.stream_positions(&self.slots, slot));
                     orphans.push(orphan);
                 }
             }

@@ -8,11 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::slots::Slots;
 use crate::data::slot_data::{AssembledPart, SnapshotAssembler};
 use crate::owner::Ownership;
-use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotPositions, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 pub use sender::PARTS_IN_FLIGHT;
@@ -109,15 +107,9 @@ enum PartResult {
 impl Pulls {
     /// The last positions of this node's streams in a slot, and the version of its values. The sender sends what
     /// follows them.
-    pub(crate) fn stream_positions(
-        &self,
-        slots: &Slots,
-        slot: Slot,
-        node: &NodeState,
-    ) -> SlotPositions {
+    pub(crate) fn stream_positions(&self, slots: &Slots, slot: Slot) -> SlotPositions {
         let known = |unless: &BTreeSet<Slot>| slots.data(slot).filter(|_| !unless.contains(&slot));
-        let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS;
-        let table = known(&self.needs_whole_table).filter(|_| is_supported);
+        let table = known(&self.needs_whole_table);
         SlotPositions {
             slot,
             streams: known(&self.needs_full_pull)

@@ -219,10 +219,8 @@ impl Ownership {
     /// Pulls the pending snapshots, a few at a time.
     pub(crate) fn pull_snapshots(&mut self, now: Millis, out: &mut Output) {
         while let Some((owner, slots)) = self.pending_snapshots.next_pull(&self.pulls) {
-            let missing = slots
-                .iter()
-                .map(|slot| self.pulls.stream_positions(&self.slots, *slot, &self.node))
-                .collect();
+            let missing =
+                slots.iter().map(|slot| self.pulls.stream_positions(&self.slots, *slot)).collect();
             let pull = self.pulls.start(owner, NO_CLAIM, missing, now, out);
             for slot in slots {
                 let (follower, _) = self.slots[slot].follow(0);

@@ -16,7 +16,6 @@ use crate::slot::requests::delivery_frame;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
@@ -314,20 +313,14 @@ impl SlotState {
         if behind || !changes.is_empty() && !waits_for_disk {
             // With a disk, the changes are acknowledged once they are on it.
             let index = if waits_for_disk { from } else { index };
-            let ack = TailAck {
-                index,
-                has_gap: behind,
-                delivered_after,
-                ..self.empty_ack(from, cx.node)
-            };
+            let ack = TailAck { index, has_gap: behind, delivered_after, ..self.empty_ack(from) };
             cx.node.replies.ack(owner, ack);
         }
     }
 
     /// An acknowledgement of no change after `from`. It revokes the last snapshot if the replica isn't complete.
-    pub(super) fn empty_ack(&self, from: u64, node: &NodeState) -> TailAck {
-        let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_REVOKED_SNAPSHOTS;
-        let incomplete = self.follower().filter(|it| is_supported && !it.is_complete(self.data()));
+    pub(super) fn empty_ack(&self, from: u64) -> TailAck {
+        let incomplete = self.follower().filter(|it| !it.is_complete(self.data()));
         let (slot, term) = (self.id, self.promised().term);
         let revoked_snapshot = incomplete.map(|follower| follower.snapshot_id);
         TailAck {
@@ -346,7 +339,7 @@ impl SlotState {
         let Some((follower, _)) = self.follower_mut() else { return };
         follower.has_dropped = true;
         let from = follower.from;
-        let ack = self.empty_ack(from, node);
+        let ack = self.empty_ack(from);
         node.replies.ack(self.promised().owner, ack);
     }
 

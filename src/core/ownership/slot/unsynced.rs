@@ -183,7 +183,7 @@ impl SlotState {
             return;
         }
         if self.follower().is_some() {
-            let ack = TailAck { index, delivered_after: index, ..self.empty_ack(from, cx.node) };
+            let ack = TailAck { index, delivered_after: index, ..self.empty_ack(from) };
             cx.node.replies.ack(epoch.owner, ack);
         } else if let Some(mut owned) = self.owned() {
             if let Some(log) = owned.log_mut() {

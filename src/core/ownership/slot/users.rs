@@ -4,7 +4,6 @@ use super::node_state::NodeState;
 use super::node_state::SlotContext;
 use crate::data::user::StateParts;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::user::PositionField;
 
@@ -84,10 +83,11 @@ impl OwnedSlot<'_> {
         position: Position,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let is_supported = cx.node.cluster.protocol_version >= PROTOCOL_OF_SESSIONS
-            && !is_disabled(Rule::StoreReceipts);
+        if is_disabled(Rule::StoreReceipts) {
+            return true;
+        }
         let stream = self.data().and_then(|data| data.stream(user));
-        let Some(stream) = stream.filter(|_| is_supported && user.inbox_user().is_some()) else {
+        let Some(stream) = stream.filter(|_| user.inbox_user().is_some()) else {
             return true;
         };
         let (seen, ttl_ms) = (stream.seen_up_to(position), stream.options().history_ttl_ms);
@@ -223,8 +223,7 @@ pub(super) fn known_user_state(
     data.user(channel).filter(|_| channel.inbox_user().is_some()).map(|record| record.state(parts))
 }
 
-/// The parts of a user's state that requesters get, as far as all nodes support them.
+/// The parts of a user's state that requesters get.
 pub(super) fn state_parts(node: &NodeState) -> StateParts {
-    let is_supported = node.cluster.protocol_version >= PROTOCOL_OF_SESSIONS;
-    StateParts { starts: is_supported, attributes: is_supported && node.sessions.pushes_attributes }
+    StateParts { starts: true, attributes: node.sessions.pushes_attributes }
 }

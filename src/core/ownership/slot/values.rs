@@ -23,7 +23,6 @@ use crate::data::values::{REPLY_TTL_MS, ValueTable};
 pub(crate) use execution::Growth;
 use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::link::{PROTOCOL_OF_LARGE_SLOTS, PROTOCOL_OF_LAYOUTS};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
@@ -125,8 +124,7 @@ impl OwnedValues<'_, '_> {
             return Err(ErrorCode::TooManyRequests);
         }
         let script = self.take_script_result(id);
-        let protocol_version = cx.node.cluster.protocol_version;
-        let bytes_max = match script.is_some() && protocol_version >= PROTOCOL_OF_LARGE_SLOTS {
+        let bytes_max = match script.is_some() {
             true => SCRIPT_CHANGE_BYTES_MAX,
             false => TRANSACTION_BYTES_MAX,
         };
@@ -175,7 +173,6 @@ impl OwnedValues<'_, '_> {
             is_partial: cx.node.registry.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
-            checks_placement: cx.node.cluster.protocol_version >= PROTOCOL_OF_LAYOUTS,
         };
         Execution::new(self.table(), mode, self.0.next_stamp(), cx.now)
     }

@@ -10,7 +10,6 @@ use super::Lane;
 use crate::backup::{Entry, ExportPage, ExportQuery};
 use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Position};
-use crate::link::PROTOCOL_OF_SESSIONS;
 use crate::message::{ClientInfo, HistoryQuery, Message, Publication, Recover};
 use crate::user::UserState;
 use crate::value::{ValueQuery, ValueResponse};
@@ -66,19 +65,6 @@ impl Query {
     /// Whether the requester must not retry the query, because the owner may have acted on it.
     pub fn is_at_most_once(&self) -> bool {
         matches!(self, Self::Fanout(_))
-    }
-
-    /// The query in a form that nodes of this protocol version can decode.
-    pub fn for_version(&self, version: u16) -> Self {
-        match self {
-            _ if version >= PROTOCOL_OF_SESSIONS => self.clone(),
-            Self::Subscribe { info, recover } => {
-                Self::Subscribe { info: info.clone(), recover: recover.without_sessions() }
-            }
-            // These nodes store no positions. Any query without an effect gets the requester its response.
-            Self::Received(_) => Self::PresenceStats,
-            _ => self.clone(),
-        }
     }
 
     /// The approximate size in bytes.

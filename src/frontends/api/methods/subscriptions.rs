@@ -15,7 +15,6 @@ use orbweb_config::ApiRight::Manage;
 use orbweb_config::Namespace;
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Subscription};
 use orbweb_protocol::user::{PositionField, UserChange};
 
@@ -239,8 +238,8 @@ impl OwnerClient {
         let position = self.latest_position(channel, options).await?;
         let change = PositionField::start_of(channel).set(position, options.history_ttl_ms);
         match self.apply_change(inbox, inbox_options, change).await {
-            // The cluster is being upgraded, or the user has changed channels very often.
-            Err(ApiError::Refused(ErrorCode::NotAvailable) | ApiError::LimitExceeded(_)) => Ok(()),
+            // The user has changed channels very often.
+            Err(ApiError::LimitExceeded(_)) => Ok(()),
             result => result.map(drop),
         }
     }

@@ -4,7 +4,6 @@ use super::locks::key;
 use super::slow_links::SlowLinks;
 use super::*;
 use crate::event::SCRIPT_HEARTBEAT_MS;
-use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::time::{BUSY_EXTENSION_MS, BUSY_TIMEOUT_MS};
 use orbweb_protocol::value::{
     ScriptRequest, ScriptResult, ValueQuery, ValueReply, ValueRequest, ValueStep,
@@ -102,13 +101,4 @@ fn the_wait_ends_with_the_owner_and_holds_up_no_later_write() {
     mesh.run(1_500);
     assert!(matches!(mesh.replies[&write], Reply::Values(ValueReply::Executed(_))));
     assert_eq!(mesh.elements(follower), ["before", "after"]);
-}
-
-#[test]
-fn nodes_of_an_earlier_version_get_no_report() {
-    let mut mesh = Mesh::new();
-    mesh.use_protocol(PROTOCOL_OF_LARGE_SLOTS - 1);
-    let script = mesh.start_script(mesh.roles()[2]);
-    mesh.run_script(OPERATION_TIMEOUT_MS + 500);
-    assert_eq!(mesh.replies[&script], TIMED_OUT);
 }

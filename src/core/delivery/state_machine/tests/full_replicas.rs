@@ -2,7 +2,6 @@
 //! snapshot.
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
-use orbweb_protocol::link::PROTOCOL_OF_REVOKED_SNAPSHOTS;
 use orbweb_protocol::peer::{AckedOrphan, Change, RangeTerm, Registration, ReplicaSet, SlotRange};
 
 /// Runs a request, of which the follower acknowledges the changes without applying them.
@@ -85,20 +84,4 @@ fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
     mesh.deliver_dropped();
     mesh.run(2_000);
     assert!(has_lock(&mesh));
-}
-
-#[test]
-fn no_snapshot_is_revoked_while_a_member_could_not_read_that() {
-    let mut mesh = Mesh::new();
-    let all @ [owner, ..] = mesh.roles();
-    mesh.protocol_version = PROTOCOL_OF_REVOKED_SNAPSHOTS - 1;
-    mesh.set_view(&all);
-    mesh.publish(owner, "1");
-    lose_changes_on_the_follower(&mut mesh, publication("2"));
-    mesh.publish(owner, "3");
-    assert_eq!(revoked_snapshots(&mesh, owner), 0);
-    mesh.protocol_version = PROTOCOL_OF_REVOKED_SNAPSHOTS;
-    mesh.set_view(&all);
-    mesh.publish(owner, "4");
-    assert_eq!(revoked_snapshots(&mesh, owner), 1);
 }

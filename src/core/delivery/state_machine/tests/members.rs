@@ -1,6 +1,5 @@
 //! The member list that follows from join and leave events converges to the owner's presence.
 use super::*;
-use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_OF_MEMBER_DIGESTS};
 use orbweb_protocol::message::PRESENCE_CLIENTS_MAX;
 
 const ROOM: ChannelOptions = ChannelOptions { presence: true, join_leave: true, ..OPTIONS };
@@ -8,9 +7,8 @@ const ROOM: ChannelOptions = ChannelOptions { presence: true, join_leave: true, 
 const REPAIR_MS: u64 = 6_000;
 
 /// A cluster with a watcher, client 1, on the third node.
-fn room(protocol_version: u16) -> Mesh {
+fn room() -> Mesh {
     let mut mesh = Mesh::with_settings(SETTINGS, ROOM);
-    mesh.use_protocol(protocol_version);
     let [.., watcher] = mesh.roles();
     join(&mut mesh, watcher, 1, "");
     mesh.run(REPAIR_MS);
@@ -37,41 +35,35 @@ fn take_events(mesh: &mut Mesh, node: Incarnation) -> Vec<(u128, bool)> {
 
 #[test]
 fn only_the_members_that_die_with_the_owner_leave() {
-    for version in [PROTOCOL_OF_MEMBER_DIGESTS - 1, PROTOCOL_MAX] {
-        let mut mesh = room(version);
-        let [owner, follower, watcher] = mesh.roles();
-        join(&mut mesh, owner, 2, "");
-        join(&mut mesh, follower, 3, "");
-        assert_eq!(take_events(&mut mesh, watcher), [(2, true), (3, true)]);
-        mesh.kill(owner);
-        assert_eq!(take_events(&mut mesh, watcher), [(2, false)], "version {version}");
-        mesh.run(60_000);
-        assert_eq!(take_events(&mut mesh, watcher), [], "version {version}");
-    }
+    let mut mesh = room();
+    let [owner, follower, watcher] = mesh.roles();
+    join(&mut mesh, owner, 2, "");
+    join(&mut mesh, follower, 3, "");
+    assert_eq!(take_events(&mut mesh, watcher), [(2, true), (3, true)]);
+    mesh.kill(owner);
+    assert_eq!(take_events(&mut mesh, watcher), [(2, false)]);
+    mesh.run(60_000);
+    assert_eq!(take_events(&mut mesh, watcher), []);
 }
 
 #[test]
 fn lost_events_are_repaired_although_the_count_stays_the_same() {
-    for (version, within_ms) in
-        [(PROTOCOL_OF_MEMBER_DIGESTS - 1, 15_000 + REPAIR_MS), (PROTOCOL_MAX, REPAIR_MS)]
-    {
-        let mut mesh = room(version);
-        let [owner, follower, watcher] = mesh.roles();
-        join(&mut mesh, owner, 2, "");
-        join(&mut mesh, follower, 3, "1");
-        mesh.member_events.clear();
-        mesh.drop_if = |frame| matches!(frame, PeerFrame::Presence { .. });
-        mesh.disconnect(owner, 2);
-        join(&mut mesh, follower, 3, "2");
-        join(&mut mesh, follower, 4, "");
-        mesh.run(within_ms);
-        assert_eq!(take_events(&mut mesh, watcher), [(2, false), (3, false), (3, true), (4, true)]);
-    }
+    let mut mesh = room();
+    let [owner, follower, watcher] = mesh.roles();
+    join(&mut mesh, owner, 2, "");
+    join(&mut mesh, follower, 3, "1");
+    mesh.member_events.clear();
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Presence { .. });
+    mesh.disconnect(owner, 2);
+    join(&mut mesh, follower, 3, "2");
+    join(&mut mesh, follower, 4, "");
+    mesh.run(REPAIR_MS);
+    assert_eq!(take_events(&mut mesh, watcher), [(2, false), (3, false), (3, true), (4, true)]);
 }
 
 #[test]
 fn a_list_that_is_right_is_not_read_again() {
-    let mut mesh = room(PROTOCOL_MAX);
+    let mut mesh = room();
     let [owner, ..] = mesh.roles();
     join(&mut mesh, owner, 2, "");
     mesh.run(REPAIR_MS);
@@ -82,7 +74,7 @@ fn a_list_that_is_right_is_not_read_again() {
 
 #[test]
 fn a_room_of_a_hundred_thousand_converges_in_bounded_steps() {
-    let mut mesh = room(PROTOCOL_MAX);
+    let mut mesh = room();
     let [owner, follower, watcher] = mesh.roles();
     for client in 2..=100_000 {
         join(&mut mesh, if client % 2 == 0 { owner } else { follower }, client, "");

@@ -1,6 +1,5 @@
 //! The positions in a user's record, and where they start a subscription.
 use super::*;
-use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_OF_SESSIONS};
 use orbweb_protocol::peer::Replay;
 use orbweb_protocol::user::PositionField;
 
@@ -91,22 +90,16 @@ fn more_than_one_response_holds_is_left_to_a_replay() {
     publish(&mut mesh, owner, 301);
     let replay = visit(&mut mesh, requester, Recover::From(first)).replay;
     assert_eq!(replay, Some(Replay { after: 1, is_complete: true }));
-    mesh.use_protocol(PROTOCOL_OF_SESSIONS - 1);
-    let Subscribed { recovered, replay, .. } = visit(&mut mesh, requester, Recover::From(first));
-    assert_eq!((recovered, replay), (false, None));
 }
 
 #[test]
-fn the_last_publication_is_returned_in_each_protocol_version() {
-    for version in [PROTOCOL_OF_SESSIONS - 1, PROTOCOL_MAX] {
-        let mut mesh = Mesh::new();
-        let [owner, _, requester] = mesh.roles();
-        mesh.use_protocol(version);
-        assert_eq!(visit(&mut mesh, requester, Recover::Last).publications, []);
-        publish(&mut mesh, owner, 3);
-        let last = visit(&mut mesh, requester, Recover::Last).publications;
-        assert_eq!(last.iter().map(|it| it.offset).collect::<Vec<_>>(), [3], "version {version}");
-    }
+fn the_last_publication_is_returned() {
+    let mut mesh = Mesh::new();
+    let [owner, _, requester] = mesh.roles();
+    assert_eq!(visit(&mut mesh, requester, Recover::Last).publications, []);
+    publish(&mut mesh, owner, 3);
+    let last = visit(&mut mesh, requester, Recover::Last).publications;
+    assert_eq!(last.iter().map(|it| it.offset).collect::<Vec<_>>(), [3]);
 }
 
 #[test]
@@ -126,20 +119,6 @@ fn the_start_of_a_subscription_stays_until_it_ends() {
     assert_eq!(subscribe(&mut mesh, second), Some(first));
     change(&mut mesh, requester, UserChange::Unsubscribe(news()));
     assert_eq!(subscribe(&mut mesh, second), Some(second));
-}
-
-#[test]
-fn no_position_is_stored_while_a_member_could_not_read_it() {
-    let mut mesh = Mesh::new();
-    let [owner, _, requester] = mesh.roles();
-    mesh.use_protocol(PROTOCOL_OF_SESSIONS - 1);
-    let last = publish(&mut mesh, owner, 1);
-    confirm(&mut mesh, requester, last);
-    let start = PositionField::start_of(&news()).set(last, 60_000);
-    assert_eq!(change(&mut mesh, requester, start), Reply::Failed(ErrorCode::NotAvailable));
-    assert_eq!(unread_after(&mut mesh, requester), None);
-    mesh.use_protocol(PROTOCOL_MAX);
-    assert_eq!(unread_after(&mut mesh, requester), Some(0));
 }
 
 #[test]

@@ -181,33 +181,3 @@ fn a_late_unsubscribe_does_not_cancel_a_newer_subscription() {
     mesh.publish(owner, "for the newer one");
     assert!(mesh.delivery_targets.contains(&requester), "{:?}", mesh.delivery_targets);
 }
-
-#[test]
-fn a_node_sends_no_query_before_it_knows_the_protocol_version() {
-    let mut mesh = Mesh::new();
-    let ([owner, ..], new) = (mesh.roles(), Incarnation(4));
-    mesh.machines.insert(new, StateMachine::new(new, SETTINGS, 4));
-    let subscribe =
-        RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::Unread(None) };
-    mesh.start_request(new, alice(), subscribe);
-    mesh.sent = Some(Vec::new());
-    let nodes = [1, 2, 3].map(Incarnation);
-    mesh.set_view_on(&nodes, &nodes, &[new]);
-    mesh.inject(owner, link_up(new));
-    mesh.run(200);
-    let has_sent = |mesh: &Mesh, is_wanted: fn(&PeerFrame) -> bool| {
-        mesh.sent.iter().flatten().any(|it| [it.from, it.to].contains(&new) && is_wanted(&it.frame))
-    };
-    assert!(has_sent(&mesh, |frame| matches!(frame, PeerFrame::Owned { .. })));
-    assert!(!has_sent(&mesh, |frame| matches!(frame, PeerFrame::Query { .. })));
-
-    mesh.set_view_on(&[new], &nodes, &[new]);
-    mesh.run(200);
-    let asks_for_unread = |frame: &PeerFrame| {
-        matches!(
-            frame,
-            PeerFrame::Query { query: Query::Subscribe { recover: Recover::Unread(_), .. }, .. }
-        )
-    };
-    assert!(has_sent(&mesh, asks_for_unread));
-}

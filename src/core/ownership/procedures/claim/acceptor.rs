@@ -6,7 +6,6 @@ use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::subscribers::{self, Subscribers, split_interest};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_MEMBERSHIP;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     ChannelInterest, ClaimOmissions, ClaimResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
@@ -50,10 +49,6 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
-        if self.node.cluster.protocol_version == 0 && !self.node.votes.predecessors.is_empty() {
-            // The response must name them, and this node doesn't know yet whether it may. The claimant retries.
-            return;
-        }
         let same_live_nodes = live_hash.is_some_and(|hash| {
             hash == self.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes)
         });
@@ -114,8 +109,7 @@ impl Ownership {
             (last_part.last, last_part.omissions) = (true, omissions);
             last_part.replica_sets =
                 omissions.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
-            let is_supported = self.node.cluster.protocol_version >= PROTOCOL_OF_MEMBERSHIP;
-            if is_supported && !last_part.replica_sets.is_empty() {
+            if !last_part.replica_sets.is_empty() {
                 last_part.predecessors.clone_from(&self.node.votes.predecessors);
             }
         }

@@ -58,7 +58,7 @@ impl Ownership {
             self.slots.announce(Lane::Control, &[from], slots, false, out);
             let slots = conflicting
                 .into_iter()
-                .map(|slot| self.pulls.stream_positions(&self.slots, slot, &self.node))
+                .map(|slot| self.pulls.stream_positions(&self.slots, slot))
                 .collect();
             self.pulls.start(from, NO_CLAIM, slots, now, out);
         }

@@ -8,7 +8,6 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::link::PROTOCOL_OF_LARGE_SLOTS;
 use orbweb_protocol::peer::{Changes, FollowAck, FollowRequest, Lane, SlotTail, SlotTerm, TailAck};
 use orbweb_protocol::time::Millis;
 
@@ -125,8 +124,7 @@ impl OwnedSlot<'_> {
             return true;
         };
         let (committed, now) = (log.uncommitted_len() == 0, cx.now);
-        let is_large =
-            data.values.is_large() && cx.node.cluster.protocol_version >= PROTOCOL_OF_LARGE_SLOTS;
+        let is_large = data.values.is_large();
         let mut all_complete = true;
         for (node, follower) in &mut log.followers {
             let is_responsive = follower.unresponsive_ms(now) < FOLLOWER_TIMEOUT_MS;

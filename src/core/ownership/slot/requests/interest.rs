@@ -12,7 +12,6 @@ use crate::slot::users::known_user_state;
 use crate::slot::users::state_parts;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::link::PROTOCOL_OF_MEMBER_DIGESTS;
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{
     ChannelInterest, InterestSpan, Lane, PeerFrame, SlotComparison, UNSOLICITED,
@@ -44,8 +43,7 @@ impl OwnedSlot<'_> {
             Some((channel, user_digest(&state)))
         });
         let positions = combine_user_digests(positions_digest(positions), users);
-        let members_digest = (cx.node.cluster.protocol_version >= PROTOCOL_OF_MEMBER_DIGESTS)
-            .then(|| subscribers.map_or(0, |it| it.members_digest(requester)));
+        let members_digest = Some(subscribers.map_or(0, |it| it.members_digest(requester)));
         SlotComparison {
             slot: self.id,
             equal: local == digest,

@@ -6,7 +6,6 @@ use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position};
-use orbweb_protocol::link::PROTOCOL_OF_SESSIONS;
 use orbweb_protocol::message::{HistoryQuery, Recover};
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
@@ -51,7 +50,6 @@ impl OwnedSlot<'_> {
                 subscribed.replay = after.map(|after| Replay { after, is_complete: false });
             }
         }
-        subscribed.replay.take_if(|_| cx.node.cluster.protocol_version < PROTOCOL_OF_SESSIONS);
         if let Recover::Unread(Some(position)) = recover
             && subscribed.recovered
         {

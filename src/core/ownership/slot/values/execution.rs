@@ -40,8 +40,6 @@ pub(super) struct WriteMode {
     pub(super) needs_tombstones: bool,
     /// Whether the node is notified of expired keys.
     pub(super) reports_expiry: bool,
-    /// Whether keys that belong to another slot are refused.
-    pub(super) checks_placement: bool,
 }
 
 /// The execution of one request.
@@ -106,8 +104,7 @@ impl<'a> Execution<'a> {
     ) -> Option<ValueReply> {
         let Transaction { guards, steps } = transaction;
         // A transaction that moves keys depends on one version of the layout instead.
-        if self.mode.checks_placement
-            && transaction.keys().any(|key| self.table.is_misplaced(key))
+        if transaction.keys().any(|key| self.table.is_misplaced(key))
             && !guards.iter().any(|guard| guard.key.is_layout())
         {
             return Some(ValueReply::Misplaced);

@@ -10,7 +10,6 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::link::PROTOCOL_OF_LAYOUTS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
@@ -88,8 +87,7 @@ impl OwnedValues<'_, '_> {
         // Until a key has moved, its value here is the current one.
         let has_moved =
             |key: &ValueKey| table.is_misplaced(key) && !table.state(key, cx.now).version.exists;
-        let checks_placement = cx.node.cluster.protocol_version >= PROTOCOL_OF_LAYOUTS
-            && !self.0.state.may_miss_values(cx.now);
+        let checks_placement = !self.0.state.may_miss_values(cx.now);
         let (response, is_committed) = match query {
             _ if checks_placement && query.keys().iter().any(has_moved) => {
                 (Response::Value(ValueResponse::Misplaced), false)
