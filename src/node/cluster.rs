@@ -163,13 +163,13 @@ pub(super) async fn start_serving<L: Listener>(
     }
     let SharedHandles { config, status, .. } = shared;
     let builder = ClusterStateBuilder::new(config.slots, ServingGate::new(degraded_policy(config)));
-    let task = ClusterStateTask::new(builder, peers.clone(), shared);
+    let task = ClusterStateTask::new(builder, peers, shared);
     node.tasks.spawn_critical(
         "cluster state",
         task.run(membership.snapshots(), shared.conditions.clone()),
     );
     let (conditions, commands) = (shared.conditions.clone(), membership.commands());
-    let layouts = layout_gossip::run(conditions, membership.snapshots(), commands, peers);
+    let layouts = layout_gossip::run(conditions, membership.snapshots(), commands);
     node.tasks.spawn_background("layout", layouts);
     let (stats, client_rebalancer) = (node.gateway.stats(), node.gateway.rebalancer());
     let rebalancer =

@@ -288,7 +288,6 @@ fn cluster_of(snapshot: &Snapshot) -> Cluster {
         names: snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone())).collect(),
         gateways: reachable.map(|(member, gateway)| (gateway, member.id.incarnation)).collect(),
         in_minority: !snapshot.has_majority(),
-        protocol_version: snapshot.lowest_version.version,
         joined: is_up || (snapshot.members.len() > 1 && !snapshot.is_incomplete()),
     }
 }

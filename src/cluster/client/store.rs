@@ -70,9 +70,6 @@ pub enum StoreError {
     /// The members that were read exceed the caller's limit.
     #[error("the members need more than {0} bytes; read them in ranges, or with a scan")]
     TooManyMembers(usize),
-    /// The owner has refused the request, because the cluster has nodes that don't support it.
-    #[error("this command is available once all nodes are upgraded")]
-    NeedsUpgrade,
     /// A write that needs several requests has failed after the first.
     #[error("only a part of the members was written, because {0}")]
     Incomplete(&'static str),
@@ -131,7 +128,6 @@ impl StoreError {
             ErrorCode::NoMemory => Self::NoMemory,
             ErrorCode::NoDisk => Self::NoDisk,
             ErrorCode::NoReplica => Self::NoReplica,
-            ErrorCode::NotAvailable => Self::NeedsUpgrade,
             _ => fallback,
         }
     }
@@ -308,7 +304,6 @@ impl Store {
     ) -> StoreFuture<Vec<ValueState>> {
         let query = ValueQuery::Many { keys, needs_bytes };
         let sent = match query.size_bytes() {
-            _ if !self.is_upgraded() => Err(StoreError::NeedsUpgrade),
             bytes if bytes > TRANSACTION_BYTES_MAX => Err(StoreError::TooLarge),
             _ => self.send(RequestKind::Read(Query::Values(query))),
         };

@@ -118,7 +118,7 @@ impl Handshake<'_> {
     fn validate_hello(&self, hello: &Hello) -> Result<u16, HandshakeError> {
         let config = &self.mesh.config;
         let refuse = |refusal| Err(HandshakeError::RefusedByUs(refusal));
-        let (oldest, newest) = (self.mesh.oldest_version(), *config.versions.end());
+        let (oldest, newest) = (*config.versions.start(), *config.versions.end());
         let Some(version) = hello.common_version(oldest, newest) else {
             let yours = (hello.version_min, hello.version_max);
             return refuse(Refusal::Version { yours, ours: (oldest, newest) });

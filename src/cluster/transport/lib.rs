@@ -33,7 +33,7 @@ mod udp_probe;
 use std::net::{SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quinn::{AsyncUdpSocket, Endpoint, Runtime, VarInt};
@@ -176,8 +176,6 @@ struct Mesh {
     started_at: Instant,
     /// Whether this node has ever had a link.
     was_linked: AtomicBool,
-    /// The oldest version of a new link, if it is above that in the configuration.
-    version_min: AtomicU16,
     stop: CancellationToken,
     /// Dials, handshakes and other tasks that can simply be cancelled.
     tasks: TaskTracker,
@@ -221,7 +219,6 @@ impl Peers {
             gossip_in: channels.incoming,
             started_at: Instant::now(),
             was_linked: AtomicBool::new(false),
-            version_min: AtomicU16::new(0),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             link_tasks: TaskTracker::new(),
@@ -246,11 +243,6 @@ impl Peers {
     /// Starts a batch of frames. The caller must not await anything before it has ended the batch.
     pub fn batch(&self) -> SendBatch<'_> {
         SendBatch::new(&self.mesh)
-    }
-
-    /// Refuses new links to nodes that don't support this version.
-    pub fn require_version(&self, version: u16) {
-        self.mesh.version_min.fetch_max(version, Ordering::Relaxed);
     }
 
     /// Sets the nodes to stay linked with. Those without a link are dialled, with retries. Other nodes aren't dialled
@@ -369,17 +361,12 @@ impl Mesh {
         self.was_linked.store(true, Ordering::Relaxed);
     }
 
-    fn oldest_version(&self) -> u16 {
-        let versions = &self.config.versions;
-        self.version_min.load(Ordering::Relaxed).clamp(*versions.start(), *versions.end())
-    }
-
     /// Builds this node's hello, the first frame of a handshake. Its proofs are HMACs of the keying material that it
     /// exported from the TLS session.
     fn hello(&self, keying_material: [u8; 32]) -> Hello {
         let config = &self.config;
         Hello {
-            version_min: self.oldest_version(),
+            version_min: *config.versions.start(),
             version_max: *config.versions.end(),
             node: config.node.clone(),
             cluster: config.cluster.clone(),

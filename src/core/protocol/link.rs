@@ -22,8 +22,8 @@ pub const PROTOCOL_MIN: u16 = 6;
 /// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
 /// 1. If the latest release uses the current version, increment this constant.
-/// 2. Give the feature a constant with that number, `PROTOCOL_OF_X`, like [`PROTOCOL_OF_REVOKED_SNAPSHOTS`]. Never
-///    compare with `PROTOCOL_MAX`: it will change again.
+/// 2. Give the feature a constant with that number, `PROTOCOL_OF_X`. Never compare with `PROTOCOL_MAX`: it
+///    will change again.
 /// 3. Put a field last in its struct, as an `Option` that is omitted if it is `None`, like `KeySnapshot::position`. Put a
 ///    frame under the heading of the new version in `src/core/protocol/peer.rs`, and handle it in `Ownership::handle`
 ///    or `Router::handle`.
@@ -42,28 +42,6 @@ pub const PROTOCOL_MIN: u16 = 6;
 ///    `golden.rs`.
 /// 9. Use the feature in the upgrade tests (`tests/e2e/test_rolling.py`).
 pub const PROTOCOL_MAX: u16 = 6;
-/// The first version in which a follower reports an incomplete replica (`TailAck::revoked_snapshot`).
-pub const PROTOCOL_OF_REVOKED_SNAPSHOTS: u16 = 6;
-/// The first version in which one read lease covers all slots of an owner (`PeerFrame::NodeLeaseRequest`).
-pub const PROTOCOL_OF_NODE_LEASES: u16 = 6;
-/// The first version in which GatewayWorker nodes back up each client's user and worker, and exchange close reports.
-pub const PROTOCOL_OF_CLOSE_REPORTS: u16 = 6;
-/// The first version in which an owner sends the fingerprint of its member lists (`SlotComparison::members_digest`).
-pub const PROTOCOL_OF_MEMBER_DIGESTS: u16 = 6;
-/// The first version with positions in user records, with `UserState::Record`, and with the kinds of recovery that
-/// [`Recover::without_sessions`](crate::message::Recover::without_sessions) replaces.
-pub const PROTOCOL_OF_SESSIONS: u16 = 6;
-/// The first version with `Subscription::mutes_join_leave`.
-pub const PROTOCOL_OF_MUTED_JOINS: u16 = 6;
-/// The first version in which members gossip a membership with versions, and name their predecessors to a claimant
-/// (`ClaimResponse::predecessors`).
-pub const PROTOCOL_OF_MEMBERSHIP: u16 = 6;
-/// The first version in which a replica of a large slot catches up from recent changes (`SlotPositions::table`), and in
-/// which a change may be sent in parts (`Change::ValuesPart`). It also has `PeerFrame::Busy`.
-pub const PROTOCOL_OF_LARGE_SLOTS: u16 = 6;
-/// The first version in which the layout of keys is state of the cluster, and owners refuse misplaced keys. It also has
-/// `ValueQuery::Many` and `ValueEdit::FlushSpace`. Only whole databases use the latter.
-pub const PROTOCOL_OF_LAYOUTS: u16 = 6;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

@@ -16,7 +16,6 @@ use super::error::ApiError;
 use super::{Api, auth};
 use orbweb_config::ApiRight::{self, Manage, Publish, Read};
 use orbweb_protocol::backup::api::{CONTENT_TYPE, REQUEST_BYTES_MAX, decode_request, encode};
-use orbweb_protocol::codes::ErrorCode;
 use orbweb_runtime::request_body;
 
 /// The maximum number of these requests that a node serves at once. Each needs a few megabytes.
@@ -82,7 +81,7 @@ impl Route {
                     "not what `orbweb {name}` of this version sends: {error}"
                 ))
             })?;
-            let response = handle(body).await.map_err(explain)?;
+            let response = handle(body).await?;
             let bytes = api.memory.track_unsent(encode(&response));
             Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], bytes).into_response())
         };
@@ -90,15 +89,5 @@ impl Route {
         let code = result.as_ref().err().map_or(0, |error| error.code().code());
         api.metrics.record_call(self.name, code, &key.name);
         result
-    }
-}
-
-fn explain(error: ApiError) -> ApiError {
-    match error {
-        ApiError::Refused(ErrorCode::NotAvailable) => ApiError::NotAvailable(
-            "the cluster has a 0.3 node, or had one in the last 30 s: finish the upgrade first"
-                .to_owned(),
-        ),
-        error => error,
     }
 }

@@ -41,8 +41,6 @@ pub struct Cluster {
     pub joined: bool,
     /// Whether `partition = "majority"` is set and this node sees no majority.
     pub in_minority: bool,
-    /// The lowest protocol version of any member.
-    pub protocol_version: u16,
 }
 
 /// A node that serves GatewayWorker applications.
@@ -99,7 +97,7 @@ pub struct ClientBackup {
     pub from: SocketAddr,
     /// The last session (PHP's serialized `$_SESSION`) that a worker wrote for it.
     pub session: Bytes,
-    /// Omitted below [`orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS`].
+    /// Release 0.5 omits them until it knows that no member is older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bindings: Option<ClientBindings>,
 }

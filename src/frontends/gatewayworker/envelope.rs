@@ -22,14 +22,23 @@ pub(super) enum Envelope {
     Packet(PeerPacket),
     /// A node's update to its backup node. The response says whether it was stored.
     #[serde(rename = "Report")]
-    Update { request_id: u64, update: BackupUpdate },
+    Update {
+        request_id: u64,
+        update: BackupUpdate,
+    },
     /// Requests a vote on whether the sender may send `onClose` for the clients of a dead node. `generation` is that of
     /// the node's last update to the sender.
-    Died { request_id: u64, node: Incarnation, generation: u64 },
+    Died {
+        request_id: u64,
+        node: Incarnation,
+        generation: u64,
+    },
     /// The response to `Update` or `Died`: whether the update was stored, or the vote granted.
     #[serde(rename = "Answer")]
-    Response { request_id: u64, accepted: bool },
-    /// Since [`orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS`].
+    Response {
+        request_id: u64,
+        accepted: bool,
+    },
     CloseReport(ReportMessage),
 }
 

@@ -150,7 +150,6 @@ impl Roster {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS;
 
     /// Nodes with one address. Those whose numbers end in the same digit have the same name.
     pub(crate) fn cluster(nodes: &[u128]) -> Cluster {
@@ -161,7 +160,6 @@ pub(crate) mod tests {
             nodes: nodes.iter().map(node).collect(),
             names: nodes.iter().map(name).collect(),
             joined: true,
-            protocol_version: PROTOCOL_OF_CLOSE_REPORTS,
             ..Cluster::default()
         }
     }

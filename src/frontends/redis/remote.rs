@@ -36,7 +36,7 @@ struct RemoteRequest {
     watched: Vec<ValueGuard>,
     /// The group that the sender has prepared. Keys of other groups count as being in another slot.
     group: Option<GroupId>,
-    /// The layout with which the sender has placed the keys. Without it, the sender or the owner may be of release 0.4.
+    /// The layout with which the sender has placed the keys. Release 0.5 may omit an inherited one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     layout: Option<ClusterLayout>,
 }
@@ -84,15 +84,10 @@ pub(crate) async fn run_at_owner(
     watched: Vec<ValueGuard>,
 ) -> Result<RemoteReply, Resp> {
     store.move_keys(layout, keys).await?;
-    let (key, is_upgraded) = (&keys[0], store.is_upgraded() || !layout.is_inherited());
-    let request = RemoteRequest {
-        work,
-        watched,
-        group: key.group(),
-        layout: is_upgraded.then(|| layout.clone()),
-    };
+    let key = &keys[0];
+    let request = RemoteRequest { work, watched, group: key.group(), layout: Some(layout.clone()) };
     let (mut code, mut uploaded) = (encode(&request), Vec::new());
-    if code.len() > VALUE_BYTES_MAX && is_upgraded {
+    if code.len() > VALUE_BYTES_MAX {
         for step in store.steps_to_upload(store.slot(key), &code) {
             uploaded.push(step.key.clone());
             let stored = store.run_step(step).await;
@@ -126,7 +121,7 @@ async fn send(
                 reply => return Ok(reply),
             },
             Ok(None) => {}
-            Err(StoreError::NeedsUpgrade | StoreError::Limit(_)) => {
+            Err(StoreError::Limit(_)) => {
                 return Ok(RemoteReply::Declined);
             }
             Err(StoreError::OutcomeUnknown)

@@ -9,9 +9,7 @@ use tokio::sync::{mpsc, watch};
 
 use orbweb_client::store::ClusterConditions;
 use orbweb_membership::{Command, Snapshot};
-use orbweb_protocol::link::PROTOCOL_OF_LAYOUTS;
 use orbweb_protocol::value::ClusterLayout;
-use orbweb_transport::Peers;
 
 /// A larger layout isn't gossiped: one message must carry all metadata of a node.
 const TEXT_BYTES_MAX: usize = 16 << 10;
@@ -21,7 +19,6 @@ pub(in crate::node) async fn run(
     conditions: Arc<ClusterConditions>,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     commands: mpsc::Sender<Command>,
-    peers: Peers,
 ) {
     let (mut layouts, mut announced) = (conditions.watch_layout(), String::new());
     loop {
@@ -35,10 +32,6 @@ pub(in crate::node) async fn run(
             }
         }
         let known = layouts.borrow_and_update().clone();
-        if known.as_ref().is_some_and(|layout| !layout.is_inherited()) {
-            // An older node would look for the keys in other slots.
-            peers.require_version(PROTOCOL_OF_LAYOUTS);
-        }
         let text = known.map(|layout| STANDARD.encode(layout.encode()));
         if let Some(text) = text.filter(|text| *text != announced && text.len() <= TEXT_BYTES_MAX) {
             announced.clone_from(&text);

@@ -10,7 +10,6 @@ use orbweb_gatewayworker::backup::{
 };
 use orbweb_gatewayworker::{Cluster, Roster, UserRouting};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::link::PROTOCOL_MAX;
 
 use super::SUSPECT_AFTER_MS;
 
@@ -92,7 +91,7 @@ impl Process {
             reports: CloseReports::new(id, mode),
             routing: UserRouting::new(id, block),
             contacts: BTreeSet::new(),
-            view: Cluster { protocol_version: PROTOCOL_MAX, ..Cluster::default() },
+            view: Cluster::default(),
             roster: Roster::default(),
             missing_since: BTreeMap::new(),
             seen_since: BTreeMap::new(),

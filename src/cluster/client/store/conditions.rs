@@ -22,7 +22,6 @@ const _: () =
 pub struct ClusterConditions {
     unavailable_since: Mutex<Option<Millis>>,
     has_long_outage: AtomicBool,
-    protocol_version: AtomicU16,
     /// The latest layout that this node knows.
     layout: watch::Sender<Option<Arc<ClusterLayout>>>,
     /// How often it has changed.
@@ -51,7 +50,6 @@ orbweb_runtime::metrics! {
 impl ClusterConditions {
     /// Updates the conditions from the cluster state of the node `me`. Call this several times a second.
     pub fn observe(&self, me: Incarnation, cluster_state: &ClusterState, now: Millis) {
-        self.protocol_version.store(cluster_state.protocol_version, Ordering::Relaxed);
         // A node outside the view is joining or draining, and forwards its requests to the owners.
         let is_unavailable = !cluster_state.serving.is_allowed() && cluster_state.view.contains(me);
         let unavailable_since = &mut *lock(&self.unavailable_since);
@@ -98,11 +96,6 @@ impl ClusterConditions {
 
     pub(super) fn converting_databases(&self) -> u16 {
         self.converting.load(Ordering::SeqCst)
-    }
-
-    /// The lowest version of any member; 0 until this node has seen its cluster.
-    pub(super) fn protocol_version(&self) -> u16 {
-        self.protocol_version.load(Ordering::Relaxed)
     }
 
     /// Whether this node has been unable to serve for longer than the request timeout.

@@ -30,9 +30,6 @@ pub enum LayoutChangeError {
     /// A request has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Some nodes don't know layouts.
-    #[error("the layout can change once all nodes are upgraded")]
-    MixedVersions,
     /// Keys are still moving to another layout.
     #[error("a conversion is running: wait for it, or go back to the layout from before it")]
     Converting,
@@ -80,8 +77,6 @@ impl Store {
             let layout = self.layout().await?;
             if layout.current == wanted {
                 return Ok(());
-            } else if !self.is_upgraded() {
-                return Err(LayoutChangeError::MixedVersions);
             } else if layout.previous.as_ref().is_some_and(|previous| *previous != wanted) {
                 return Err(LayoutChangeError::Converting);
             }

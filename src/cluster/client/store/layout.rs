@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep};
 
 use super::{Store, StoreError};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::link::PROTOCOL_OF_LAYOUTS;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{
     ClusterLayout, KeySpace, Layout, Transaction, Ttl, ValueEdit, ValueGuard, ValueKey, ValueState,
@@ -91,11 +90,6 @@ impl Store {
         self.inner.conditions.layout_changes()
     }
 
-    /// Whether all nodes know layouts.
-    pub fn is_upgraded(&self) -> bool {
-        self.inner.conditions.protocol_version() >= PROTOCOL_OF_LAYOUTS
-    }
-
     /// Reads the layout, or gives the cluster its first one. Does neither while it is unknown whether there are keys.
     async fn ask_for_layout(&self) -> Result<(), StoreError> {
         let (configured, slots) =
@@ -115,13 +109,9 @@ impl Store {
             return Ok(());
         } else if let Some(error) = fences.into_iter().find_map(Result::err) {
             return Err(error);
-        } else if (1..PROTOCOL_OF_LAYOUTS).contains(&self.inner.conditions.protocol_version())
-            || summaries.iter().any(|summary| summary.counts.keys().any(is_released_data))
-        {
+        } else if summaries.iter().any(|summary| summary.counts.keys().any(is_released_data)) {
             ClusterLayout::inherited(configured)
-        } else if self.is_upgraded()
-            && slots().all(|slot| summaries.iter().any(|it| it.served.contains(slot)))
-        {
+        } else if slots().all(|slot| summaries.iter().any(|it| it.served.contains(slot))) {
             ClusterLayout::new(configured.clone())
         } else {
             if !self.adopt_fence(&self.read(self.fence_key(FIRST_SLOT)).await?) {

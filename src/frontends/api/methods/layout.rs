@@ -74,9 +74,7 @@ impl ApiValues {
             .map_err(|error| ApiError::BadRequest(error.to_string()))?;
         self.0.change_layout(wanted).await.map_err(|error| match error {
             LayoutChangeError::Store(error) => error.into(),
-            LayoutChangeError::Converting | LayoutChangeError::MixedVersions => {
-                ApiError::BadRequest(error.to_string())
-            }
+            LayoutChangeError::Converting => ApiError::BadRequest(error.to_string()),
             LayoutChangeError::TooLarge { .. } => ApiError::LimitExceeded(error.to_string()),
         })?;
         self.describe_layout().await

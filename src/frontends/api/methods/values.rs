@@ -302,7 +302,6 @@ impl From<StoreError> for ApiError {
             | StoreError::LayoutChanged
             | StoreError::Converting
             | StoreError::ReadTimeout => Self::Unreachable(error.to_string()),
-            StoreError::NeedsUpgrade => Self::Refused(ErrorCode::NotAvailable),
             StoreError::OutcomeUnknown | StoreError::Incomplete(_) => Self::Timeout,
         }
     }

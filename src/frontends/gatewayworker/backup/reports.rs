@@ -12,7 +12,6 @@ use super::{ClientBackup, CloseBatch, ReportMessage, WorkerRef};
 use crate::roster::{Roster, Standing};
 use orbweb_config::NodeDownClose;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS;
 use orbweb_protocol::mutant::{Rule, is_disabled};
 
 #[cfg(test)]
@@ -142,10 +141,6 @@ impl CloseReports {
         self.open_rounds.retain(|_, since| now - *since < ROUND_TIMEOUT);
         self.reports.retain(|report| report.is_pending(roster, now));
         let cluster = roster.cluster();
-        if cluster.protocol_version < PROTOCOL_OF_CLOSE_REPORTS {
-            self.outbox.clear();
-            return Vec::new();
-        }
         self.outbox.extend(self.notices.poll(roster, now));
         for index in 0..self.reports.len() {
             if now >= self.reports[index].deadline && !cluster.must_not_report() {

@@ -4,7 +4,6 @@ use std::net::SocketAddrV4;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::link::PROTOCOL_OF_CLOSE_REPORTS;
 
 /// Approximate size of the clients in one update.
 pub(super) const UPDATE_BYTES: usize = 256 * 1024;
@@ -18,8 +17,6 @@ pub struct BackupSender {
     changes: Changes,
     /// Whether the backup node has yet to respond to the last update.
     awaiting_response: bool,
-    /// Whether all nodes can read [`ClientBackup::bindings`].
-    sends_bindings: bool,
 }
 
 impl BackupSender {
@@ -31,9 +28,7 @@ impl BackupSender {
         clients: impl Iterator<Item = u32>,
     ) {
         let backup_node = cluster.backup_node(local_node);
-        let sends_bindings = cluster.protocol_version >= PROTOCOL_OF_CLOSE_REPORTS;
-        if backup_node != self.backup_node || sends_bindings != self.sends_bindings {
-            self.sends_bindings = sends_bindings;
+        if backup_node != self.backup_node {
             self.former_backups.extend(self.backup_node);
             (self.backup_node, self.awaiting_response) = (backup_node, false);
             match backup_node {
@@ -59,11 +54,6 @@ impl BackupSender {
         lookup: impl Fn(u32) -> Option<ClientBackup>,
     ) -> Option<(Incarnation, BackupUpdate)> {
         let backup_node = self.backup_node?;
-        let lookup = |client| {
-            let mut backup = lookup(client)?;
-            backup.bindings.take_if(|_| !self.sends_bindings);
-            Some(backup)
-        };
         if let Some(update) = self.changes.next_update(address, lookup) {
             self.awaiting_response = true;
             return Some((backup_node, update));

@@ -102,23 +102,11 @@ fn the_backup_node_is_the_next_node() {
 }
 
 #[test]
-fn older_nodes_get_backups_in_their_own_format() {
-    let bindings = Some(ClientBindings { user: Some("ann".into()), worker: None });
-    let client = ClientBackup { bindings, ..backup_of(8, 3) };
-    let (mut sender, mut cluster) =
-        (BackupSender::default(), crate::roster::tests::cluster(&[1, 2]));
-    let mut encoded_at = |protocol_version| {
-        cluster.protocol_version = protocol_version;
-        sender.set_cluster(&cluster, NODE, [8].into_iter());
-        let (_, update) =
-            sender.next_update(ADDRESS, |_| Some(client.clone())).expect("a full sync");
-        rmp_serde::to_vec(&update.updated[0]).expect("encoded")
-    };
-    let old = rmp_serde::to_vec(&(client.id, client.port, client.from, &client.session))
+fn a_backup_without_bindings_is_decoded() {
+    let client = backup_of(8, 3);
+    let encoded = rmp_serde::to_vec(&(client.id, client.port, client.from, &client.session))
         .expect("encoded");
-    assert_eq!(encoded_at(5), old);
-    assert_eq!(rmp_serde::from_slice(&old).ok(), Some(backup_of(8, 3)));
-    assert_eq!(rmp_serde::from_slice(&encoded_at(6)).ok(), Some(client));
+    assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));
 }
 
 #[test]

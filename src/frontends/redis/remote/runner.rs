@@ -92,7 +92,6 @@ impl RemoteRunner {
     fn execute(&self, job: &ScriptJob) -> Result<Finished, RemoteReply> {
         let RemoteRequest { work, watched, group, layout } =
             self.decode(&job.code).ok_or(RemoteReply::Declined)?;
-        let is_upgraded = layout.is_some();
         let layout = layout.map_or_else(|| self.store.released_layout(), Arc::new);
         let (store, bytes_max) = (self.store.clone(), self.limits.memory_bytes);
         let slot = OwnedSlot { store, slot: job.slot, layout: layout.clone(), group, bytes_max };
@@ -108,9 +107,8 @@ impl RemoteRunner {
         }
         let mut values = ValueOverlay::on_slot(slot);
         let lists_written = matches!(work, Work::Script(_)) && !watched.is_empty();
-        let limits = if is_upgraded { self.limits } else { self.limits.during_upgrade() };
         let run_script = |call, values: &mut _| {
-            self.scripts.run(call, layout.clone(), values, limits, lists_written)
+            self.scripts.run(call, layout.clone(), values, self.limits, lists_written)
         };
         let reply = match work {
             Work::Parts(parts) => {
@@ -128,11 +126,7 @@ impl RemoteRunner {
             .then(|| (layout.clone(), values.used_keys().cloned().collect()));
         let (mut transaction, mut reply) = (values.into_transaction(), encode(&reply));
         transaction.guards.extend(watched);
-        if !is_upgraded
-            && (reply.len() > REPLY_BYTES_MAX || transaction.size_bytes() > TRANSACTION_BYTES_MAX)
-        {
-            return Err(RemoteReply::Declined);
-        } else if reply.len() > REPLY_BYTES_MAX {
+        if reply.len() > REPLY_BYTES_MAX {
             let steps = self.store.steps_to_upload(job.slot, &reply);
             reply =
                 encode(&RemoteReply::Stored(steps.iter().map(|step| step.key.clone()).collect()));

@@ -38,11 +38,6 @@ impl ScriptLimits {
         }
     }
 
-    /// The requests of release 0.4 time out even while a script runs.
-    pub(crate) fn during_upgrade(self) -> Self {
-        Self { cpu_time: Duration::from_secs(2), ..self }
-    }
-
     /// The error of a script that has exhausted its budget.
     pub(super) fn time_error(&self) -> Resp {
         limit_error(format_args!(

@@ -220,14 +220,12 @@ async fn run_steps(
                 };
                 return Some(Ok(Some(steps.iter().zip(states).map(to_result).collect())));
             }
-            Err(StoreError::NeedsUpgrade) => {}
             Err(StoreError::TooLarge) => return None,
             Err(error) => return Some(Err(error.into())),
         }
     }
     let guard_bytes = watched.iter().map(|guard| guard.key.name().len() + STEP_OVERHEAD_BYTES);
-    let may_run_at_owner = is_one_slot && store.is_upgraded();
-    if may_run_at_owner
+    if is_one_slot
         && steps.iter().map(ValueStep::size_bytes).chain(guard_bytes).sum::<usize>()
             > TRANSACTION_BYTES_MAX
     {
@@ -235,7 +233,7 @@ async fn run_steps(
     }
     let to_result = |it: StepResult| it.map_or_else(PartResult::Failed, PartResult::Step);
     match commit(store, watched.to_vec(), steps).await {
-        Err(error) if may_run_at_owner && error == StoreError::TooLarge.into() => None,
+        Err(error) if is_one_slot && error == StoreError::TooLarge.into() => None,
         result => {
             Some(result.map(|results| results.map(|it| it.into_iter().map(to_result).collect())))
         }

@@ -44,7 +44,7 @@ impl SavedCall {
 pub(crate) enum PlanPart {
     Step(ValueStep),
     Command(SavedCall, Vec<ValueKey>),
-    /// A script in a transaction. Only an owner runs this and the next kind, and none of release 0.4.
+    /// A script in a transaction. Only an owner runs this and the next kind.
     Script(RemoteCall),
     /// A command on all keys of a whole database.
     Database(SavedCall),

@@ -102,7 +102,6 @@ fn nobody_is_reported_without_a_safe_way() {
         (NodeDownClose::Never, cluster(&[1])),
         (NodeDownClose::SameWorker, cluster(&[1])),
         (NodeDownClose::AnyWorker, Cluster { in_minority: true, ..cluster(&[1]) }),
-        (NodeDownClose::AnyWorker, Cluster { protocol_version: 5, ..cluster(&[1, 3]) }),
     ] {
         let mut node = Survivor::new(mode);
         node.roster.set_cluster(cluster, node.now);
