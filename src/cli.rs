@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 
 use orbweb_config::{ConfigError, ProcessEnv};
@@ -13,7 +12,6 @@ use orbweb_runtime::log;
 use orbweb_runtime::nonblocking_writer::{LineWriter, NonBlockingWriter};
 use orbweb_runtime::sanitize::SanitizingWriter;
 use orbweb_storage::DataDirError;
-use orbweb_transport::liveness::exit_monitor;
 
 mod backup;
 mod config;
@@ -121,11 +119,6 @@ enum CliCommand {
 
 /// Runs the command that the arguments specify.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Vec<_> = args.into_iter().collect();
-    if matches!(&args[..], [_, flag] if flag == crate::node::exit_monitor::FLAG) {
-        let result = exit_monitor::run(io::stdin()).context("the exit monitor has failed");
-        return result.map_or_else(|error| report_error(&error), |()| ExitCode::SUCCESS);
-    }
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => {

@@ -10,7 +10,6 @@ mod context;
 mod credentials;
 mod drain_notice;
 mod environment;
-pub(crate) mod exit_monitor;
 mod forwarder;
 mod gatewayworker;
 mod handover;
@@ -67,7 +66,6 @@ use orbweb_protocol::peer::SlotRange;
 use orbweb_runtime::log;
 use orbweb_runtime::tasks::{self, TaskExit};
 use orbweb_transport::Peers;
-use orbweb_transport::liveness::exit_monitor::ExitMonitor;
 
 pub use crate::node::maintenance::token_keys::token_verifier;
 pub use clock::Clocks;
@@ -153,12 +151,10 @@ async fn serve<L: Listener>(
     handover::store_listeners(&process.handover, &process.notifier).await;
     tasks::spawn_background("systemd notifier", process.notifier.clone().run(node.vitals()));
     let drain_state = node.context.drain_state();
-    let mut exit_monitor = ExitMonitor::new(exit_monitor::command);
     let restarts = loop {
         let request = tokio::select! {
             request = process.signals.next() => request,
             () = drain_state.requested() => SignalRequest::Leave,
-            never = exit_monitor.maintain() => match never {},
             error = node.wait_for_failure() => return Err(error),
             failure = tasks::next_exit() => return Err(critical_task_error(failure, "this node can't continue")),
         };

@@ -5,7 +5,6 @@
 mod accept;
 pub mod auth;
 mod direct_link;
-pub mod exit_monitor;
 mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +30,6 @@ use super::limiter::HandshakeLimiter;
 use auth::Purpose;
 use direct_link::DirectLinkFactory;
 pub use direct_link::{DirectLink, DirectLinkCodec, DirectLinkConfig};
-use exit_monitor::MonitoredSocket;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::reachability::{PortStatus, ProbeResult};
 use orbweb_runtime::log::span;
@@ -138,7 +136,6 @@ async fn maintain(liveness: Arc<Liveness>, peer: NodeId) -> Incarnation {
 /// Holds a liveness connection until it closes, and then probes the peer to find out why.
 async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, address: SocketAddr) {
     let Some(entry) = liveness.mesh.liveness.register(peer.incarnation) else { return };
-    let monitored = MonitoredSocket::new(&stream);
     if let Err(error) = enable_keepalive(&stream) {
         tracing::debug!(target: LOG, %error, "lifeline.without_keepalive");
     }
@@ -150,7 +147,7 @@ async fn monitor(liveness: &Liveness, mut stream: TcpStream, peer: &NodeId, addr
         // Nothing is sent on a liveness connection, so a read returns only when it closes.
         read = stream.read_u8() => read,
     };
-    drop((entry, monitored, stream));
+    drop((entry, stream));
     let Err(reason) = read else {
         tracing::warn!(target: LOG, "lifeline.invalid");
         return;

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
 use super::auth::{self, AuthenticatedDialler, Purpose};
-use super::{AUTH_TIMEOUT, Liveness, MonitoredSocket, monitor};
+use super::{AUTH_TIMEOUT, Liveness, monitor};
 use crate::identity::Role;
 use crate::limiter::Permit;
 use orbweb_protocol::ids::Incarnation;
@@ -22,7 +22,6 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections until it is cancelled.
 pub(super) async fn accept(liveness: Arc<Liveness>, listener: TcpListener) {
-    let _monitored = MonitoredSocket::new(&listener);
     loop {
         match listener.accept().await {
             Ok((stream, from)) => admit(&liveness, stream, from.ip()),
