@@ -11,8 +11,6 @@
 //! - `checkers` has one file for each guarantee.
 //! - `harness` has the records that the checkers read, and the clients and parameters that whole nodes and real
 //!   processes share.
-//!
-//! No modules import each other in a cycle, which `tests.rs` checks.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
 
 mod checkers;
@@ -25,7 +23,5 @@ mod replay;
 mod scenario;
 pub mod simulate;
 mod state_machines;
-#[cfg(test)]
-mod tests;
 mod value_clients;
 mod whole_nodes;

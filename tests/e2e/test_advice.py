@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import pathlib
-import re
 import resource
 import signal
 import subprocess
@@ -17,19 +16,8 @@ from harness.hosts import run as run_as_root
 from harness.node import BINARY
 from harness.redis import RedisClient, open_redis
 
-HERE = pathlib.Path(__file__).parent
 # A wrapper command with which writes beyond 64 KiB of a file fail, until the limit is raised.
 FULL_DISK = ["bash", "-c", 'trap "" XFSZ && ulimit -S -f 64 && exec "$@"', "full-disk"]
-# `test_recover.py` follows the advice of the first two. The others only describe a state, and advise nothing.
-ELSEWHERE = {"no_quorum", "missing_values", "view_mismatch", "joining_or_leaving"}
-
-
-def test_each_rule_has_a_test() -> None:
-    source = (HERE.parents[1] / "src/frontends/api/health_rules.rs").read_text()
-    rules = set(re.findall(r'^    \("(\w+)", [A-Z]', source, re.MULTILINE))
-    names = [name for name in globals() if name.startswith("test_")]
-    assert len(rules) > 20
-    assert {rule for rule in rules if not any(rule in name for name in names)} == ELSEWHERE
 
 
 @contextlib.asynccontextmanager

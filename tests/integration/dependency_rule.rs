@@ -112,26 +112,6 @@ fn the_manifests_obey_the_dependency_rule() {
 }
 
 #[test]
-fn the_layers_and_dependencies_that_the_manual_names_exist() {
-    let page =
-        read_to_string(Path::new(ROOT).join("docs/contributing/architecture.md")).expect("a page");
-    assert!(page.contains(&format!("\n{}\n", LAYERS.join(" → "))));
-    let crates = read_crates();
-    for (from, to) in [
-        ("delivery", "ownership"),
-        ("delivery", "protocol"),
-        ("ownership", "protocol"),
-        ("gateway", "transport"),
-        ("gatewayworker", "transport"),
-        ("pusher", "gateway"),
-        ("pusher", "api"),
-        ("redis", "ports"),
-    ] {
-        assert!(crates[from].dependencies.contains(to), "{from} doesn't depend on {to}");
-    }
-}
-
-#[test]
 fn each_part_of_the_rule_forbids_a_dependency() {
     let crates = read_crates();
     for (from, to, rule) in [

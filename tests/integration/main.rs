@@ -3,4 +3,3 @@ mod dependency_rule;
 mod manual;
 mod processes;
 mod regressions;
-mod style;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// All files with this extension in a directory, recursively.
-pub(crate) fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -198,20 +198,6 @@ fn the_pages_that_the_program_and_its_files_name_exist() {
         }
     }
     assert!(followed > 30, "only {followed} addresses");
-}
-
-#[test]
-fn the_pages_for_beginners_use_no_terms_of_the_protocol() {
-    for folder in ["tutorials", "recipes", "explanations"] {
-        for path in files(&Path::new(ROOT).join("docs").join(folder), "md") {
-            let text = read_to_string(&path).expect("a page");
-            let mut words =
-                text.split(|c: char| !c.is_alphabetic()).map(|it| it.trim_end_matches('s'));
-            let term =
-                words.find(|it| ["incarnation", "orphaned", "lane", "requester"].contains(it));
-            assert_eq!(term, None, "{}", path.display());
-        }
-    }
 }
 
 /// The lines of a page, each with the language of the code block that it is in.

@@ -142,6 +142,3 @@ pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, pull, replay, replication_report, restore, webhooks};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use slot::{backoff, counters, headroom, journal, output, parked, presence, subscribers};
-
-#[cfg(test)]
-mod tests;

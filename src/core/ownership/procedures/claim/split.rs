@@ -39,7 +39,9 @@ impl Ownership {
         let terms =
             ranges_by_term(slots.iter().map(|slot| (*slot, self.slots.promised(*slot).term)));
         let mut acceptors = claim.acceptors.clone();
-        acceptors.values_mut().for_each(|acceptor| acceptor.pulls.clear());
+        for acceptor in acceptors.values_mut() {
+            acceptor.pulls.clear();
+        }
         let pulled = Claim {
             slots,
             request: PrepareRequest::new(number, terms, &self.node.cluster),
