@@ -11,20 +11,36 @@ const ANCHOR: &str = "size_t step = (l>>5)+1;";
 const PATCH: &str =
     "unsigned orbweb_string_hash(const char *, size_t); h ^= orbweb_string_hash(str, l);";
 const HASH_SOURCE: &str = "script/string_hash.c";
-/// The argument with which this script runs itself.
-const PREPROCESS: &str = "preprocess";
+/// A package whose only dependency has Lua's sources. The version must equal that in the workspace's manifest.
+const LOCATOR: &str = r#"
+package = { name = "locator", edition = "2024" }
+lib.path = "unused.rs"
+dependencies.lua-src = "=551.1.1"
+[workspace]
+"#;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 fn main() -> Result<()> {
-    let directory = Path::new(&env::var_os("OUT_DIR").ok_or("OUT_DIR isn't set")?).join("lua");
-    if env::args_os().any(|argument| argument == PREPROCESS) {
-        return lua_src::Build::new().out_dir(directory).try_build(lua_src::Lua51).map(drop);
-    }
     println!("cargo::rerun-if-changed={HASH_SOURCE}");
-    let sources = preprocess(&directory)?;
-    patch(&sources)?;
+    let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR isn't set")?);
+    let lua = lua_directory(&out)?;
+
+    let mut sources = Vec::new();
+    for entry in fs::read_dir(&lua)? {
+        let path = entry?.path();
+        if path.ends_with("lstring.c") {
+            sources.push(write_patched(&path, &out)?);
+        } else if path.extension().is_some_and(|extension| extension == "c") {
+            sources.push(path);
+        }
+    }
+    // A fixed order keeps the build reproducible.
+    sources.sort();
+
     cc::Build::new()
+        .include(lua)
+        .define("LUA_USE_POSIX", None)
         .files(sources)
         .file(HASH_SOURCE)
         .warnings(false)
@@ -36,39 +52,39 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Writes Lua's preprocessed sources to `directory`, and returns their paths.
-///
-/// `lua-src` compiles its sources, but doesn't expose them. With `-E` in `CFLAGS`, it writes preprocessed C into its `.o`
-/// files. Safe Rust can set that variable only for a child process.
-fn preprocess(directory: &Path) -> Result<Vec<PathBuf>> {
-    if directory.exists() {
-        fs::remove_dir_all(directory)?;
+/// Asks cargo where it has unpacked `lua-src`, which doesn't expose that path. For the workspace's own manifest,
+/// `cargo metadata` would download the dependencies of all tests.
+fn lua_directory(out: &Path) -> Result<PathBuf> {
+    let locator = out.join("Cargo.toml");
+    fs::write(&locator, LOCATOR)?;
+    let output = Command::new(env::var_os("CARGO").ok_or("CARGO isn't set")?)
+        .args(["metadata", "--offline", "--format-version=1", "--manifest-path"])
+        .arg(locator)
+        .output()?;
+    if !output.status.success() {
+        return Err(format!(
+            "cargo can't find lua-src: {}",
+            String::from_utf8_lossy(&output.stderr)
+        )
+        .into());
     }
-    let mut flags = env::var_os("CFLAGS").unwrap_or_default();
-    flags.push(" -E");
-    if !Command::new(env::current_exe()?).arg(PREPROCESS).env("CFLAGS", flags).status()?.success() {
-        return Err("the C compiler couldn't preprocess Lua".into());
-    }
-    let mut sources = Vec::new();
-    for entry in fs::read_dir(directory.join("lib"))? {
-        let entry = entry?;
-        if entry.path().extension().is_some_and(|extension| extension == "o") {
-            let source = directory.join(entry.file_name()).with_extension("i");
-            fs::rename(entry.path(), &source)?;
-            sources.push(source);
-        }
-    }
-    // A fixed order keeps the build reproducible.
-    sources.sort();
-    Ok(sources)
+
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    let mut packages = metadata["packages"].as_array().into_iter().flatten();
+    let package = packages
+        .find(|package| package["name"] == "lua-src")
+        .ok_or("cargo doesn't list lua-src")?;
+    let manifest = package["manifest_path"].as_str().ok_or("lua-src has no manifest")?;
+    Ok(Path::new(manifest).with_file_name("lua-5.1.5"))
 }
 
-fn patch(sources: &[PathBuf]) -> Result<()> {
-    for path in sources {
-        let source = fs::read_to_string(path)?;
-        if let Some((before, after)) = source.split_once(ANCHOR) {
-            return Ok(fs::write(path, [before, ANCHOR, PATCH, after].concat())?);
-        }
-    }
-    Err(format!("Lua's sources have no `{ANCHOR}` to patch").into())
+/// Writes a patched copy of `lstring.c` to `out`, and returns its path.
+fn write_patched(original: &Path, out: &Path) -> Result<PathBuf> {
+    let source = fs::read_to_string(original)?;
+    let (before, after) =
+        source.split_once(ANCHOR).ok_or(format!("lstring.c has no `{ANCHOR}` to patch"))?;
+
+    let patched = out.join("lstring.c");
+    fs::write(&patched, [before, ANCHOR, PATCH, after].concat())?;
+    Ok(patched)
 }
