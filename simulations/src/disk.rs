@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use orbweb_storage::LogFiles;
+use orbweb_wal::LogFiles;
 use rand::Rng;
 use rand::rngs::StdRng;
 

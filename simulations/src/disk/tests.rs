@@ -4,8 +4,8 @@ use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::SlotSnapshot;
-use orbweb_storage::DataDirContents;
-use orbweb_storage::log::DiskLog;
+use orbweb_wal::DataDirContents;
+use orbweb_wal::DiskLog;
 use rand::SeedableRng;
 
 use super::*;

@@ -13,7 +13,7 @@ use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_storage::DataDirContents;
+use orbweb_wal::DataDirContents;
 
 use super::disks::{SYNC_DURATION_MS_MAX, SYNC_INTERVAL_MS};
 use super::membership::{State, node_id};

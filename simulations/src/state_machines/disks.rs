@@ -9,8 +9,8 @@ use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, Members, SegmentHeader};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
-use orbweb_storage::DataDirContents;
-use orbweb_storage::log::{DiskLog, WriteError};
+use orbweb_wal::DataDirContents;
+use orbweb_wal::{DiskLog, WriteError};
 
 use super::membership::node_id;
 use super::{SimEvent, World};

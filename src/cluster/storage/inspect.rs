@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use humantime_serde::re::humantime::format_duration;
 
-use super::{DataDir, DataDirContents, DataDirError, segment_path};
+use super::{DataDir, DataDirError, contents, segment_path};
+use orbweb_wal::DataDirContents;
 
 /// Describes a directory, and changes nothing in it.
 pub fn describe(dir: &Path) -> Result<String, DataDirError> {
     let DataDirContents { mut on_disk, headers, corrupt, bytes } =
-        DataDirContents::load(&DataDir::read_only(dir), dir)?;
+        contents::load(&DataDir::read_only(dir), dir)?;
     on_disk.expire();
     let corrupt_lines = corrupt.iter().map(|(number, error)| {
         format!("{:<13}{}: {error}\n", "damaged", segment_path(dir, *number).display())

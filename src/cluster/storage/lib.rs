@@ -5,9 +5,7 @@
 //! acknowledged. At its next start it reads the directory, and later rewrites everything.
 //!
 //! - `directory`: the files on disk, and the lock.
-//! - [`log`]: the write-ahead log: what is written to which file, and which files can be deleted.
-//! - `compaction`: which slots need each file, and which are rewritten so that files can be deleted.
-//! - `contents`: reads the files of an earlier run.
+//! - [`contents`]: reads the files of an earlier run with [`orbweb_wal`], and checks them.
 //! - [`secret_fingerprints`]: checks which cluster the data belongs to.
 //! - [`storage`]: the abstraction over disks and blocking I/O.
 //! - [`dry_run`]: storage for a dry run, which changes nothing.
@@ -18,13 +16,11 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cluster_clock;
-mod compaction;
-mod contents;
+pub mod contents;
 mod directory;
 pub mod dry_run;
 pub mod health;
 pub mod inspect;
-pub mod log;
 pub mod secret_fingerprints;
 pub mod storage;
 #[cfg(test)]
@@ -35,71 +31,9 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-pub use contents::DataDirContents;
 pub use directory::{DataDir, segment_path};
 use orbweb_protocol::disk::SegmentError;
-
-/// Numbered segment files, of which only the last is written. The simulations supply their own implementation.
-pub trait LogFiles {
-    /// Returns the numbers of all files, in ascending order.
-    fn list(&self) -> io::Result<Vec<u64>>;
-    /// Reads a whole file.
-    fn read(&self, number: u64) -> io::Result<Vec<u8>>;
-    /// Creates a file with a new, higher number.
-    fn create(&mut self, number: u64) -> io::Result<()>;
-    /// Appends to the last file. A power loss can undo that.
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Blocks until everything that was appended is durable.
-    fn sync(&mut self) -> io::Result<()>;
-    /// Truncates a file to `bytes`. A power loss can undo that.
-    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()>;
-    /// Blocks until an earlier file is durable: both its bytes and its length.
-    fn sync_file(&mut self, number: u64) -> io::Result<()>;
-    /// Deletes a file. A power loss can undo that.
-    fn delete(&mut self, number: u64) -> io::Result<()>;
-    /// The free space in bytes, or `u64::MAX` if it is unknown.
-    fn free_bytes(&self) -> u64 {
-        u64::MAX
-    }
-}
-
-impl<F: LogFiles + ?Sized> LogFiles for Box<F> {
-    fn list(&self) -> io::Result<Vec<u64>> {
-        (**self).list()
-    }
-
-    fn read(&self, number: u64) -> io::Result<Vec<u8>> {
-        (**self).read(number)
-    }
-
-    fn create(&mut self, number: u64) -> io::Result<()> {
-        (**self).create(number)
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        (**self).append(bytes)
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        (**self).sync()
-    }
-
-    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
-        (**self).truncate(number, bytes)
-    }
-
-    fn sync_file(&mut self, number: u64) -> io::Result<()> {
-        (**self).sync_file(number)
-    }
-
-    fn delete(&mut self, number: u64) -> io::Result<()> {
-        (**self).delete(number)
-    }
-
-    fn free_bytes(&self) -> u64 {
-        (**self).free_bytes()
-    }
-}
+use orbweb_wal::LogFiles;
 
 /// Why a data directory can't be used.
 #[derive(Debug, Error)]

@@ -5,7 +5,6 @@ use std::path::Path;
 use tempfile::tempdir;
 
 use super::dry_run::DryRunStorage;
-use super::log::DiskLog;
 use super::secret_fingerprints::SecretFingerprints;
 use super::storage::{FsStorage, Storage as _};
 use super::*;
@@ -16,6 +15,7 @@ use orbweb_protocol::disk::{
 use orbweb_protocol::ids::{Epoch, Incarnation, NodeName, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::SlotSnapshot;
+use orbweb_wal::{DataDirContents, DiskLog};
 
 fn header(cluster: &str) -> SegmentHeader {
     let node = "n1".parse().expect("a name");
@@ -59,8 +59,8 @@ fn snapshot_record(slot: u16, number: u64) -> Record {
 
 fn open(path: &Path) -> (DiskLog<DataDir>, RecoveredState) {
     let dir = DataDir::open(path).expect("an unlocked directory");
-    let contents = DataDirContents::load(&dir, path)
-        .and_then(|contents| contents.check_cluster(path, "shop", 64));
+    let contents = contents::load(&dir, path)
+        .and_then(|contents| contents::check_cluster(contents, path, "shop", 64));
     let contents = contents.expect("it belongs to this cluster");
     let log = DiskLog::new(dir, header("shop"), &contents.on_disk).expect("it can be listed");
     (log, contents.on_disk)
@@ -177,9 +177,8 @@ fn a_locked_foreign_or_corrupt_directory_reports_the_cause() {
     log.write(vec![snapshot_record(1, 5)], 60_000, &members(&["n1"], &[]))
         .expect("enough free space");
     let read = |cluster| {
-        let contents =
-            DataDirContents::load(&DataDir::read_only(temp_dir.path()), temp_dir.path())?;
-        contents.check_cluster(temp_dir.path(), cluster, 64)
+        let contents = contents::load(&DataDir::read_only(temp_dir.path()), temp_dir.path())?;
+        contents::check_cluster(contents, temp_dir.path(), cluster, 64)
     };
     let foreign = read("other").expect_err("it belongs to another cluster").to_string();
     assert!(foreign.contains(r#"belongs to the cluster "shop" with 64 slots"#), "{foreign}");

@@ -25,11 +25,11 @@ use orbweb_protocol::ids::{NodeName, Slot};
 use orbweb_runtime::tasks::lock;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
-use orbweb_storage::log::{DiskLog, WriteError};
 use orbweb_storage::secret_fingerprints::SecretFingerprints;
 use orbweb_storage::storage::{BoxedLogFiles, Storage};
-use orbweb_storage::{DataDirContents, DataDirError, segment_path};
+use orbweb_storage::{DataDirError, contents, segment_path};
 use orbweb_transport::Secret;
+use orbweb_wal::{DataDirContents, DiskLog, WriteError};
 
 /// How often the cluster time is polled until this node is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -108,7 +108,8 @@ impl Persistence {
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
-        let contents = DataDirContents::load(&files, path)?.check_cluster(
+        let contents = contents::check_cluster(
+            contents::load(&files, path)?,
             path,
             &config.cluster,
             config.slots,

@@ -249,7 +249,8 @@ impl<F: LogFiles> DiskLog<F> {
     fn delete(&mut self, file: u64) {
         if let Err(error) = self.files.delete(file) {
             // The next start reads it again, which is harmless: later files have newer snapshots of the same slots.
-            tracing::warn!(file, %error, "data.file_stays");
+            // The target makes it a part of `orbweb::data_dir` in `log.level`.
+            tracing::warn!(target: "orbweb_storage::log", file, %error, "data.file_stays");
         }
         self.index.segments.remove(&file);
     }
