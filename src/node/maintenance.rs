@@ -14,7 +14,6 @@ pub mod readiness;
 pub mod rebalance;
 pub mod recovery;
 mod replication_monitor;
-pub mod restart_quorum;
 pub(crate) mod service_status;
 pub mod stable_membership;
 pub(crate) mod stats_collector;

@@ -14,6 +14,7 @@ use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quo
 use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_ownership::presence::SessionSettings;
+use orbweb_ownership::restart::RestartQuorum;
 use orbweb_ownership::serving::DegradedPolicy;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_pusher::{App, Apps, PusherFormat};
@@ -150,6 +151,11 @@ pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookE
             Some(WebhookEndpoint { backend, format: Arc::new(format), local_queue })
         });
     native.into_iter().chain(webhooks).collect()
+}
+
+pub(super) fn restart_quorum(config: &Config) -> RestartQuorum {
+    let needs_majority = config.partition == config::Partition::Majority;
+    RestartQuorum::new(config.copies.into(), degraded_policy(config), needs_majority)
 }
 
 pub(super) fn degraded_policy(config: &Config) -> DegradedPolicy {

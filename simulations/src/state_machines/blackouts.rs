@@ -5,11 +5,9 @@ use std::ops::Range;
 
 use rand::Rng;
 
-use orbweb::node::maintenance::recovery::{RecoveryStep, next_step};
-use orbweb::node::maintenance::restart_quorum::RestartQuorum;
-use orbweb_api::{NodeReport, NodeState};
-use orbweb_config::{Config, Partition};
 use orbweb_ownership::replay::RecoveredState;
+use orbweb_ownership::restart::{RecoveryStep, RespondingPeer, RestartQuorum, next_step};
+use orbweb_ownership::serving::DegradedPolicy;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::Incarnation;
@@ -71,7 +69,7 @@ impl Power {
     }
 
     /// Whether some nodes still wait for others before they restore their disks. Nodes that have already started hold
-    /// back meanwhile, as [`ClusterStateBuilder`](orbweb_membership::ClusterStateBuilder) makes them do. Otherwise they
+    /// back meanwhile, as `ClusterStateBuilder` makes them do. Otherwise they
     /// would claim slots whose latest data is only on such a disk.
     pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()
@@ -201,37 +199,34 @@ impl World {
         let Some(RecoveringNode { since, recovered }) = self.power.waiting.get(&number) else {
             return Ok(());
         };
-        let report = |number: usize, state: NodeState, uptime_ms: u64| {
-            let unreachable = NodeReport::unresponsive(node_id(number, 0), String::new(), None);
-            NodeReport { state, lived_ms: Some(uptime_ms), ..unreachable }
+        let peer = |number: usize, is_running: bool, uptime_ms: u64| RespondingPeer {
+            name: node_id(number, 0).name,
+            is_running,
+            cluster_time_ms: Some(uptime_ms),
         };
         let uptime_ms = self.power.uptime_ms(self.now);
         let is_same_side = |other: usize| self.sides.side_of(other) == self.sides.side_of(number);
         let waiting = self.power.waiting.iter().filter(|(other, _)| is_same_side(**other));
-        let waiting =
-            waiting.map(|(n, it)| report(*n, NodeState::Joining, it.recovered.cluster_time_ms));
+        let waiting = waiting.map(|(n, it)| peer(*n, false, it.recovered.cluster_time_ms));
         let is_unreachable = |node: &Node| self.config.partitions && node.paused.is_some();
         let running =
             self.nodes.values().filter(|node| is_same_side(node.number) && !is_unreachable(node));
-        let running = running.map(|node| match node.state {
-            State::Joining => report(node.number, NodeState::Joining, uptime_ms),
-            _ => report(node.number, NodeState::Up, uptime_ms),
-        });
-        let reports: Vec<NodeReport> = waiting.chain(running).collect();
+        let running =
+            running.map(|node| peer(node.number, node.state != State::Joining, uptime_ms));
         let (name, may_wait) = (node_id(number, 0).name, self.now < since + PEER_WAIT_MS);
-        let partition = if self.config.majority { Partition::Majority } else { Partition::Serve };
-        let quorum = RestartQuorum::from_config(&Config {
-            copies: self.config.copies,
-            partition,
-            ..Config::default()
-        });
+        let peers: Vec<_> = waiting.chain(running).filter(|peer| peer.name != name).collect();
+        let quorum = RestartQuorum::new(
+            self.config.copies.into(),
+            DegradedPolicy::Half,
+            self.config.majority,
+        );
         let has_majority = self.config.majority.then(|| self.has_live_majority(number, recovered));
         let quorum = quorum.with_majority(has_majority.flatten());
         match next_step(
             &name,
             recovered.cluster_time_ms,
             &recovered.members,
-            &reports,
+            &peers,
             may_wait,
             quorum,
         ) {
@@ -250,7 +245,7 @@ impl World {
                     waiting.recovered.members.all().into_iter().cloned().collect();
                 let restarts_cluster =
                     matches!(step, RecoveryStep::Bootstrap(_)) && !members.is_empty();
-                let is_alone = restarts_cluster && reports.len() == 1;
+                let is_alone = restarts_cluster && peers.is_empty();
                 let node = self.start_with(number, is_alone, Some(waiting.recovered))?;
                 if let Some(started) = self.nodes.get_mut(&node).filter(|_| restarts_cluster) {
                     started.majority.unseen.clone_from(&members);

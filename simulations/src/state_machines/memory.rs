@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use orbweb_delivery::event::Event;
+use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_runtime::memory::Headroom;
 
 use super::World;
 

@@ -7,7 +7,7 @@
 //! - [`config`]: the configuration that the node passes at startup.
 //! - [`metadata`]: the metadata that each member gossips about itself, and its encoding.
 //! - [`snapshot`]: the output of membership.
-//! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`stall`] (detects stalls of
+//! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`orbweb_ownership::stall`] (detects stalls of
 //!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
 //!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others),
@@ -49,7 +49,6 @@ pub mod rejoin_barrier;
 pub mod relay;
 pub mod seeds;
 pub mod snapshot;
-pub mod stall;
 pub mod standby;
 pub mod transport;
 pub mod versions;

@@ -14,11 +14,11 @@ use super::rejoin_barrier::RejoinBarrier;
 use super::relay::relays;
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest};
-use super::stall::StallDetector;
 use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
 use super::versions::VersionTracker;
 use super::view_tracker::ViewTracker;
 use orbweb_ownership::quorum::{Majority, Peer, Quorum, QuorumObservation};
+use orbweb_ownership::stall::StallDetector;
 use orbweb_ownership::view::{Candidate, NameHash, View};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
@@ -196,7 +196,7 @@ impl MemberTracker {
             }
     }
 
-    /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`super::stall::TICK_MS`].
+    /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`orbweb_ownership::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
         self.last_snapshot_at = now;
         let had_late_tick = self.stall_detector.observe(now);

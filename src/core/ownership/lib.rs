@@ -136,7 +136,7 @@ mod procedures;
 mod slot;
 pub mod validate;
 
-pub use cluster::{placement, quorum, serving, state, view, zones};
+pub use cluster::{placement, quorum, restart, serving, stall, state, view, zones};
 pub use data::{slot_data, stream, user, values};
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, pull, replay, replication_report, restore, webhooks};

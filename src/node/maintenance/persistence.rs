@@ -10,8 +10,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use crate::node::maintenance::recovery::{
     AwaitedNodes, CLOCK_SYNC_INTERVAL, Recovered, max_cluster_time, recover,
 };
-use crate::node::maintenance::restart_quorum::RestartQuorum;
 use crate::node::maintenance::stable_membership::{StableChange, StableMembership};
+use crate::node::settings::restart_quorum;
 use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
 use orbweb_client::mailbox::EngineSender;
 use orbweb_config::{Config, Partition};
@@ -20,6 +20,7 @@ use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::EngineHandle;
 use orbweb_membership::{Command, MemberState, Snapshot, StoredMembers};
 use orbweb_ownership::replay::RecoveredState;
+use orbweb_ownership::restart::RestartQuorum;
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
 use orbweb_protocol::ids::{NodeName, Slot};
 use orbweb_runtime::tasks::lock;
@@ -153,7 +154,7 @@ impl Persistence {
             storage,
             sync_interval: config.data_sync,
             wait_timeout: config.data_wait,
-            quorum: RestartQuorum::from_config(config),
+            quorum: restart_quorum(config),
             stable,
             engine_sender,
             engine,

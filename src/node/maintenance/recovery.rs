@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::node::maintenance::restart_quorum::RestartQuorum;
 use crate::node::maintenance::stable_membership::{StableMembership, StartupWait};
 use orbweb_api::{NodeContext, NodeReport, NodeState};
 use orbweb_membership::MemberState;
 use orbweb_ownership::replay::RecoveredState;
+use orbweb_ownership::restart::{RecoveryStep, RespondingPeer, RestartQuorum, next_step};
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::NodeName;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
 
@@ -47,54 +46,6 @@ impl AwaitedNodes {
     pub fn names(&self) -> Vec<NodeName> {
         self.0.keys().cloned().collect()
     }
-}
-
-/// The next step of a node that starts with data.
-#[derive(PartialEq, Eq, Debug)]
-pub enum RecoveryStep {
-    /// Wait for these nodes.
-    Wait(Vec<NodeName>),
-    /// Join the running cluster, whose cluster time has advanced by this many milliseconds since the data was written.
-    Join(u64),
-    /// All nodes were down, and the present ones restart the cluster. The newest data among them was written this many
-    /// milliseconds after this node's.
-    Bootstrap(u64),
-}
-
-/// Decides the next step for a node whose disk was last written at `cluster_time_ms`, with these `members`.
-/// `may_wait` is true until the wait times out. After that, the node proceeds if `quorum` is met.
-pub fn next_step(
-    me: &NodeName,
-    cluster_time_ms: u64,
-    members: &Members,
-    reports: &[NodeReport],
-    may_wait: bool,
-    quorum: RestartQuorum,
-) -> RecoveryStep {
-    let is_responsive_peer =
-        |report: &&NodeReport| report.name != *me && report.state != NodeState::Silent;
-    let others: Vec<&NodeReport> = reports.iter().filter(is_responsive_peer).collect();
-    let ms_ahead = |nodes: &[&NodeReport]| {
-        let latest_ms = nodes.iter().filter_map(|report| report.lived_ms).max();
-        latest_ms.unwrap_or(0).saturating_sub(cluster_time_ms)
-    };
-    let is_running = |report: &&&NodeReport| report.state != NodeState::Joining;
-    let running: Vec<&NodeReport> = others.iter().filter(is_running).copied().collect();
-    if !running.is_empty() {
-        return RecoveryStep::Join(ms_ahead(&running));
-    }
-    let seen: BTreeSet<&NodeName> = others.iter().map(|report| &report.name).chain([me]).collect();
-    let missing = |nodes: BTreeSet<&NodeName>| nodes.difference(&seen).copied().cloned().collect();
-    let last_known: Vec<NodeName> = missing(members.last_known.iter().collect());
-    if !is_disabled(Rule::WaitForOthers) {
-        if may_wait && !last_known.is_empty() {
-            return RecoveryStep::Wait(last_known);
-        }
-        if !quorum.is_met(&seen, &members.all()) {
-            return RecoveryStep::Wait(missing(members.all()));
-        }
-    }
-    RecoveryStep::Bootstrap(ms_ahead(&others))
 }
 
 /// Returns the highest cluster time that any node reports, in milliseconds. Returns `None` if all nodes are still
@@ -161,7 +112,8 @@ pub async fn recover(
         }
         let may_wait = started_at.elapsed() < wait_timeout;
         let (members, quorum) = (&on_disk.members, quorum());
-        match next_step(&me, on_disk.cluster_time_ms, members, &reports, may_wait, quorum) {
+        let peers = responding_peers(&me, &reports);
+        match next_step(&me, on_disk.cluster_time_ms, members, &peers, may_wait, quorum) {
             RecoveryStep::Wait(missing) => {
                 health.set_restore_blocker(Some(waiting_reason(&missing, may_wait)));
                 let live = reports.iter().map(|report| &report.name).collect();
@@ -197,6 +149,18 @@ pub async fn recover(
     let older = Duration::from_millis(elapsed_ms);
     tracing::info!(slots = on_disk.slot_data().count(), ?older, "data.recovered");
     Recovered { on_disk, state, members }
+}
+
+fn responding_peers(me: &NodeName, reports: &[NodeReport]) -> Vec<RespondingPeer> {
+    let responding =
+        reports.iter().filter(|report| report.name != *me && report.state != NodeState::Silent);
+    responding
+        .map(|report| RespondingPeer {
+            name: report.name.clone(),
+            is_running: report.state != NodeState::Joining,
+            cluster_time_ms: report.lived_ms,
+        })
+        .collect()
 }
 
 /// Explains why the node isn't ready. `may_wait` means that it will eventually proceed without these nodes.
@@ -255,8 +219,16 @@ mod tests {
         let names = |nodes: &[&str]| nodes.iter().copied().map(name).collect();
         let members =
             Members { last_known: names(present), stable: names(stable), ..Members::default() };
-        let quorum = RestartQuorum::from_config(&Config { copies: 2, ..Config::default() });
-        next_step(&name("a"), 1_000, &members, reports, may_wait, quorum)
+        let quorum =
+            crate::node::settings::restart_quorum(&Config { copies: 2, ..Config::default() });
+        next_step(
+            &name("a"),
+            1_000,
+            &members,
+            &responding_peers(&name("a"), reports),
+            may_wait,
+            quorum,
+        )
     }
 
     #[test]
