@@ -16,11 +16,23 @@ use crate::state_machines::timeline::Timeline;
 use crate::state_machines::{World, bus, client_backup, membership_cost, plans, scaling};
 use crate::whole_nodes::{runner, shrink};
 
+/// The rules of all crates.
+const RULES: &[&[&str]] = &[
+    orbweb_client::mutant::NAMES,
+    orbweb_membership::mutant::NAMES,
+    orbweb_delivery::mutant::NAMES,
+    orbweb_ownership::mutant::NAMES,
+    orbweb_protocol::mutant::NAMES,
+    orbweb_wal::mutant::NAMES,
+    orbweb_gateway::mutant::NAMES,
+    orbweb_gatewayworker::mutant::NAMES,
+];
+
 /// The entry point of the `simulations` binary.
 pub fn main() -> ExitCode {
     let args = Arguments::parse();
     if args.rules {
-        for (_, name) in orbweb_protocol::mutant::Rule::ALL.iter() {
+        for name in RULES.concat() {
             println!("{name}");
         }
         return ExitCode::SUCCESS;
@@ -102,15 +114,15 @@ fn scale(args: &Arguments) -> anyhow::Result<()> {
 /// Disables the rule with this name.
 fn disable_rule(name: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = name else { return Ok(()) };
-    let rules = orbweb_protocol::mutant::Rule::ALL;
-    let names: Vec<&str> = rules.iter().map(|(_, name)| *name).collect();
-    let Some((rule, _)) = rules.into_iter().find(|(_, known)| *known == name) else {
-        anyhow::bail!("unknown rule {name:?}; expected one of {}", names.join(", "));
-    };
-    #[cfg(mutants)]
-    orbweb_protocol::mutant::switch_off(rule);
+    let names = RULES.concat();
     anyhow::ensure!(
-        orbweb_protocol::mutant::is_disabled(rule),
+        names.contains(&name),
+        "unknown rule {name:?}; expected one of {}",
+        names.join(", ")
+    );
+    orbweb_protocol::mutant::disable(name);
+    anyhow::ensure!(
+        cfg!(mutants),
         "disabling rules needs a build with RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants"
     );
     Ok(())

@@ -7,6 +7,7 @@
 
 pub mod bus;
 pub mod mailbox;
+pub mod mutant;
 pub mod reliable_channel;
 pub mod store;
 pub mod traces;

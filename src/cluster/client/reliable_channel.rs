@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use orbweb_protocol::mutant::{Rule, is_disabled};
+use crate::mutant::{Rule, is_disabled};
 
 /// Approximate size of the messages in one packet.
 const PACKET_BYTES: usize = 256 * 1024;

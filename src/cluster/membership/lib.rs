@@ -45,6 +45,7 @@ mod live_nodes;
 pub mod liveness;
 pub mod member_tracker;
 pub mod metadata;
+pub mod mutant;
 pub mod rejoin_barrier;
 pub mod relay;
 pub mod seeds;

@@ -9,6 +9,7 @@ pub mod event;
 pub mod interest;
 mod member_list;
 pub mod mesh;
+pub mod mutant;
 pub mod operations;
 pub mod router;
 pub mod shared;

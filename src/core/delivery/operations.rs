@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 
 use super::event::RequestId;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Operation, OperationBody};
 use orbweb_protocol::queue_pool::QueuePool;
 use orbweb_protocol::slot_set::SlotSet;

@@ -131,6 +131,7 @@
 
 mod cluster;
 mod data;
+pub mod mutant;
 pub mod owner;
 mod procedures;
 mod slot;

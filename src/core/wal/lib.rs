@@ -10,6 +10,7 @@
 mod compaction;
 mod contents;
 mod log;
+pub mod mutant;
 
 use std::io;
 

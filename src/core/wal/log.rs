@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use super::LogFiles;
 use super::compaction::{SegmentFile, SegmentIndex, Written};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, FORMAT_MAX, Members, Record, SegmentHeader, append};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::membership::Votes;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// The buffer size at which records are handed to the OS.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;

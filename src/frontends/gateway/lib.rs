@@ -25,6 +25,7 @@ mod http_connections;
 mod hub;
 mod large_reads;
 mod limits;
+pub mod mutant;
 mod origin;
 mod overload;
 mod pending_input;

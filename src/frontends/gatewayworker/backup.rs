@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::frame::{BodyFormat, ClientOrigin, ON_CLOSE};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeName};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 mod notices;
 mod report_message;

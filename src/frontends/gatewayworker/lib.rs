@@ -32,6 +32,7 @@ pub mod frame;
 mod framing;
 mod handshake;
 mod json_arrays;
+pub mod mutant;
 mod peer_gateways;
 mod query_string;
 mod register;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::backup::{Cluster, ServingNode};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, NodeName};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// A node that is missing for this long has failed. If its process is known to have exited, it has failed at once.
 pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);

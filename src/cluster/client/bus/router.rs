@@ -21,8 +21,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{BusError, BusMessage, BusSpace, BusTopic, PatternSyntax, TopicKind};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_runtime::memory::MemoryBudget;
 
 pub use members::BusMembers;

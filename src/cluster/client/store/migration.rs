@@ -16,8 +16,8 @@ use futures_util::stream;
 
 use super::layout::guard_version;
 use super::{Store, StoreError};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::value::{
     ClusterLayout, KeySpace, Transaction, ValueEdit, ValueGuard, ValueKey, ValueState, ValueStep,
 };

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Context;
 use super::queries::QUERY_TIMEOUT_MS;
 use crate::interest::Interests;
+use orbweb_ownership::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
 

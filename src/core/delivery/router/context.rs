@@ -1,11 +1,11 @@
 //! The context that the router's submodules need, besides their own state, to handle one event.
 use crate::event::{Action, Reply, RequestId, RequestKind};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::output::Output;
 use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 

@@ -5,12 +5,12 @@ use super::Context;
 use super::queries::PendingQuery;
 use super::subscriptions::Subscriptions;
 use crate::event::DeliveryBody;
+use crate::mutant::{Rule, is_disabled};
 use crate::operations::Destination;
 use orbweb_ownership::subscribers::members_digest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Response, SlotComparison, UNSOLICITED};
 
 impl Subscriptions {

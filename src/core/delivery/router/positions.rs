@@ -6,11 +6,11 @@ use super::queries::{Purpose, Queries};
 use super::subscriptions::Subscriptions;
 use crate::event::{Action, Delivery, DeliveryBody};
 use crate::interest::Interest;
+use crate::mutant::{Rule, is_disabled};
 use crate::operations::Destination;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Position, Slot};
 use orbweb_protocol::message::Publication;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Query, Response};
 
 impl Subscriptions {

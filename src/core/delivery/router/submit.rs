@@ -3,11 +3,11 @@
 //! stores nothing else.
 use super::{Context, NOT_OWNER_BACKOFF_MS};
 use crate::event::{Reply, RequestId};
+use crate::mutant::{Rule, is_disabled};
 use crate::operations::{Destination, Operations, OperationsToSend};
 use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Inquiry, Lane, OperationBody, Outcome, PeerFrame};
 
 impl Operations {

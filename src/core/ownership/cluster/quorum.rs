@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 
 use crate::cluster::serving::STABLE_AFTER_MS;
 use crate::cluster::view::View;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 pub use orbweb_protocol::membership::{MemberSet, Membership, NameHash, Names};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::serving::DegradedPolicy;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::NodeName;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// Another node that has responded to the restarting one.
 #[derive(Debug)]

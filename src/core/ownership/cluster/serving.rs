@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::view::{Member, View};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::NodeName;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 pub use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
 

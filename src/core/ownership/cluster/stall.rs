@@ -1,6 +1,6 @@
 //! Detects stalls of this process. After a process was paused for a while, all its peers seem silent to it, although
 //! they are alive. So a node whose own ticks are late suspects itself, not its peers, for a grace period.
-use orbweb_protocol::mutant::{Rule, is_disabled};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// How often the detector expects to be called, in milliseconds.

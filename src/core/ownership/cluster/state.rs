@@ -9,8 +9,8 @@ use crate::cluster::placement::Placement;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::{Member, NameHash, View};
 use crate::cluster::zones::Zones;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
 const GRANTORS_MIN: usize = 2;

@@ -12,6 +12,7 @@ mod removal;
 use std::collections::{HashMap, VecDeque};
 
 use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
+use crate::mutant::{Rule, is_disabled};
 pub use entry::Entry;
 use forks::Forks;
 pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX};
@@ -20,7 +21,6 @@ use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
 pub use orbweb_protocol::message::{READ_BYTES_MAX, READ_LEN_MAX};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::EpochStart;
 use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
 use orbweb_protocol::user::Stamp;

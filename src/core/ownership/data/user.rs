@@ -9,10 +9,10 @@ use std::cmp::Ordering;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Attribute, FieldSnapshot, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::data::lazy_box::HasEmpty;
+use crate::mutant::{Rule, is_disabled};
 use changes::ChangeQueue;
 use entry::LastChange;
 use eviction::UsedAt;
@@ -34,7 +35,6 @@ pub use large::LARGE_SLOT_BYTES;
 use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::cow_map::CowMap;
 use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{TableVersion, ValueSnapshot, ValuesSnapshot, VersionVector};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;

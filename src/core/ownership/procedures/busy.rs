@@ -1,11 +1,11 @@
 //! *Busy* slots: their owner runs a long script, or replicates a large write. That can take longer than the timeout of a
 //! request, and a retry would take as long again. So the owner reports it periodically, and requests for the slot's values
 //! keep waiting, both here and on their requesters.
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use orbweb_protocol::collection::MEMBERS_PER_STEP;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, SlotTail};
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
 use orbweb_protocol::value::ScriptJob;

@@ -24,6 +24,7 @@ use super::pull::Pulls;
 use super::slots::Slots;
 use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
 use crate::cluster::ranges::ranges_by_term;
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::{ClaimStep, Output};
@@ -32,7 +33,6 @@ pub use acceptor::{IncomingPrepare, LocalInterest};
 use backoff::ClaimBackoff;
 use debounce::Debounce;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions};
 use orbweb_protocol::time::Millis;
 use preemptors::Preemptors;
@@ -190,7 +190,6 @@ impl Claims {
         digests: &[SlotDigest],
         slots: &Slots,
         pulls: &Pulls,
-        node: &NodeState,
     ) -> Vec<SlotPositions> {
         let Some(claim) = self.open.get(&number) else { return vec![] };
         if is_disabled(Rule::PullBeforeServing) {
@@ -342,14 +341,9 @@ impl Ownership {
         let mut pulls = Vec::new();
         let missing = match from == self.node.me {
             true => vec![],
-            false => self.claims.slots_to_pull(
-                from,
-                number,
-                &response.digests,
-                &self.slots,
-                &self.pulls,
-                &self.node,
-            ),
+            false => {
+                self.claims.slots_to_pull(from, number, &response.digests, &self.slots, &self.pulls)
+            }
         };
         for missing in split_into_pulls(missing) {
             let unknown =

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::ranges::ranges;
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotRange};
 use orbweb_protocol::time::Millis;
 

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use super::slots::Slots;
 use crate::data::slot_data::SlotData;
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::procedures::pull::NO_CLAIM;
 use crate::slot::node_state::NodeState;
@@ -17,7 +18,6 @@ use crate::slot::output::Output;
 use crate::slot::pending::OrphanReportTimer;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{AckedOrphan, Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
 

@@ -1,8 +1,8 @@
 //! Presence timers for all owned slots: marks users offline who have been disconnected for long enough, and rechecks
 //! connections that couldn't be recorded.
 use super::slots::Slots;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// The delay before a retry, if a slot can't accept a change.

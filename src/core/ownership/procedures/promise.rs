@@ -1,11 +1,11 @@
 //! Promises a slot to another node. This ends this node's role in the slot, and drops the role's state. It is the only
 //! way for an owner to step down.
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::state::{PromiseResult, Role, SlotState};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::SlotEpoch;
 use orbweb_protocol::time::Millis;
 

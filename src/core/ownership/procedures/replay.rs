@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::data::slot_data::{SlotData, SnapshotAssembler};
+use crate::mutant::{Rule, is_disabled};
 use crate::procedures::restore::StoredSlot;
 use crate::slot::follower::FollowerState;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::membership::{Membership, Votes};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;

@@ -2,6 +2,7 @@
 //! (queue) them while they claim the slot.
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
@@ -9,7 +10,6 @@ use crate::slot::parked::OwnerRequest;
 use crate::slot::state::Role;
 use crate::slot::values::OwnedValues;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{

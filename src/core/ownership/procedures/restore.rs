@@ -2,9 +2,9 @@
 //! ordinary replica. Claims merge the data of all nodes.
 use super::disk::DiskState;
 use crate::data::slot_data::{SlotData, SnapshotAssembler, SnapshotParts};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::RecentChange;
 use orbweb_protocol::time::Millis;
 

@@ -3,6 +3,7 @@
 //! timeout. If the owner changes in the meantime, the next owner sends them again.
 use std::collections::BTreeMap;
 
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::backoff::Backoff;
 use crate::slot::events::NextBatch;
@@ -10,7 +11,6 @@ use crate::slot::output::Output;
 use orbweb_protocol::backend::{EventBatch, REDELIVERY_MS};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, EventWatermark};
 use orbweb_protocol::time::Millis;
 

@@ -7,9 +7,9 @@ use super::node_state::SlotContext;
 use super::presence::PresenceTracker;
 use super::subscribers::Subscribers;
 use crate::data::user::UserRecord;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::ClientId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::user::UserChange;
 
 /// The maximum number of connections in a user's record, including those that closed in the last few minutes. Further

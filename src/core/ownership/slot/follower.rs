@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::replica::Replica;
 use crate::slot::requests::delivery_frame;
@@ -17,7 +18,6 @@ use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::message::Message;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     Change, ChangeLink, FollowAck, Lane, Outcome, PeerFrame, SlotTail, TailAck, ValuesSnapshot,
 };

@@ -2,8 +2,8 @@
 //! role except that of the owner.
 use super::node_state::NodeState;
 use super::state::SlotState;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, NodeId};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// The owner's confirmations of this node's replica of a slot.
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,8 +10,8 @@ use super::backoff::Backoff;
 use super::log::Log;
 use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnerState;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// How long a confirmation is valid, counted from the request.

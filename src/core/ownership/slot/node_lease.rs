@@ -15,8 +15,8 @@ use super::backoff::Backoff;
 use super::lease::{Lease, RETRY_MS};
 use super::node_state::NodeState;
 use crate::cluster::placement::PREFERENCE_LIST_LEN;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ReplicaSet;
 use orbweb_protocol::time::Millis;
 

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use crate::data::values::REPLY_TTL_MS;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
 
 /// The sequence number and the error of the last refused operation, by slot and requester (the sending node).

@@ -9,9 +9,9 @@ use super::owned::OwnedSlot;
 use super::requests::delivery_frame;
 use super::values::OwnedValues;
 use crate::data::slot_data::{Committed, CommittedPublication};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
 
 impl OwnedSlot<'_> {

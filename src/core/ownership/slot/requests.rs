@@ -16,11 +16,11 @@ use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::OwnedValues;
 
+use crate::mutant::{Rule, is_disabled};
 pub(super) use operations::SequencedOperation;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::message::{Message, OperationId, Publication};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
 
 impl OwnerState {

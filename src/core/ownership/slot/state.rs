@@ -10,8 +10,8 @@ use super::replica::Replica;
 use super::subscribers::Subscribers;
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ChannelInterest;
 use orbweb_protocol::time::Millis;
 

@@ -5,8 +5,8 @@ use super::owned::OwnedSlot;
 
 use super::state::RequesterInterest;
 use super::subscribers::Subscribers;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::ChannelInterest;
 
 impl OwnedSlot<'_> {

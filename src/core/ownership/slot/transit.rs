@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::state::ClusterState;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::backoff::Backoff;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
 

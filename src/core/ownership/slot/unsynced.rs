@@ -6,11 +6,11 @@
 //! the batch is synced, the node acknowledges the changes up to there to their owners.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame, TailAck};
 
 /// The changes of a slot that this node had applied when a batch was taken.

@@ -3,8 +3,8 @@ use super::log::Waiters;
 use super::node_state::NodeState;
 use super::node_state::SlotContext;
 use crate::data::user::StateParts;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::user::PositionField;
 
 use super::owned::OwnedSlot;

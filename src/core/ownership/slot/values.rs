@@ -20,11 +20,11 @@ use super::owned::OwnedSlot;
 use super::requests::SequencedOperation;
 use crate::data::lazy_box::HasEmpty;
 use crate::data::values::{REPLY_TTL_MS, ValueTable};
+use crate::mutant::{Rule, is_disabled};
 pub(crate) use execution::Growth;
 use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::value::{
     SCRIPT_CHANGE_BYTES_MAX, TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest,

@@ -2,9 +2,9 @@
 //! With `partition = "majority"`, a node sends a vote only once its disk has it, whatever `data_sync` is. So it counts
 //! towards a majority at once after a restart. Otherwise votes are written with the next batch.
 use super::output::Output;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::membership::Predecessor;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
 

@@ -3,7 +3,7 @@
 use super::log::{FOLLOWER_TIMEOUT_MS, Log};
 use super::node_state::NodeState;
 use super::owned::OwnerState;
-use orbweb_protocol::mutant::{Rule, is_disabled};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 impl Log {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::assignments::Assignments;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_centrifuge::Push;
 use orbweb_delivery::event::{Recover, RequestKind};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode, UnsubscribeCode};
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::small_map::SmallMap;
 
 use super::effects::PendingSubscribe;

@@ -1,8 +1,8 @@
 //! Applies a user's record to a connection: revoked tokens, stored subscriptions and attributes.
+use crate::mutant::{Rule, is_disabled};
 use orbweb_centrifuge::Push;
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::codes::UnsubscribeCode;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::user::UserState;
 
 use super::one_way::start_position;

@@ -1,5 +1,6 @@
 //! Fan-out: queues a delivery for all local subscribers of its channel.
 use crate::backlog::DropPolicy;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_centrifuge::{Content, PublicationFields, Push, SubscribeResult};
 use orbweb_client::mailbox::SharedDelivery;
 use orbweb_client::traces::SpanKind;
@@ -8,7 +9,6 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::Message;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
 
 use super::latency::LatencySample;

@@ -1,10 +1,10 @@
 //! Reports to the owners of inboxes how far clients have received them, for `session.offline_messages`. A message counts
 //! as received when the client has answered a later ping. A client that answers no pings has received it once it is
 //! written to the socket.
+use crate::mutant::{Rule, is_disabled};
 use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Query;
 
 use super::Shard;

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::notices::Notices;
 use super::{ClientBackup, CloseBatch, ReportMessage, WorkerRef};
+use crate::mutant::{Rule, is_disabled};
 use crate::roster::{Roster, Standing};
 use orbweb_config::NodeDownClose;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 #[cfg(test)]
 mod tests;

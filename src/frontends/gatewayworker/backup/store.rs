@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
+use crate::mutant::{Rule, is_disabled};
 use crate::roster::FAILURE_TIMEOUT;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// Delay between the death of a node and `onClose` for its clients. It lets all workers learn that the node is gone:
 /// code in `onClose` may query all gateways, which fails if one of them is dead.

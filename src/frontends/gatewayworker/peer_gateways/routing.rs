@@ -2,9 +2,9 @@
 use smallvec::SmallVec;
 
 use super::{NameHash, NodeList, PeerGateways, block_of, deduplicated};
+use crate::mutant::{Rule, is_disabled};
 use crate::request::{PhpQuery, PhpRequest, Recipients, SelectFilter};
 use crate::roster::Standing;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 impl PeerGateways {
     /// The peers whose clients a command affects.

@@ -6,8 +6,8 @@ use tokio::time::Instant;
 use super::subscriptions::SubscriptionTable;
 use super::wire::{BusPacket, LossReport, PeerMessage};
 use crate::bus::BusSpace;
+use crate::mutant::{Rule, is_disabled};
 use crate::reliable_channel::{ChannelMessage, RETRANSMIT_TIMEOUT, ReliableChannel};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// How long a peer may take to acknowledge a sync round or any message. After that, nothing waits for it. Socket.IO
 /// times out after 5 s.

@@ -8,8 +8,8 @@ use super::subscriptions::RemoteCount;
 use super::wire::{LossReport, PeerMessage};
 use super::{BusPacket, LocalSubscribers, Router};
 use crate::bus::{BusMessage, BusTopic};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 impl Router {
     /// Handles a packet. A packet from an unknown node is dropped; that node will retransmit it.

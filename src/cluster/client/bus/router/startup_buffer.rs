@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::wire::PeerMessage;
 use crate::bus::BusMessage;
-use orbweb_protocol::mutant::{Rule, is_disabled};
+use crate::mutant::{Rule, is_disabled};
 
 /// How long after startup a node buffers messages. Peers reconnect to a missing node within this time.
 const BUFFERING_PERIOD: Duration = Duration::from_secs(10);

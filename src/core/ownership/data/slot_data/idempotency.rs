@@ -11,10 +11,10 @@ use smallvec::SmallVec;
 use super::SlotData;
 use crate::data::lazy_box::{HasEmpty, LazyBox};
 use crate::data::memory_size::ALLOC_OVERHEAD;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::version::{epoch_prefix, is_version, max_equivalent_key};
 

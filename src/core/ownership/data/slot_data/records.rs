@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{SlotData, ranges};
 use crate::data::user::{RECORD_TTL_MIN_MS, UserRecord};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ChangeRange, RecordsPart, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{Stamp, StampedChange};

@@ -7,9 +7,9 @@ use super::idempotency::KeyUse;
 use super::parts::{SnapshotBuilder, SnapshotParts};
 use super::{AssembledPart, SlotData};
 use crate::data::stream::{Entry, MergeOutcome, Stream};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
     LastPosition, RecentChange, SlotSnapshot, SnapshotExtensions, StreamSnapshot, TablePart,

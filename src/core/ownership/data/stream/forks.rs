@@ -7,9 +7,9 @@ use std::ops::RangeInclusive;
 
 use super::{Entry, Stream, position_in};
 use crate::data::lazy_box::{HasEmpty, LazyBox};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     EpochStart, ForkEpoch, ForkGap, ForkPosition, ForkStart, ForksSnapshot, MergedEpoch,
 };

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use super::forks::Forks;
 use super::{EPOCH_HISTORY_LEN_MAX, Entry, Stream, position_in};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::StreamSnapshot;
 use orbweb_protocol::time::Millis;
 

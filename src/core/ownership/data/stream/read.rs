@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use super::forks::Seen;
 use super::{Entry, Stream};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::{HistoryQuery, Publication, READ_BYTES_MAX, READ_LEN_MAX};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 /// Maximum number of publications in the response to a requester that is catching up. Its clients would have received
 /// them one by one, and a busy channel must survive an owner change.

@@ -1,8 +1,8 @@
 //! Removal of a stream's publications through the server API. The stream keeps its last position, so its subscribers
 //! can continue.
 use super::Stream;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 
 impl Stream {
     /// The last position of each epoch of the branch, and the last merged position of each fork epoch.

@@ -3,8 +3,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{LastChange, ValueTable};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::collection::{Collection, CollectionKind, MemberChange, MemberStamp};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{MemberBase, ValueDelta, VersionVector};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use super::{LastChange, ValueTable};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Epoch;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValuesSnapshot, VersionVector};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;

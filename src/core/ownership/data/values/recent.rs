@@ -2,8 +2,8 @@
 //! changes. They exchange these instead of their tables.
 use super::ValueTable;
 use super::changes::ChangeQueue;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{KnownTable, RecentChange, TableChange};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;

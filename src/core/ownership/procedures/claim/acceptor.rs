@@ -2,11 +2,11 @@
 //! data and its clients' interest for them, and ends its own role in them. The response is sent in parts.
 use std::collections::BTreeSet;
 
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::subscribers::{self, Subscribers, split_interest};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     ChannelInterest, ClaimOmissions, ClaimResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
     SlotEpoch, SlotInterest,

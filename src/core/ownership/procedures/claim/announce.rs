@@ -3,11 +3,11 @@
 //! other.
 use std::collections::BTreeMap;
 
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::procedures::pull::NO_CLAIM;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, RangeTerm};
 use orbweb_protocol::time::Millis;
 

@@ -3,9 +3,9 @@
 use rand::Rng;
 
 use super::Claims;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::backoff::Backoff;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
 /// The initial and the maximum backoff. Each step is twice as long as the previous one, minus a jitter of up to half.

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::Claim;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::parked::OwnerRequest;
 use crate::slot::subscribers::Subscribers;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{PeerFrame, Query};
 
 /// Decides which requests are older than the responses to a claim.

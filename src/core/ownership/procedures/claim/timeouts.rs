@@ -3,13 +3,13 @@
 //! snapshots are in transit.
 use super::Claims;
 use super::progress::{AcceptorProgress, RETRY_MS};
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::procedures::pull::Pulls;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::transit::Transit;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Lane;
 use orbweb_protocol::time::Millis;
 

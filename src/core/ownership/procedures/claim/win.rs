@@ -1,11 +1,11 @@
 //! Winning a claim. Nodes that were missing may still respond later.
 use super::stale_requests::StaleRequests;
 use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::{ClaimStep, Output};
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::Lane;
 use orbweb_protocol::time::Millis;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Log;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, SlotSnapshot};
 use orbweb_protocol::user::{RecordField, StampedChange};
 use orbweb_protocol::value::ValueKey;

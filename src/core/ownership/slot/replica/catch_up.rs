@@ -3,11 +3,11 @@
 //! buffered during a copy.
 use std::sync::Arc;
 
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::journal::Journal;
 use crate::slot::node_state::NodeState;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{
     Change, KnownTable, RecentChange, SlotSnapshot, TableChange, TablePart,
 };

@@ -2,11 +2,11 @@
 //! is empty. Only the owner decides which streams and tombstones are deleted, and it replicates that to its followers.
 use crate::data::slot_data::{DataCounts, DataSize, IDEMPOTENCY_TTL_MS};
 use crate::data::values::{REPLY_TTL_MS, TOMBSTONE_TTL_MS};
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::{Role, SlotState};
 use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, PurgedKey};
 use orbweb_protocol::time::Millis;
 

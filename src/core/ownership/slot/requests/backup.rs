@@ -4,13 +4,13 @@
 use super::operations::{DedupResult, SequencedOperation};
 use crate::data::slot_data::NewPublication;
 use crate::data::stream::Stream;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::backup::{ExportPage, ExportQuery, Restore, SMALL_SLOT_BYTES, fingerprint};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Outcome, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::data::slot_data::NewPublication;
 use crate::data::stream::Stream;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::values::OwnedValues;
@@ -11,7 +12,6 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
 
 /// An operation whose sequence number the owner has checked.

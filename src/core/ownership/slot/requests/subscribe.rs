@@ -1,13 +1,13 @@
 //! Decides where a subscription starts, and which earlier publications its client gets.
 use super::queries::QueryResult;
 use crate::data::stream::{Resume, Stream};
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{HistoryQuery, Recover};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
 
 const LAST_PUBLICATION: HistoryQuery =

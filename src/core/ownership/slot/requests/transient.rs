@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use super::operations::{DedupResult, SequencedOperation};
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Change, Outcome};
 
 impl OwnerState {

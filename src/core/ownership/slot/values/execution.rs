@@ -3,8 +3,8 @@ use smallvec::SmallVec;
 
 use super::draft::{Draft, Write};
 use crate::data::values::ValueTable;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::collection::{CollectionOp, MemberOp};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{ValueDelta, ValueSnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;

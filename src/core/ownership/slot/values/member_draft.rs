@@ -2,8 +2,8 @@
 //! so most requests copy nothing.
 use std::sync::Arc;
 
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::collection::{Collection, Edits, MemberChange, MemberStamp};
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{MemberBase, ValueDelta};
 use orbweb_protocol::value::ValueKey;
 

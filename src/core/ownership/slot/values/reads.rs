@@ -4,13 +4,13 @@ use super::workers::Awaited;
 use super::{OwnedValues, ValuePhase};
 use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::lease::LeaseState;
 use crate::slot::log::{DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{

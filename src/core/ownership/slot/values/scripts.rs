@@ -4,9 +4,9 @@
 //! The lock only prevents conflicts: the result has a guard for each key that the script has read. A script has no
 //! effect before its result is logged, so the next owner can run it again.
 use super::OwnedValues;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis, OWNER_TIMEOUT_MS};
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueRequest};
 

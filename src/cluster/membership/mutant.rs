@@ -1,0 +1,10 @@
+//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+
+orbweb_protocol::rules! {
+    /// A member that stalls repeatedly, or whose disk blocks acknowledgements, gives up its slots.
+    Standby = "standby",
+    /// No more members are on standby than are healthy.
+    StandbyLimit = "standby-limit",
+    /// A member returns from standby only after it has been well for a while.
+    StandbyProbation = "standby-probation",
+}

@@ -1,0 +1,12 @@
+//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+
+orbweb_protocol::rules! {
+    /// A client learns of a new epoch no later than with the first publication of that epoch.
+    ReportEpoch = "report-epoch",
+    /// A requester notifies the owner when a client unsubscribes.
+    ReportUnsubscribe = "report-unsubscribe",
+    /// A message in an inbox counts as received only when the client has answered a later ping.
+    ReceiptNeedsPong = "receipt-needs-pong",
+    /// A reconnecting client gets a stored subscription from the position at which it began.
+    StartStoredSubscription = "start-stored-subscription",
+}
