@@ -2,9 +2,7 @@
 //!
 //! In reading order: [`setup`] generates the parameters, and [`conditions`] describes the faults of the network.
 //! [`clock`] provides the time, and [`trace`] logs the run. [`endpoints`], [`client`] and [`websocket`] are the client
-//! side. [`history`] records what clients observed, and [`event_log`] what nodes did. [`channel_clients`] is the record
-//! of the clients in a state machine run.
-pub(crate) mod channel_clients;
+//! side. [`history`] records what clients observed, and [`event_log`] what nodes did.
 pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod conditions;

@@ -26,19 +26,12 @@ mod unshare;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+pub(crate) use options::Arguments;
 
-use options::Arguments;
-
-/// The entry point of the `chaos` binary.
-pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let result = match arguments.inside {
-        Some(seed) => run::run(&arguments, seed),
-        None => unshare::run(&arguments),
-    };
-    result.unwrap_or_else(|error| {
-        println!("{error:#}");
-        ExitCode::FAILURE
-    })
+/// Runs the subcommand `chaos`.
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    match arguments.inside {
+        Some(seed) => run::run(arguments, seed),
+        None => unshare::run(arguments),
+    }
 }

@@ -7,23 +7,6 @@ use clap::ValueEnum;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub(crate) enum Scenario {
-    /// Nodes join and leave while clients publish; nothing fails.
-    Moves,
-    /// Nodes crash, pause and restart one at a time, each after the replicas are restored. Links lose nothing. Nothing
-    /// may be lost or duplicated, every position must be recovered, and no read may be stale.
-    Crashes,
-    /// Nodes join, leave, pause, and are falsely declared dead; frames are lost and links are cut. No node dies, so no
-    /// acknowledged write may be lost.
-    Storms,
-    /// All faults at once.
-    Chaos,
-    /// All nodes repeatedly lose power at once, and restart from their disks. What was acknowledged before the last
-    /// sync must survive, even if one disk is lost.
-    Blackouts,
-    /// Processes use counters, locks and job queues under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
-    /// With `crashes`, nodes are also partitioned, alone or in groups. While only one side serves, values must behave
-    /// like a single replica.
-    Values,
     /// Nodes that serve GatewayWorker applications crash, pause, restart and leave. Workers must get exactly one close
     /// event for each client of a dead node.
     Closings,
@@ -117,17 +100,8 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// The state machine scenarios.
-    pub(crate) const STATE_MACHINE: [Self; 8] = [
-        Self::Moves,
-        Self::Crashes,
-        Self::Storms,
-        Self::Chaos,
-        Self::Blackouts,
-        Self::Values,
-        Self::Closings,
-        Self::Bus,
-    ];
+    /// The scenarios that run one component of each node.
+    pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
     pub(crate) const WHOLE_NODE: [Self; 41] = [
         Self::Smoke,
@@ -174,7 +148,7 @@ impl Scenario {
     ];
 
     pub(crate) fn is_whole_node(self) -> bool {
-        self == Self::Fifty || Self::WHOLE_NODE.contains(&self)
+        !Self::COMPONENT.contains(&self)
     }
 
     /// Whether two sides of a partition may serve without knowing of each other. In `swarm`, the plan decides that.
@@ -195,11 +169,6 @@ impl Scenario {
                 | Self::Databases
                 | Self::Conversion
         )
-    }
-
-    /// Whether two nodes never serve a slot at once, and no acknowledged write is lost.
-    pub(crate) fn is_strict(self) -> bool {
-        matches!(self, Self::Moves | Self::Crashes)
     }
 }
 

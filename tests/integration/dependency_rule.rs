@@ -112,6 +112,18 @@ fn the_manifests_obey_the_dependency_rule() {
 }
 
 #[test]
+fn the_simulations_of_the_state_machines_depend_only_on_the_core() {
+    for directory in ["simulations/state_machines", "simulations/simulator"] {
+        let (name, Crate { dependencies, .. }) =
+            read_crate("simulations", &Path::new(ROOT).join(directory));
+        assert!(
+            dependencies.iter().all(|it| CORE_CRATES.contains(&it.as_str())),
+            "{name}: {dependencies:?}"
+        );
+    }
+}
+
+#[test]
 fn each_part_of_the_rule_forbids_a_dependency() {
     let crates = read_crates();
     for (from, to, rule) in [

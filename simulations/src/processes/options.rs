@@ -11,7 +11,7 @@ use super::fault::FaultClass;
 /// Runs real Orbweb processes under injected faults. Requires root.
 #[derive(Parser, Debug)]
 #[command(name = "chaos")]
-pub(super) struct Arguments {
+pub(crate) struct Arguments {
     /// The seed for the setup and the fault schedule; random if not given
     #[arg(long)]
     pub(super) seed: Option<u64>,
@@ -52,11 +52,7 @@ impl Arguments {
             // This program is in `examples/`, below the directory of the binaries.
             None => current_exe()?.with_file_name("../orbweb"),
         };
-        ensure!(
-            binary.is_file(),
-            "{} doesn't exist; build it: cargo build --release",
-            binary.display()
-        );
+        ensure!(binary.is_file(), "{} doesn't exist; build it: .ci/sim build", binary.display());
         Ok(binary.canonicalize()?)
     }
 
@@ -68,7 +64,8 @@ impl Arguments {
     /// The command that replays the same schedule.
     pub(super) fn replay_command(&self, seed: u64) -> String {
         let duration = humantime::format_duration(self.lasting).to_string().replace(' ', "");
-        let mut command = format!("target/release/examples/chaos --seed {seed} --for {duration}");
+        let mut command =
+            format!("target/sim/examples/simulations chaos --seed {seed} --for {duration}");
         if !self.only.is_empty() {
             let only: Vec<String> = self.only.iter().map(ToString::to_string).collect();
             command += &format!(" --only {}", only.join(","));

@@ -15,7 +15,7 @@ use super::fault::{DelayedFault, RoundFaults};
 use super::options::Arguments;
 use super::schedule::{KillLimit, Round, Schedule};
 use super::summary::{self, Progress, Summary};
-use crate::checkers::{contiguous, in_order, no_duplicates};
+use crate::checkers::{contiguous, in_order, no_duplicates, positions};
 use crate::harness::client::Activity;
 use crate::harness::clock;
 
@@ -140,7 +140,7 @@ fn check(
     let mut results = vec![
         quiesced,
         values,
-        progress.names.check_received(&history),
+        positions::check_received(&mut progress.names, &history),
         contiguous::check(&history, may_split_brain),
         no_duplicates::check(&history, may_split_brain),
     ];

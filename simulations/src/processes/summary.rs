@@ -10,9 +10,9 @@ use super::cluster::ProcessCluster;
 use super::fault::FaultClass;
 use super::options;
 use crate::checkers::delivery;
-use crate::checkers::positions::PositionChecker;
 use crate::harness::clock;
 use crate::value_clients::ValueCounts;
+use simulator::positions::PositionChecker;
 
 /// The counters of a run so far.
 #[derive(Default)]

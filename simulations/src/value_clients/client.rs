@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::commands;
 use super::recorder::Recorder;
-use crate::checkers::linearizable::{Completion, Operation};
 use crate::harness::setup::node_name;
 use crate::value_clients::observer::{FaultObserver, now_us};
 use crate::value_clients::redis::{Dialer, RedisClient};
+use simulator::linearizable::{Completion, Operation};
 
 /// The maximum delay between operations. All these clients together cause about as much load as the publishers.
 const DELAY_MS_MAX: u64 = 600;

@@ -2,7 +2,7 @@
 use anyhow::bail;
 use orbweb_redis::resp::Resp;
 
-use crate::checkers::linearizable::{Completion, Key, Operation, Response};
+use simulator::linearizable::{Completion, Key, Operation, Response};
 
 /// The commands for an operation. The keys of a history share a hash tag, so they are in one slot.
 pub(super) fn encode(history: usize, operation: &Operation) -> Vec<String> {

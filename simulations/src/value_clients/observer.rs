@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use orbweb_config::Partition;
 
-use crate::checkers::linearizable::ValueHistory;
 use crate::harness::clock;
 use crate::harness::conditions::{Conditions, DirectedLink, TOLERATED_LOSS_PERCENT};
 use crate::harness::setup::Setup;
+use simulator::linearizable::ValueHistory;
 
 /// Tracks the faults of a round. All times use the clock of the histories.
 #[derive(Debug)]

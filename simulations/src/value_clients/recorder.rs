@@ -7,10 +7,10 @@ use anyhow::{Context as _, ensure};
 use serde::Serialize;
 
 use super::workload::Workload;
-use crate::checkers::linearizable::{Call, Completion, Operation, Response, ValueHistory};
 use crate::checkers::serializable::{Outcome, Transaction};
 use crate::harness::setup::node_name;
 use crate::value_clients::observer::FaultObserver;
+use simulator::linearizable::{Call, Completion, Operation, Response, ValueHistory};
 
 /// A history with this many calls gets no new ones, except for the final reads.
 pub(super) const CALLS_MAX: usize = 300;

@@ -5,8 +5,8 @@ use orbweb_redis::resp::Resp;
 use super::commands::decode;
 use super::recorder::{CALLS_MAX, UNKNOWN_WRITES_MAX};
 use super::{FaultObserver, Recorder, Setup, ValueCounts, Workload};
-use crate::checkers::linearizable::{Completion, Operation};
 use crate::harness::conditions::{Conditions, Direction};
+use simulator::linearizable::{Completion, Operation};
 
 /// A time between the two increments of [`run_counter`].
 const FAULT_AT: u64 = 15;

@@ -3,7 +3,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use serde::Serialize;
 
-use crate::checkers::linearizable::Operation;
+use simulator::linearizable::Operation;
 
 /// The number of keys in [`Workload::Accounts`].
 const ACCOUNTS: usize = 3;

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
-use crate::disk::{Disk, Fault};
+use simulator::disk::{Disk, Fault};
 
 /// The duration of a sync, in milliseconds.
 const SYNC_MS: RangeInclusive<u64> = 1..=10;

@@ -10,11 +10,11 @@ use tokio::time::sleep;
 use super::Cluster;
 use super::disks::DiskDamage;
 use super::pause_switch::PauseSwitch;
-use crate::disk::Fault;
 use crate::harness::clock;
 use crate::harness::conditions::{Conditions, Direction, NetworkQuality};
 use crate::harness::event_log::RunEvent;
 use crate::harness::setup::node_name;
+use simulator::disk::Fault;
 
 /// The maximum drift of a monotonic clock, in parts per thousand.
 const DRIFT_PER_MILLE_MAX: i64 = 100;

@@ -50,7 +50,7 @@ fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> 
     let started_at = Instant::now();
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
     orbweb_runtime::offload::disable_offloading();
-    let trace = Trace::new(arguments.trace);
+    let trace = Trace::new(arguments.run.trace);
     let failure_trace = trace.clone();
     LocalSet::new()
         .block_on(&runtime, async move {
@@ -62,7 +62,7 @@ fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> 
                 decision = Err(anyhow::anyhow!("a task panicked"));
             }
             if let Some(path) = &arguments.report {
-                let disabled_rule = arguments.without.as_deref();
+                let disabled_rule = arguments.run.without.as_deref();
                 let html = report::render(spec, disabled_rule, &cluster, decision.as_ref().err());
                 std::fs::write(path, html).context("failed to write the report")?;
             }

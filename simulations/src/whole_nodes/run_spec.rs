@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use super::plan::Plan;
 use crate::harness::setup::Setup;
 use crate::options::Arguments;
-use crate::replay::replay_command;
 use crate::scenario::Scenario;
+use simulator::replay::replay_command;
 
 /// Everything that is needed to reproduce a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,7 +75,7 @@ impl RunSpec {
 
     /// The command that replays this run without a rule, or with all.
     pub(crate) fn replay_command(&self, without: Option<&str>) -> String {
-        replay_command(&self.arguments().join(" "), without)
+        replay_command(crate::PROGRAM, &self.arguments().join(" "), without)
     }
 
     /// The command-line arguments that reproduce this run.

@@ -4,30 +4,30 @@ use std::process::ExitCode;
 
 use super::run;
 use super::run_spec::RunSpec;
-use crate::options::{self, Arguments};
-use crate::parallel::{self, FailedRun};
+use crate::options::Arguments;
 use crate::scenario::Scenario;
+use simulator::parallel::{self, FailedRun};
 
 /// The seed that is run twice.
 const META_SEED: u64 = 1;
 
 pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
-    let without = args.without.as_deref();
+    let without = args.run.without.as_deref();
     let mut runs = 0_u64;
-    let all = match args.seed {
+    let all = match args.run.seed {
         None if args.meta => Box::new(scenarios.iter().map(|scenario| (META_SEED, *scenario))),
-        _ => options::runs(args, scenarios),
+        _ => args.run.runs(scenarios),
     };
     let spec = |scenario, seed| RunSpec::new(scenario, seed, args);
     let run = |scenario, seed| {
         let spec = spec(scenario, seed);
-        match args.seed {
+        match args.run.seed {
             _ if args.meta => run::check_determinism(&spec, without),
             Some(_) => run::in_process(&spec, args),
             None => run::in_subprocess(&spec, without).map(|line| println!("{line}")),
         }
     };
-    let threads = if args.seed.is_some() { 1 } else { args.threads() };
+    let threads = if args.run.seed.is_some() { 1 } else { args.run.threads() };
     if let Err(failed) = parallel::run_all(threads, all, run, |()| runs += 1) {
         let FailedRun { scenario, seed, error } = failed;
         println!("{error:#}");
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &Arguments, scenarios: &[Scenario]) -> ExitCode {
         );
         return ExitCode::FAILURE;
     }
-    if args.seed.is_none() {
+    if args.run.seed.is_none() {
         println!("{runs} whole-node runs passed");
     }
     ExitCode::SUCCESS

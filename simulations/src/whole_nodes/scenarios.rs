@@ -120,13 +120,8 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Outage => outage::run(cluster).await,
         Scenario::Disks => disks::run(cluster).await,
         Scenario::Swarm => swarm::run(plan, cluster).await,
-        Scenario::Moves
-        | Scenario::Crashes
-        | Scenario::Storms
-        | Scenario::Chaos
-        | Scenario::Blackouts
-        | Scenario::Values
-        | Scenario::Closings
-        | Scenario::Bus => anyhow::bail!("{scenario} is not a whole-node scenario"),
+        Scenario::Closings | Scenario::Bus => {
+            anyhow::bail!("{scenario} is not a whole-node scenario")
+        }
     }
 }

@@ -11,8 +11,8 @@ use super::plan::{FaultClass, Step};
 use super::run;
 use super::run_spec::RunSpec;
 use crate::options::Arguments;
-use crate::parallel::{self, FailedRun};
 use crate::scenario::Scenario;
+use simulator::parallel::{self, FailedRun};
 
 /// Maximum number of runs in a search.
 const RUNS_MAX: usize = 400;
@@ -23,10 +23,10 @@ const FEWER_CLIENTS: [usize; 7] = [1, 2, 3, 5, 8, 12, 16];
 
 /// Shrinks the seed from the command line, and prints the result.
 pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
-    let (Some(Scenario::Swarm), Some(seed)) = (args.scenario, args.seed) else {
+    let (Some(Scenario::Swarm), Some(seed)) = (args.scenario, args.run.seed) else {
         bail!("only a seed of {} can be shrunk", Scenario::Swarm);
     };
-    let without = args.without.as_deref();
+    let without = args.run.without.as_deref();
     let original = RunSpec::new(Scenario::Swarm, seed, args);
     let decision = run::failure_in_subprocess(&original, without)?;
     let decision = decision
@@ -34,7 +34,7 @@ pub(crate) fn shrink(args: &Arguments) -> anyhow::Result<()> {
     println!("{} steps fail: {decision}", original.plan().steps.len());
     let mut search = Search {
         without,
-        threads: args.threads(),
+        threads: args.run.threads(),
         signature: failure_signature(&decision),
         smallest: original,
         runs: 1,

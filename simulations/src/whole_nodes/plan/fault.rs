@@ -1,10 +1,10 @@
 //! The faults of a plan, and their effect on the network while they are active.
 use std::fmt;
 
-use crate::disk::Fault;
 use crate::harness::conditions::{Conditions, DirectedLink, Direction, NetworkQuality};
 use crate::harness::setup::node_name;
 use crate::whole_nodes::disks::DamagedDisk;
+use simulator::disk::Fault;
 
 /// The fault that a step injects.
 #[derive(Clone, PartialEq, Eq, Debug)]

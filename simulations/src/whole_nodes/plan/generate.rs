@@ -4,10 +4,10 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng, SeedableRng};
 
 use super::{FaultClass, PlannedFault, Step};
-use crate::disk::Fault;
 use crate::harness::conditions::{Direction, NetworkQuality};
 use crate::harness::setup::Setup;
 use crate::whole_nodes::disks::{DamagedDisk, DiskDamage};
+use simulator::disk::Fault;
 
 /// The classes to pick from. A cluster-wide power loss and disk faults are added separately.
 const CLASSES: [FaultClass; 13] = [

@@ -10,10 +10,10 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::time::{Instant, sleep};
 
 use super::kill_owner::check_positions_recovered;
-use crate::disk::Fault;
 use crate::harness::setup::node_name;
 use crate::whole_nodes::Cluster;
 use crate::whole_nodes::disks::DiskDamage;
+use simulator::disk::Fault;
 
 /// The additional sync time of a slow disk, in milliseconds. The largest value exceeds the node's sync timeout.
 const EXTRA_SYNC_MS: [u64; 3] = [100, 1_000, 12_000];

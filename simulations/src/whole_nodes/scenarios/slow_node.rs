@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::{Instant, sleep};
 
-use crate::disk::Fault;
 use crate::whole_nodes::{Cluster, STABLE_AFTER};
+use simulator::disk::Fault;
 
 /// How long the process is paused, and how long it then runs.
 const PAUSED: Duration = Duration::from_millis(250);

@@ -1,0 +1,199 @@
+//! A simulated disk. On power loss, each file may be truncated anywhere after its last sync. The disk can also fill up,
+//! fail, be slow, flip bits, or revert to an old state.
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use orbweb_wal::LogFiles;
+use rand::Rng;
+use rand::rngs::StdRng;
+
+#[derive(Clone, Default, Debug)]
+struct File {
+    bytes: Vec<u8>,
+    /// The number of bytes that survive a power loss.
+    synced: usize,
+    /// The same, if power is lost while the last sync is in progress.
+    synced_before: usize,
+    /// Bytes that were truncated. Until the truncation is synced, a power loss may restore some of them.
+    truncated: Vec<u8>,
+}
+
+/// A fault that a disk has until it is cleared.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// Appends fail.
+    Full,
+    /// Appends succeed, but syncs fail.
+    Broken,
+    /// The next sync fails.
+    BrokenOnce,
+    /// Only reads succeed.
+    ReadOnly,
+    /// Each sync takes this many extra milliseconds.
+    Slow(u64),
+}
+
+#[derive(Clone, Default, Debug)]
+struct State {
+    files: BTreeMap<u64, File>,
+    /// Deleted files that a power loss may restore.
+    deleted: BTreeMap<u64, File>,
+    /// Whether the last sync has completed. What the node did after it, such as deleting files, happened later.
+    sync_completed: bool,
+    /// Remaining capacity in bytes; `None` is unlimited.
+    free_bytes: Option<usize>,
+    fault: Option<Fault>,
+}
+
+impl State {
+    /// Fails if the disk has one of these faults.
+    fn fail_on(&self, faults: &[Fault]) -> io::Result<()> {
+        match self.fault.filter(|fault| faults.contains(fault)) {
+            None => Ok(()),
+            Some(Fault::Full) => Err(io::ErrorKind::StorageFull.into()),
+            Some(Fault::ReadOnly) => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
+            Some(fault) => Err(io::Error::other(format!("the disk is {fault:?}"))),
+        }
+    }
+}
+
+/// A handle to a simulated disk. Clones share the same disk.
+#[derive(Clone, Default, Debug)]
+pub struct Disk(Arc<Mutex<State>>);
+
+impl Disk {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Completes the last sync.
+    pub fn complete_sync(&self) {
+        let mut state = self.state();
+        for file in state.files.values_mut() {
+            file.synced_before = file.synced;
+        }
+        state.sync_completed = true;
+    }
+
+    /// An independent disk with the same content.
+    pub fn snapshot(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.state().clone())))
+    }
+
+    /// Sets how many more bytes the disk accepts before appends fail; `None` is unlimited.
+    pub fn set_free_bytes(&self, free_bytes: Option<usize>) {
+        self.state().free_bytes = free_bytes;
+    }
+
+    /// Sets or clears the fault.
+    pub fn set_fault(&self, fault: Option<Fault>) {
+        self.state().fault = fault;
+    }
+
+    /// The extra latency of a sync.
+    pub fn delay_ms(&self) -> u64 {
+        match self.state().fault {
+            Some(Fault::Slow(ms)) => ms,
+            _ => 0,
+        }
+    }
+
+    /// Truncates each file at a random point in its unsynced data.
+    pub fn lose_power(&self, rng: &mut StdRng) {
+        let State { files, deleted, free_bytes, sync_completed, .. } = &mut *self.state();
+        for (number, file) in std::mem::take(deleted) {
+            if !*sync_completed || rng.random_bool(0.5) {
+                files.insert(number, file);
+            }
+        }
+        for file in files.values_mut() {
+            file.bytes.append(&mut file.truncated);
+            let length = rng.random_range(file.synced_before..=file.bytes.len());
+            file.bytes.truncate(length);
+            (file.synced, file.synced_before) = (length, length);
+        }
+        *free_bytes = None;
+    }
+
+    /// Flips one bit of one file.
+    pub fn flip_bit(&self, rng: &mut StdRng) {
+        let files = &mut self.state().files;
+        let at = rng.random_range(0..files.len().max(1));
+        if let Some(file) = files.values_mut().nth(at).filter(|file| !file.bytes.is_empty()) {
+            let at = rng.random_range(0..file.bytes.len());
+            file.bytes[at] ^= 1 << rng.random_range(0..8);
+        }
+    }
+}
+
+impl LogFiles for Disk {
+    fn list(&self) -> io::Result<Vec<u64>> {
+        Ok(self.state().files.keys().copied().collect())
+    }
+
+    fn read(&self, number: u64) -> io::Result<Vec<u8>> {
+        let state = self.state();
+        Ok(state.files.get(&number).ok_or(io::ErrorKind::NotFound)?.bytes.clone())
+    }
+
+    fn create(&mut self, number: u64) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly])?;
+        state.files.insert(number, File::default());
+        Ok(())
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly, Fault::Full])?;
+        let State { files, free_bytes, .. } = &mut *state;
+        let written = free_bytes.map_or(bytes.len(), |free_bytes| free_bytes.min(bytes.len()));
+        let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;
+        last.get_mut().bytes.extend_from_slice(&bytes[..written]);
+        *free_bytes = free_bytes.map(|free_bytes| free_bytes - written);
+        if written < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
+        if state.fault.take_if(|fault| *fault == Fault::BrokenOnce).is_some() {
+            return Err(io::Error::other("injected sync failure"));
+        }
+        let State { files, deleted, sync_completed, .. } = &mut *state;
+        let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;
+        last.get_mut().synced = last.get().bytes.len();
+        deleted.clear();
+        *sync_completed = false;
+        Ok(())
+    }
+
+    fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly])?;
+        let file = state.files.get_mut(&number).ok_or(io::ErrorKind::NotFound)?;
+        file.truncated = file.bytes.split_off(file.bytes.len().min(bytes as usize));
+        Ok(())
+    }
+
+    fn sync_file(&mut self, number: u64) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
+        let file = state.files.get_mut(&number).ok_or(io::ErrorKind::NotFound)?;
+        file.synced = file.bytes.len();
+        file.truncated.clear();
+        Ok(())
+    }
+
+    fn delete(&mut self, number: u64) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly])?;
+        let State { files, deleted, .. } = &mut *state;
+        deleted.extend(files.remove(&number).map(|file| (number, file)));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,301 @@
+//! Determines which guarantees apply to the values of each slot in a run with partitions: which sides serve, and
+//! whether an up-to-date replica is on such a side. In doubt it treats a replica as stale, so it never demands too
+//! much.
+use std::collections::{BTreeMap, BTreeSet};
+
+use orbweb_ownership::serving::Serving;
+use orbweb_protocol::ids::{Incarnation, Slot};
+
+use super::membership::State;
+use super::nodes::Node;
+use super::{SimEvent, World};
+use simulator::linearizable::ValueHistory;
+
+/// Interval at which the observer checks for new replicas.
+const OBSERVE_INTERVAL_MS: u64 = 100;
+/// A side that is too small must have stopped serving this long after a partition.
+const STOPS_SERVING_MS: u64 = 3_000;
+
+/// The observations of one slot. Nodes are identified by their numbers.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct SlotObservation {
+    /// Nodes that have all acknowledged values, in memory or on disk.
+    up_to_date: BTreeSet<usize>,
+    /// Nodes that may have some values.
+    replicas: BTreeSet<usize>,
+    /// The times at which the last up-to-date replica lost its data.
+    losses: Vec<u64>,
+    /// From this time on, values need not be linearizable: two sides have served, or one without an up-to-date replica,
+    /// or only stale replicas are left.
+    weak_since: Option<u64>,
+}
+
+impl SlotObservation {
+    /// Whether all up-to-date replicas lost their data at some time.
+    pub(crate) fn was_lost(&self) -> bool {
+        !self.losses.is_empty()
+    }
+
+    /// Whether values must behave like a single replica that has lost nothing.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.weak_since.is_none() && !self.was_lost()
+    }
+
+    /// Checks that a history is linearizable for as long as that is guaranteed.
+    pub(crate) fn check(&self, history: &ValueHistory) -> anyhow::Result<()> {
+        let mut history = history.before(self.weak_since.unwrap_or(u64::MAX));
+        for at in &self.losses {
+            history.lose_all(*at);
+        }
+        history.check()
+    }
+}
+
+/// The observations of a run.
+#[derive(Default)]
+pub(super) struct Observer {
+    pub(super) slots: BTreeMap<Slot, SlotObservation>,
+    /// When the partition last changed.
+    partitioned_at: u64,
+    /// The first side that responded after all nodes had time to detect that change.
+    serving_side: Option<usize>,
+    /// Isolated nodes that saw at least two others before the partition.
+    outnumbered: BTreeSet<Incarnation>,
+    /// I15: the first response from a side that is too small to serve.
+    pub(super) minority_served: Option<String>,
+}
+
+impl World {
+    /// Records the replicas that owners have created.
+    pub(super) fn observe_replicas(&mut self) {
+        self.schedule(SimEvent::ObserveReplicas, OBSERVE_INTERVAL_MS.max(self.tick_ms));
+        for slot in (0..self.config.slots).map(Slot) {
+            let mut observation = self.observer.slots.remove(&slot).unwrap_or_default();
+            observation.replicas.extend(self.replicas_of(slot));
+            let owners = self.nodes.values().filter(|node| node.machine.ownership().owns(slot));
+            let owners: Vec<&Node> =
+                owners.filter(|owner| self.is_latest_owner(owner, slot)).collect();
+            let serving = owners.iter().filter(|owner| self.serves(owner)).count();
+            let may_be_stale =
+                owners.iter().any(|owner| self.serves_stale_values(owner, &observation));
+            if may_be_stale || serving > 1 && !self.config.majority {
+                observation.weak_since.get_or_insert(self.now);
+            }
+            for owner in owners {
+                let inherits = observation.up_to_date.is_empty()
+                    || self.sees_any_of(owner, &observation.up_to_date);
+                let Some(replicas) = self.up_to_date_replicas(owner, slot).filter(|_| inherits)
+                else {
+                    continue;
+                };
+                let side = self.sides.side_of(owner.number);
+                // Only with `partition = "serve"` can another side have its own history.
+                observation
+                    .up_to_date
+                    .retain(|it| !self.config.majority && self.sides.side_of(*it) != side);
+                observation.up_to_date.extend(replicas);
+            }
+            self.observer.slots.insert(slot, observation);
+        }
+    }
+
+    fn replicas_of(&self, slot: Slot) -> impl Iterator<Item = usize> {
+        let nodes = self.nodes.values();
+        nodes
+            .filter(move |node| node.machine.ownership().slot_data(slot).is_some())
+            .map(|it| it.number)
+    }
+
+    /// Whether an owner is running, and no node on its side has promised the slot to a later owner.
+    fn is_latest_owner(&self, owner: &Node, slot: Slot) -> bool {
+        let promised = |node: &Node| node.machine.ownership().promised(slot);
+        let mut side = self.nodes_on_side_of(owner);
+        owner.paused.is_none() && side.all(|node| promised(node) <= promised(owner))
+    }
+
+    fn nodes_on_side_of(&self, node: &Node) -> impl Iterator<Item = &Node> {
+        let side = self.sides.side_of(node.number);
+        self.nodes.values().filter(move |other| self.sides.side_of(other.number) == side)
+    }
+
+    fn serves(&self, node: &Node) -> bool {
+        match node.serving {
+            // A side that cannot commit does not count as serving, though it answers reads until its read lease
+            // expires.
+            Some(Serving::Full) => self.nodes_on_side_of(node).count() >= self.config.copies.into(),
+            told => told.is_some_and(Serving::is_allowed),
+        }
+    }
+
+    fn serves_stale_values(&self, node: &Node, observation: &SlotObservation) -> bool {
+        self.serves(node) && self.may_miss_values(node, observation)
+    }
+
+    /// Whether a node sees no up-to-date replica, and may still serve. Only `partition = "serve"` allows that.
+    fn may_miss_values(&self, node: &Node, observation: &SlotObservation) -> bool {
+        let starts_empty = observation.up_to_date.is_empty() && !self.sides.is_partitioned();
+        !self.config.majority && !starts_empty && !self.sees_any_of(node, &observation.up_to_date)
+    }
+
+    /// The owner and its followers, if the followers are up to date.
+    fn up_to_date_replicas(&self, owner: &Node, slot: Slot) -> Option<Vec<usize>> {
+        let (me, ownership) = (owner.id.incarnation, owner.machine.ownership());
+        let cluster = ownership.cluster_state();
+        let is_preferred_owner =
+            cluster.placement.preferred_owner(slot) == Some(me) && cluster.serving.is_allowed();
+        let report = ownership.replication_report();
+        // An owner in the minority can copy a slot before it notices the partition, but can't register these replicas.
+        let is_in_minority =
+            self.config.majority && 2 * self.nodes_on_side_of(owner).count() <= self.nodes.len();
+        if !is_preferred_owner
+            || report.repairable > 0
+            || is_in_minority && report.under_replicated > 0
+        {
+            return None;
+        }
+        let replicas = cluster.designated_replicas(slot);
+        replicas.map(|node| self.can_reach(me, node).then(|| self.nodes[&node].number)).collect()
+    }
+
+    /// Whether a node can reach one of these nodes, and has it as a member.
+    fn sees_any_of(&self, viewer: &Node, numbers: &BTreeSet<usize>) -> bool {
+        let mut reachable =
+            viewer.members.keys().filter(|node| self.can_reach(viewer.id.incarnation, **node));
+        reachable.any(|node| numbers.contains(&self.nodes[node].number))
+    }
+
+    /// Whether the values of a slot must behave like a single replica that has lost nothing.
+    pub(super) fn is_strict(&self, slot: Slot) -> bool {
+        self.config.scenario.is_strict() && self.has_stayed_strict(slot)
+    }
+
+    /// Whether no side was observed to serve a slot without its latest values.
+    pub(super) fn has_stayed_strict(&self, slot: Slot) -> bool {
+        self.observer.slots.get(&slot).is_none_or(SlotObservation::is_strict)
+    }
+
+    /// Whether all up-to-date replicas of a slot were observed to lose their data.
+    pub(super) fn was_lost(&self, slot: Slot) -> bool {
+        self.observer.slots.get(&slot).is_some_and(SlotObservation::was_lost)
+    }
+
+    /// Records that a node has won slots. Nodes that discover each other before they discover an up-to-date replica
+    /// briefly form a side of their own.
+    pub(super) fn observe_claim_won(&mut self, reporter: Incarnation) {
+        let Some(node) = self.nodes.get(&reporter) else { return };
+        let owned =
+            self.observer.slots.iter().filter(|(slot, _)| node.machine.ownership().owns(**slot));
+        let stale = owned.filter(|(_, observation)| self.may_miss_values(node, observation));
+        for slot in stale.map(|(slot, _)| *slot).collect::<Vec<_>>() {
+            self.observer.slots.entry(slot).or_default().weak_since.get_or_insert(self.now);
+        }
+    }
+
+    /// Records that the partition has changed.
+    pub(super) fn observe_partition(&mut self) {
+        let is_outnumbered = |node: &&Node| {
+            let is_alone = self.nodes_on_side_of(node).count() == 1;
+            let members =
+                node.members.values().filter(|it| matches!(it.state, State::Joining | State::Up));
+            is_alone && node.paused.is_none() && members.count() > 2
+        };
+        let outnumbered = self.nodes.values().filter(is_outnumbered);
+        self.observer.outnumbered = outnumbered.map(|node| node.id.incarnation).collect();
+        (self.observer.partitioned_at, self.observer.serving_side) = (self.now, None);
+    }
+
+    /// Records that a node has responded to a request about values. `committed` is false for a plain read.
+    pub(super) fn observe_response(&mut self, reporter: Incarnation, slot: Slot, committed: bool) {
+        if self.config.partitions {
+            self.observe_serving(reporter);
+        }
+        let (Some(node), Some(observation)) =
+            (self.nodes.get(&reporter), self.observer.slots.get(&slot))
+        else {
+            return;
+        };
+        let side = self.sides.side_of(node.number);
+        let sees_up_to_date = self.sees_any_of(node, &observation.up_to_date);
+        // The owner may begin to serve a moment before the requester does.
+        let side_serves = self.nodes_on_side_of(node).any(|it| self.serves(it));
+        let is_weak = side_serves && self.may_miss_values(node, observation);
+        let is_current =
+            |node: &&Node| node.paused.is_none() && !self.is_former_replica(node, slot);
+        let current = (committed && sees_up_to_date).then(|| {
+            let nodes =
+                self.nodes.values().filter(|it| observation.up_to_date.contains(&it.number));
+            nodes
+                .filter(|it| self.sides.side_of(it.number) == side)
+                .filter(is_current)
+                .map(|it| it.number)
+                .collect()
+        });
+        let observation = self.observer.slots.entry(slot).or_default();
+        if is_weak {
+            observation.weak_since.get_or_insert(self.now);
+        }
+        if let Some(current) = current {
+            observation.up_to_date = current;
+        }
+    }
+
+    /// Whether a slot has moved away from a node, and its side has committed values since. A designated replica that
+    /// misses a commit doesn't qualify: that would hide a fault of the replication.
+    fn is_former_replica(&self, node: &Node, slot: Slot) -> bool {
+        let owners =
+            self.nodes_on_side_of(node).map(|it| it.machine.ownership()).filter(|it| it.owns(slot));
+        // The node's own view may lag.
+        let Some(owner) = owners.max_by_key(|it| it.promised(slot)) else { return false };
+        if owner.cluster_state().designated_replicas(slot).any(|it| it == node.id.incarnation) {
+            return false;
+        }
+        let replicas =
+            self.nodes_on_side_of(node).filter_map(|it| it.machine.ownership().slot_data(slot));
+        let committed = replicas.map(|data| data.values.committed()).max();
+        let version =
+            node.machine.ownership().slot_data(slot).and_then(|data| data.values.version());
+        committed.is_some_and(|it| {
+            it.index > version.map_or(0, |version| version.history.last(it.epoch))
+        })
+    }
+
+    fn observe_serving(&mut self, reporter: Incarnation) {
+        let Some(node) = self.nodes.get(&reporter) else { return };
+        // A node may have restarted on its side since the partition began.
+        let is_alone = self.nodes_on_side_of(node).count() == 1;
+        let (side, observer) = (self.sides.side_of(node.number), &mut self.observer);
+        if self.now < observer.partitioned_at + STOPS_SERVING_MS {
+            return;
+        }
+        let is_second = *observer.serving_side.get_or_insert(side) != side && self.config.majority;
+        let is_lone = is_alone
+            && observer.outnumbered.contains(&reporter)
+            && node.serving == Some(Serving::Degraded);
+        if is_second || is_lone {
+            let how = if is_lone {
+                "alone, with less than half of the nodes"
+            } else {
+                "on a second side of the partition"
+            };
+            let served = || format!("I15: at {} ms, {} serves {how}", self.now, node.id);
+            observer.minority_served.get_or_insert_with(served);
+        }
+    }
+
+    /// Records that a node has lost its memory, and has no disk or has lost that, too.
+    pub(super) fn observe_wipe(&mut self, number: usize) {
+        for slot in (0..self.config.slots).map(Slot) {
+            let replicas: Vec<usize> = self.replicas_of(slot).collect();
+            let Some(observation) = self.observer.slots.get_mut(&slot) else { continue };
+            observation.up_to_date.remove(&number);
+            observation.replicas.extend(replicas);
+            observation.replicas.remove(&number);
+            if observation.up_to_date.is_empty() {
+                observation.losses.push(self.now);
+                if !observation.replicas.is_empty() {
+                    observation.weak_since.get_or_insert(self.now);
+                }
+            }
+        }
+    }
+}
