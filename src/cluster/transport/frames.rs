@@ -38,7 +38,7 @@ pub enum FrameError {
     UnknownKind,
     /// The payload is not a valid peer frame.
     #[error("can't decode a peer frame: {0}")]
-    Decode(#[from] rmp_serde::decode::Error),
+    Decode(#[from] orbweb_protocol::msgpack::DecodeError),
     /// A peer frame can't be encoded.
     #[error("can't encode a peer frame: {0}")]
     Encode(#[from] rmp_serde::encode::Error),

@@ -43,8 +43,8 @@ const LINK_FRAMES: &str = include_str!("../../../tests/fixtures/golden/link-fram
 
 /// The label of encoded bytes in a golden file: the wire name of the outermost variant. `Refuse` is the only struct.
 fn name_of(bytes: &[u8]) -> String {
-    let name = rmp_serde::from_slice::<String>(bytes).ok();
-    let map = rmp_serde::from_slice::<BTreeMap<String, IgnoredAny>>(bytes).ok();
+    let name = super::msgpack::decode_named::<String>(bytes).ok();
+    let map = super::msgpack::decode_named::<BTreeMap<String, IgnoredAny>>(bytes).ok();
     let variant = map.filter(|map| map.len() == 1).and_then(|map| map.into_keys().next());
     name.or(variant).unwrap_or_else(|| "Refuse".to_owned())
 }
@@ -127,7 +127,7 @@ fn peer_frames_match_released_versions() {
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
     ]
     .concat();
-    compare(&frames, FRAMES, to_msgpack, |bytes| rmp_serde::from_slice(bytes).expect("a frame"));
+    compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));
     let encoded: Vec<Vec<u8>> = frames.iter().map(to_msgpack).collect();
     assert_all_covered::<PeerFrame>(&encoded);
     assert_all_covered::<OperationBody>(&encoded);
@@ -161,7 +161,7 @@ fn link_frames_match_released_versions() {
     let refuse_frames: Vec<Refuse> = refusals().into_iter().map(refuse).collect();
     let encode =
         |refuse: &Refuse| rmp_serde::to_vec_named(refuse).expect("refusals can be encoded");
-    let decode = |bytes: &[u8]| rmp_serde::from_slice::<Refuse>(bytes).expect("a refusal");
+    let decode = |bytes: &[u8]| super::msgpack::decode_named::<Refuse>(bytes).expect("a refusal");
     compare(&refuse_frames, &refused.join("\n"), encode, decode);
     let encoded: Vec<Vec<u8>> = refuse_frames.iter().map(encode).collect();
     assert_all_covered::<Refusal>(&encoded);

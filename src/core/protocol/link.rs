@@ -275,10 +275,10 @@ impl Refusal {
 
     /// Decodes a refusal from the close reason of a link.
     pub fn decode(reason: &[u8]) -> Self {
-        if let Ok(refuse) = msgpack::decode::<Refuse>(reason) {
+        if let Ok(refuse) = msgpack::decode_named::<Refuse>(reason) {
             return refuse.reason;
         }
-        let text = msgpack::decode::<RefuseText>(reason).map(|refuse| refuse.text);
+        let text = msgpack::decode_named::<RefuseText>(reason).map(|refuse| refuse.text);
         Self::Other(text.unwrap_or_else(|_| "the reason could not be decoded".to_owned()))
     }
 }
@@ -288,7 +288,7 @@ impl Refusal {
 pub enum LinkFrameError {
     /// The bytes aren't a control frame that this build knows.
     #[error("a control frame could not be decoded: {0}")]
-    Decode(#[from] rmp_serde::decode::Error),
+    Decode(#[from] msgpack::DecodeError),
     /// A frame of this node can't be encoded.
     #[error("a control frame could not be encoded: {0}")]
     Encode(#[from] rmp_serde::encode::Error),
@@ -302,7 +302,7 @@ impl LinkFrame {
 
     /// Decodes a frame. Unknown fields are skipped. An unknown variant is an error, which the caller may ignore.
     pub fn decode(bytes: &[u8]) -> Result<Self, LinkFrameError> {
-        Ok(msgpack::decode(bytes)?)
+        Ok(msgpack::decode_named(bytes)?)
     }
 }
 

@@ -491,7 +491,7 @@ impl PeerFrame {
 
     /// Decodes untrusted bytes that [`Self::encode`] wrote on another node.
     #[inline(never)]
-    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, msgpack::DecodeError> {
         msgpack::decode(bytes)
     }
 

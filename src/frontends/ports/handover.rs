@@ -79,7 +79,7 @@ impl SavedSession {
 
     /// Returns `None` if another release has saved it in an incompatible form.
     pub fn decode<T: DeserializeOwned>(&self) -> Option<T> {
-        rmp_serde::from_slice(&self.0).ok()
+        orbweb_protocol::msgpack::decode_named(&self.0).ok()
     }
 }
 

@@ -71,7 +71,7 @@ fn encode(message: &impl Serialize) -> Bytes {
 }
 
 fn decode(bytes: &[u8]) -> Result<RemoteReply, Resp> {
-    rmp_serde::from_slice(bytes).map_err(|_| StoreError::OutcomeUnknown.into())
+    orbweb_protocol::msgpack::decode(bytes).map_err(|_| StoreError::OutcomeUnknown.into())
 }
 
 /// Sends work to the owner of `keys`: at least one key of its slot, and all that are known in advance. Nothing is written

@@ -1,5 +1,6 @@
 //! Fuzzes the frames between nodes. Three state machines receive them while they serve clients. An input is a sequence
 //! of steps in MessagePack: frames that no correct node sends, mixed with client requests and clock ticks.
+use std::io::Cursor;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::peer::{OperationBody, PeerFrame, Query};
 use orbweb_protocol::user::UserChange;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::{outcome, seeds::golden, size_bucket};
@@ -53,10 +55,12 @@ enum Step {
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let mut cluster = Cluster::new();
-    let mut reader = rmp_serde::Deserializer::from_read_ref(input);
+    // Only the library finds the end of a step. `IgnoredAny` keeps it from compiling a decoder for every frame.
+    let mut reader = rmp_serde::Deserializer::new(Cursor::new(input));
     let mut steps = 0;
     while steps < STEPS_MAX
-        && let Ok(step) = Step::deserialize(&mut reader)
+        && let Ok(step) = orbweb_protocol::msgpack::decode(&input[reader.position() as usize..])
+        && IgnoredAny::deserialize(&mut reader).is_ok()
     {
         cluster.apply(step);
         steps += 1;
@@ -209,7 +213,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let prefix: Vec<u8> = serve().flat_map(|step| encode(&step)).collect();
     let frames = first_of_each_kind(cluster.mesh.sent.take().unwrap_or_default());
     let golden = golden(include_str!("../../fixtures/golden/frames-1.txt"), &[]);
-    let golden = golden.iter().filter_map(|bytes| rmp_serde::from_slice(bytes).ok());
+    let golden = golden.iter().filter_map(|bytes| orbweb_protocol::msgpack::decode(bytes).ok());
     let golden = golden.map(|frame| Step::Frame { from: 0, to: 1, frame });
     let single_frames: Vec<Vec<u8>> =
         frames.iter().chain(&golden.collect::<Vec<_>>()).map(encode).collect();

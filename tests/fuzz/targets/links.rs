@@ -41,7 +41,7 @@ fn lane(input: &[u8]) -> u8 {
     match LaneFrame::parse(Bytes::copy_from_slice(input)) {
         Ok(LaneFrame::Direct(frame)) => {
             let encoded = rmp_serde::to_vec(&frame).expect("a decoded frame can be encoded");
-            let decoded = rmp_serde::from_slice(&encoded);
+            let decoded = orbweb_protocol::msgpack::decode(&encoded);
             assert_eq!(frame, decoded.expect("an encoded frame can be decoded"));
             1
         }

@@ -78,11 +78,11 @@ pub fn encode(body: &impl Serialize) -> Vec<u8> {
 }
 
 /// Decodes an untrusted request, within a bounded amount of memory.
-pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
+pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, msgpack::DecodeError> {
     msgpack::decode_bounded(bytes, REQUEST_ELEMENTS_MAX)
 }
 
 /// Decodes an untrusted response, which may be as large as a record of the file.
-pub fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
+pub fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, msgpack::DecodeError> {
     msgpack::decode_bounded(bytes, RECORD_ELEMENTS_MAX)
 }

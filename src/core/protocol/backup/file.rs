@@ -92,7 +92,7 @@ pub enum FileError {
     TrailingData(u64),
     /// The checksum is right, but the record can't be decoded.
     #[error("unknown record at byte {0}: {1}")]
-    UnknownRecord(u64, rmp_serde::decode::Error),
+    UnknownRecord(u64, msgpack::DecodeError),
     /// The checksum is right, but an entry is invalid.
     #[error("invalid entry in the block at byte {0}: {1}")]
     Invalid(u64, InvalidEntry),

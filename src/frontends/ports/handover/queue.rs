@@ -31,7 +31,8 @@ pub(super) fn receive(queue: &UnixDatagram) -> io::Result<Vec<SuspendedConnectio
     let Some(file) = descriptors.next() else { return Ok(Vec::new()) };
     let mut bytes = Vec::new();
     File::from(file).read_to_end(&mut bytes)?;
-    let saved: Vec<SavedConnection> = rmp_serde::from_slice(&bytes).map_err(io::Error::other)?;
+    let saved: Vec<SavedConnection> =
+        orbweb_protocol::msgpack::decode_named(&bytes).map_err(io::Error::other)?;
     // After a gap, a client would get the login of another one.
     if saved.len() != descriptors.len() {
         return Err(io::Error::other("the limit of open files is too low for all connections"));

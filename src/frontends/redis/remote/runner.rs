@@ -137,9 +137,9 @@ impl RemoteRunner {
 
     /// `None` if a later version has sent the request, or if its parts have expired.
     fn decode(&self, code: &[u8]) -> Option<RemoteRequest> {
-        let request: RemoteRequest = rmp_serde::from_slice(code).ok()?;
+        let request: RemoteRequest = orbweb_protocol::msgpack::decode(code).ok()?;
         let Work::Uploaded(keys) = &request.work else { return Some(request) };
         let parts = keys.iter().map(|key| Some(self.store.value_for_script(key)?.value?.bytes));
-        rmp_serde::from_slice(&parts.collect::<Option<Vec<_>>>()?.concat()).ok()
+        orbweb_protocol::msgpack::decode(&parts.collect::<Option<Vec<_>>>()?.concat()).ok()
     }
 }

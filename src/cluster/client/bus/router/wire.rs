@@ -77,7 +77,7 @@ impl BusPacket {
     }
 
     /// Decodes a packet.
-    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, msgpack::DecodeError> {
         msgpack::decode(bytes).map(Self)
     }
 }
