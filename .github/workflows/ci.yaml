@@ -51,7 +51,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [seeds, model, mutants, fuzz, guided, timing, threads, upgrade, hosts, instructions, image]
+        stage: [seeds, model, mutants, fuzz, guided, timing, threads, upgrade, hosts, instructions, image, advisories]
     container:
       image: rust:1.95-bookworm
       # Network namespaces and images need the privileges.
