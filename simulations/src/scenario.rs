@@ -53,6 +53,8 @@ pub(crate) enum Scenario {
     Overflow,
     /// Whole nodes: one node is isolated, and later an owner loses power.
     Aftermath,
+    /// Whole nodes: after a partition, all clients reconnect while one link is down.
+    LateResume,
     /// Whole nodes: a partition with two sides, and one node that reaches both.
     Bridge,
     /// Whole nodes: a lossy network.
@@ -103,7 +105,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 41] = [
+    pub(crate) const WHOLE_NODE: [Self; 42] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -123,6 +125,7 @@ impl Scenario {
         Self::ThreeWay,
         Self::Overflow,
         Self::Aftermath,
+        Self::LateResume,
         Self::Bridge,
         Self::Loss,
         Self::HeavyLoss,
@@ -161,6 +164,7 @@ impl Scenario {
                 | Self::ThreeWay
                 | Self::Overflow
                 | Self::Aftermath
+                | Self::LateResume
                 | Self::HeavyLoss
                 | Self::Standstill
                 | Self::Pause

@@ -18,6 +18,7 @@ mod kill_gateway;
 mod kill_leaving;
 mod kill_owner;
 mod late_moves;
+mod late_resume;
 mod loss;
 mod misfits;
 mod narrow_links;
@@ -98,6 +99,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::ThreeWay => three_way::run(cluster).await,
         Scenario::Overflow => overflow::run(cluster).await,
         Scenario::Aftermath => aftermath::run(cluster).await,
+        Scenario::LateResume => late_resume::run(cluster).await,
         Scenario::Bridge => bridge::run(cluster).await,
         Scenario::Loss => loss::run(cluster).await,
         Scenario::HeavyLoss => heavy_loss::run(cluster).await,
