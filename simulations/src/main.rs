@@ -32,7 +32,7 @@ use orbweb::node::allocator::Allocator;
 use components::membership_cost;
 use options::{Arguments, Command};
 use scenario::Scenario;
-use whole_nodes::{runner, shrink};
+use whole_nodes::{frozen, runner, shrink};
 
 /// The same allocator as in `orbweb`. With the C library's, a run spends a quarter of its time allocating.
 #[global_allocator]
@@ -57,6 +57,8 @@ fn main() -> anyhow::Result<ExitCode> {
 
     if let Some(Command::Chaos(chaos)) = &args.command {
         return processes::run(chaos);
+    } else if let Some(Command::Frozen { workload }) = args.command {
+        frozen::run(workload)?;
     } else if args.rules {
         println!("{}", RULES.concat().join("\n"));
     } else if args.shrink {

@@ -7,6 +7,7 @@ use simulator::options::{RunOptions, SCALE_NODES, size_parser};
 
 use crate::processes;
 use crate::scenario::Scenario;
+use crate::whole_nodes::frozen::Workload;
 
 /// The allowed numbers of whole nodes. Three is the minimum that has a node between two others.
 const NODES: Range<u64> = 3..101;
@@ -56,6 +57,10 @@ pub(crate) struct Arguments {
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     Chaos(processes::Arguments),
+    /// Runs a workload of `.ci/instructions`.
+    Frozen {
+        workload: Workload,
+    },
 }
 
 impl Arguments {

@@ -9,12 +9,13 @@
 //! [`watcher`] records their status, and [`convergence`] waits for
 //! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it,
 //! and [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`]
-//! reduces one that fails.
+//! reduces one that fails. [`frozen`] has the workloads for instruction counts.
 mod convergence;
 mod disks;
 mod entropy;
 mod faults;
 mod foreign_nodes;
+pub(crate) mod frozen;
 mod network;
 mod pause_switch;
 mod plan;

@@ -301,7 +301,7 @@ impl Setup {
     }
 }
 
-fn seed(address: SocketAddr) -> HostPort {
+pub(crate) fn seed(address: SocketAddr) -> HostPort {
     HostPort { host: address.ip().to_string(), port: address.port() }
 }
 

@@ -46,35 +46,39 @@ pub(crate) fn in_process(spec: &RunSpec, arguments: &Arguments) -> anyhow::Resul
     }
 }
 
-fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> {
-    let started_at = Instant::now();
+/// Runs a future, and all that it spawns, on this thread under a paused clock.
+pub(super) fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
     orbweb_runtime::offload::disable_offloading();
+    LocalSet::new().block_on(&runtime, future)
+}
+
+fn in_virtual_time(spec: &RunSpec, arguments: &Arguments) -> anyhow::Result<()> {
+    let started_at = Instant::now();
     let trace = Trace::new(arguments.run.trace);
     let failure_trace = trace.clone();
-    LocalSet::new()
-        .block_on(&runtime, async move {
-            clock::elapsed();
-            let mut cluster = Cluster::new(spec.seed, spec.setup(), trace.clone());
-            let mut decision =
-                scenarios::run_and_check(spec.scenario, &spec.plan(), &mut cluster).await;
-            if decision.is_ok() && PANICKED.load(Ordering::SeqCst) {
-                decision = Err(anyhow::anyhow!("a task panicked"));
-            }
-            if let Some(path) = &arguments.report {
-                let disabled_rule = arguments.run.without.as_deref();
-                let html = report::render(spec, disabled_rule, &cluster, decision.as_ref().err());
-                std::fs::write(path, html).context("failed to write the report")?;
-            }
-            decision.with_context(|| {
-                format!("{}{} virtual ms", FAILURE_PREFIX.trim_start(), clock::now_ms())
-            })?;
-            print_summary(spec, &cluster, started_at.elapsed().as_secs_f64());
-            Ok(())
-        })
-        .map_err(|violation: anyhow::Error| {
-            anyhow::anyhow!("{}{violation:#}", failure_trace.timeline())
-        })
+    block_on(async move {
+        clock::elapsed();
+        let mut cluster = Cluster::new(spec.seed, spec.setup(), trace.clone());
+        let mut decision =
+            scenarios::run_and_check(spec.scenario, &spec.plan(), &mut cluster).await;
+        if decision.is_ok() && PANICKED.load(Ordering::SeqCst) {
+            decision = Err(anyhow::anyhow!("a task panicked"));
+        }
+        if let Some(path) = &arguments.report {
+            let disabled_rule = arguments.run.without.as_deref();
+            let html = report::render(spec, disabled_rule, &cluster, decision.as_ref().err());
+            std::fs::write(path, html).context("failed to write the report")?;
+        }
+        decision.with_context(|| {
+            format!("{}{} virtual ms", FAILURE_PREFIX.trim_start(), clock::now_ms())
+        })?;
+        print_summary(spec, &cluster, started_at.elapsed().as_secs_f64());
+        Ok(())
+    })
+    .map_err(|violation: anyhow::Error| {
+        anyhow::anyhow!("{}{violation:#}", failure_trace.timeline())
+    })
 }
 
 fn print_summary(spec: &RunSpec, cluster: &Cluster, real_secs: f64) {
