@@ -69,13 +69,16 @@ def cpu_seconds(pid: int) -> float:
 
 
 @contextlib.asynccontextmanager
-async def orbweb(size: int, one_address: bool = False, linger: str = "0s") -> AsyncIterator[Servers]:
-    async with gateways(size, one_address, linger) as c:
+async def orbweb(
+    size: int, one_address: bool = False, linger: str = "0s", only_quic: bool = False
+) -> AsyncIterator[Servers]:
+    async with gateways(size, one_address, linger, only_quic=only_quic) as c:
         if size > 1:
             # Until then, nodes are still transferring snapshots.
             await c.wait_healthy()
         local_ports = [node.php_workers for node in c] if one_address else None
         yield Servers(c[0].php_workers, [node.php_clients for node in c], [node.pid for node in c], local_ports)
+        assert await c[0].counter("orbweb_shortcut_up") == (size - 1 if one_address and not only_quic else 0)
 
 
 def launch(wanted: dict[str, Any], output: pathlib.Path) -> subprocess.Popen:
@@ -228,6 +231,8 @@ async def memory_of(servers: Servers, worker: Worker, number: int) -> float:
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
     systems = {"Orbweb": orbweb, ONE_ADDRESS: lambda size: orbweb(size, one_address=True)}
+    if options.quic:
+        systems[f"{ONE_ADDRESS} over QUIC"] = lambda size: orbweb(size, one_address=True, only_quic=True)
     if options.linger:
         linger = options.linger
         systems[f"{ONE_ADDRESS} and linger"] = lambda size: orbweb(size, one_address=True, linger=linger)
@@ -275,6 +280,7 @@ def main() -> None:
     }
     arguments = add_int_options(parser(__doc__, "gatewayworker"), numbers)
     arguments.add_argument("--sizes", type=sizes, default=[2, 4], help="numbers of nodes [2,4]")
+    arguments.add_argument("--quic", action="store_true", help="also measure one address without direct links")
     arguments.add_argument("--linger", help="also measure one address with this setting, such as 5ms")
     arguments.add_argument("--original", type=pathlib.Path, help="also measure the GatewayWorker of this folder")
     options = arguments.parse_args()

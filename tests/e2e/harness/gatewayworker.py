@@ -5,6 +5,7 @@ import asyncio
 import contextlib
 import json
 import os
+import socket
 import struct
 from collections.abc import AsyncIterator
 from typing import Self
@@ -30,14 +31,21 @@ HANDSHAKE = (
 
 @contextlib.asynccontextmanager
 async def gateways(
-    size: int, one_address: bool = False, linger: str = "0s", proxies: str = "", file: str = "", **more: str
+    size: int,
+    one_address: bool = False,
+    linger: str = "0s",
+    proxies: str = "",
+    file: str = "",
+    only_quic: bool = False,
+    **more: str,
 ) -> AsyncIterator[Cluster]:
     """Nodes that serve GatewayWorker clients and workers.
 
     `more` are settings of `gatewayworker`. In single-address mode, a worker reaches only its local node, as if each
     node had its own machine. `proxies` are trusted proxies. `file` is a configuration fragment.
+    With `only_quic`, the nodes' TCP ports for peers are taken, so they have no direct links.
     """
-    async with cluster(size, start=False, more=file) as c:
+    async with cluster(size, start=False, more=file) as c, contextlib.AsyncExitStack() as taken:
         common = f"127.0.0.1:{free_port()}"
         for node in c:
             node.php_clients, node.php_workers = free_port(), free_port()
@@ -55,6 +63,8 @@ async def gateways(
                 node.args.append(f"--set=client.trusted_proxies=[{json.dumps(proxies)}]")
             # The log then shows what nodes know about each other's clients.
             node.args.append("--log-level=info,orbweb::gatewayworker=debug")
+            if only_quic:
+                taken.enter_context(socket.socket()).bind((node.host, node.mesh_port))
             node.launch()
         await asyncio.gather(*(node.ready() for node in c))
         if size > 1:
