@@ -3,10 +3,13 @@
 import contextlib
 import itertools
 import math
+import pathlib
 import re
+import shutil
 
 import pytest
 from harness import TcpRelay, assert_timing, call, cluster, connect, eventually, token
+from harness.advice import setting
 from harness.members import MemberList
 from harness.node import BINARY
 from harness.recorder import REFUSED, UNANSWERED, Recorder
@@ -18,6 +21,8 @@ SDKS = ("js", "python", "js", "python")
 BETWEEN = 300
 # A node with this prefix also offers the next protocol version, if its build has debug assertions.
 NEXT_PROTOCOL = ["env", "ORBWEB_NEXT_PROTOCOL=1"]
+# `tests/integration/processes/releases.rs` says what these directories have.
+GOLDEN = pathlib.Path(__file__).parents[1] / "fixtures/golden/data-0.5"
 INCREMENT_BOTH = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 
 
@@ -116,6 +121,26 @@ async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(
             await members.becomes("watcher", "dies")
             c[2].kill()
             await members.becomes("watcher")
+
+
+@pytest.mark.upgrade
+async def test_the_golden_disks_survive_an_upgrade_and_a_rollback(released):
+    async with cluster(0, args=setting("slots=16", "partition=majority", "bootstrap_expect=3", "data_sync=0s")) as c:
+        for name in ("n1", "n2", "n3"):
+            # The file `cluster` ties a directory to the secret of its cluster.
+            disk = shutil.copytree(GOLDEN / name, f"{c.directory}/{name}", ignore=shutil.ignore_patterns("cluster"))
+            open_redis(c.node(name, binary=released)).args += setting(f"data_dir={disk}")
+        c.seed_with_all_peers()
+        await start_all(c)
+
+        for counter, (binary, node) in enumerate(itertools.product((BINARY, released), c), start=43):
+            node.binary = binary
+            await restart(c, node)
+            await wait_until_serving(node.redis_port)
+            with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+                assert await client("INCR", "counter") == counter
+                assert await client("DBSIZE") == 9
+            assert (await call(node, "layout"))["sharded"] == [str(database) for database in range(1, 16)]
 
 
 class Values:

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 pub(crate) use backends::MockBackends;
-pub(crate) use node::{API_KEY, MESH, Node, TOKEN_SECRET, cluster};
+pub(crate) use node::{API_KEY, MESH, Node, TOKEN_SECRET, cluster, cluster_with};
 pub(crate) use process::Process;
 
 /// How long a test waits for anything. Only a failing test waits this long.

@@ -2,6 +2,9 @@
 //!
 //! Each release ran as one node with [`SETTINGS`], stored what the checks below expect, and got SIGTERM. All TTLs were
 //! 7 days. They don't run while a cluster is down, and `--pause-ttl` stops them in the backup.
+//!
+//! Release 0.5 ran as three nodes, which also had [`CLUSTER_OF_0_5`]. Database 0 was converted from sharded to whole
+//! before the last writes, and all nodes were killed at once.
 use std::fs;
 use std::net::TcpStream;
 
@@ -12,7 +15,7 @@ use tempfile::TempDir;
 use crate::processes::clients::http;
 use crate::processes::clients::redis::Redis;
 use crate::processes::clients::workerman::{Workerman, string};
-use crate::processes::harness::{API_KEY, Node, Process};
+use crate::processes::harness::{API_KEY, Node, Process, cluster_with};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 const SETTINGS: &str = r#"
@@ -24,6 +27,12 @@ inbox.history_size = 10
 inbox.history_ttl = "7days"
 namespaces.news.history_size = 10
 namespaces.news.history_ttl = "7days"
+"#;
+const CLUSTER_OF_0_5: &str = r#"
+partition = "majority"
+bootstrap_expect = 3
+data_sync = "0s"
+values.sharded = ["*"]
 "#;
 const DAY_S: u64 = 86_400;
 
@@ -39,36 +48,66 @@ fn a_data_dir_of_release_0_3_opens() -> Result<()> {
 
 #[test]
 fn a_data_dir_of_release_0_4_opens() -> Result<()> {
-    with_data_dir("data-0.4", check_release_0_4)
+    with_data_dir("data-0.4", check_all_types)
+}
+
+/// Two nodes are fewer than `bootstrap_expect`, so they serve only because their disks have the membership.
+#[test]
+fn data_dirs_of_release_0_5_open_with_their_membership_and_layout() -> Result<()> {
+    let directories = [copy_data_dir("data-0.5/n1")?, copy_data_dir("data-0.5/n2")?];
+    let [node, _other] = cluster_with(|number| {
+        let path = directories[number - 1].path();
+        format!("{SETTINGS}{CLUSTER_OF_0_5}data_wait = \"1s\"\ndata_dir = {path:?}")
+    })?;
+    check_all_types(&node)?;
+
+    let layout = http::api(node.admin, "layout", &json!({}))?;
+    let sharded: Value = (1..16).map(|database| database.to_string()).collect();
+    ensure!(layout == json!({"sharded": sharded, "groups": []}), "the layout is {layout}");
+    Ok(())
 }
 
 #[test]
 fn a_backup_of_release_0_4_is_restored() -> Result<()> {
+    check_backup("backup-0.4.orbweb")
+}
+
+#[test]
+fn a_backup_of_release_0_5_is_restored() -> Result<()> {
+    check_backup("backup-0.5.orbweb")
+}
+
+fn check_backup(name: &str) -> Result<()> {
     let node = Node::start("", SETTINGS)?;
     // The command line is split at spaces, which the checkout's path may have.
     let directory = TempDir::new()?;
     let file = directory.path().join("backup");
-    fs::copy(format!("{FIXTURES}/backup-0.4.orbweb"), &file)?;
+    fs::copy(format!("{FIXTURES}/{name}"), &file)?;
     let target = format!("--node http://{} --api-key {API_KEY}", node.admin);
     let restore = Process::spawn(&format!("restore {} --pause-ttl {target}", file.display()), "")?;
     ensure!(restore.wait()?.success(), "the restore failed: {}", restore.output()?);
-    check_release_0_4(&node)?;
+    check_all_types(&node)?;
     node.stop()
 }
 
-/// Starts a node on a copy of a golden directory.
-fn with_data_dir(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
+fn copy_data_dir(name: &str) -> Result<TempDir> {
     let directory = TempDir::new()?;
     for file in fs::read_dir(format!("{FIXTURES}/golden/{name}"))? {
         let file = file?;
         fs::copy(file.path(), directory.path().join(file.file_name()))?;
     }
+    Ok(directory)
+}
+
+/// Starts a node on a copy of a golden directory.
+fn with_data_dir(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
+    let directory = copy_data_dir(name)?;
     let node = Node::start("", &format!("{SETTINGS}data_dir = {:?}", directory.path()))?;
     check(&node)?;
     node.stop()
 }
 
-fn check_release_0_4(node: &Node) -> Result<()> {
+fn check_all_types(node: &Node) -> Result<()> {
     check_streams_and_users(node)?;
     check_strings(node)?;
     check_jobs(node)?;

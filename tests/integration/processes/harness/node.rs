@@ -43,11 +43,18 @@ pub(crate) struct Node {
 
 /// Starts the nodes `n1`, `n2`, … and waits until all are ready.
 pub(crate) fn cluster<const N: usize>(settings: &str) -> Result<[Node; N]> {
-    let settings = format!("{MESH}{settings}");
-    let mut nodes = vec![Node::spawn("--name n1", &settings)?];
+    cluster_with(|_| settings.to_owned())
+}
+
+/// Like [`cluster`], with the settings for each node's number.
+pub(crate) fn cluster_with<const N: usize>(
+    settings_of: impl Fn(usize) -> String,
+) -> Result<[Node; N]> {
+    let settings = |number| format!("{MESH}{}", settings_of(number));
+    let mut nodes = vec![Node::spawn("--name n1", &settings(1))?];
     let seed = nodes[0].logged_address("mesh.listening", "bound")?;
     for number in 2..=N {
-        nodes.push(Node::spawn(&format!("--name n{number} --join {seed}"), &settings)?);
+        nodes.push(Node::spawn(&format!("--name n{number} --join {seed}"), &settings(number))?);
     }
     nodes.iter().try_for_each(Node::wait_until_ready)?;
     nodes.try_into().ok().context("a cluster has at least one node")
