@@ -3,6 +3,8 @@
 //! owner's. Work that turns out to need another slot is run by the sender instead.
 mod owned_slot;
 mod runner;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
