@@ -3,15 +3,15 @@
 //!
 //! - `options` is the command line, and `scenario` names the scenarios.
 //! - `world` is one run: its nodes, faults and workloads.
+//! - `regressions` repeats the runs that have shown a bug.
 //! - `checkers` has one file for each guarantee, and `channel_clients` is the record that many of them read.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
 
 mod channel_clients;
 mod checkers;
 mod options;
+mod regressions;
 mod scenario;
-#[cfg(test)]
-mod tests;
 mod world;
 
 use clap::Parser as _;
@@ -57,6 +57,8 @@ fn main() -> anyhow::Result<()> {
 
     if args.rules {
         println!("{}", RULES.concat().join("\n"));
+    } else if args.regressions {
+        regressions::run()?;
     } else if let Some(plan) = &args.plan {
         plans::replay(plan, &args.plan_options())?;
     } else if let Some(depth) = args.plans {

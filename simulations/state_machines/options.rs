@@ -22,6 +22,9 @@ pub(crate) struct Arguments {
     /// Measure the cost of the state machines at these cluster sizes, without random faults: 3,10,30,100.
     #[arg(long, value_delimiter = ',', value_parser = size_parser(SCALE_NODES), value_name = "NODES")]
     pub(crate) scale: Vec<usize>,
+    /// Run the seeds and plans that have shown a bug, and check determinism.
+    #[arg(long)]
+    pub(crate) regressions: bool,
     /// List the rules that `--without` can disable.
     #[arg(long)]
     pub(crate) rules: bool,

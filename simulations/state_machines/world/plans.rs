@@ -19,8 +19,7 @@ mod enumerate;
 mod lifecycle;
 pub(crate) mod plan;
 mod progress;
-#[cfg(test)]
-mod regressions;
+pub(crate) mod regressions;
 mod scripted;
 mod workload;
 

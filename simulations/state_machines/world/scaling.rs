@@ -310,15 +310,18 @@ impl MeasuredCluster {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_publication_costs_about_as_many_frames_with_ten_nodes_as_with_four() {
-        let [four, ten] = [4, 10].map(|nodes| measure(nodes, 1).expect("it converges"));
-        let [few, many] = [&four, &ten].map(|report| report.frames_per_publication);
-        assert!(few > 1.0 && many < 2.0 * few, "{few} and {many}");
-        assert!(ten.changes.iter().all(|change| change.claims > 0), "{ten:?}");
-    }
+/// Checks that a publication costs about as many frames with ten nodes as with four.
+pub(crate) fn check_frames_per_publication() -> anyhow::Result<()> {
+    let four = measure(4, 1)?;
+    let ten = measure(10, 1)?;
+    let [few, many] = [&four, &ten].map(|report| report.frames_per_publication);
+    anyhow::ensure!(
+        few > 1.0 && many < 2.0 * few,
+        "frames per publication: {few} with four nodes, {many} with ten"
+    );
+    anyhow::ensure!(
+        ten.changes.iter().all(|change| change.claims > 0),
+        "a change without a claim: {ten:?}"
+    );
+    Ok(())
 }

@@ -46,18 +46,16 @@ const REGRESSIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The number of seeds per plan. The seed decides when nodes detect a fault.
-const SEEDS: u64 = 4;
-
-#[test]
-fn regression_plans_show_no_anomaly() {
+/// Runs each plan with this many seeds.
+pub(crate) fn check(seeds: u64) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for (name, text) in REGRESSIONS {
-        let plan = text.parse().unwrap();
-        let mut runs = (0..SEEDS).map(|seed| (seed, super::run(&plan, seed, Default::default())));
+        let plan = text.parse()?;
+        let mut runs = (0..seeds).map(|seed| (seed, super::run(&plan, seed, Default::default())));
         if let Some((seed, anomalies)) = runs.find(|(_, anomalies)| !anomalies.is_empty()) {
             failures.push(format!("{name}: --plan '{text}' --seed {seed}: {anomalies:?}"));
         }
     }
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    anyhow::ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
 }

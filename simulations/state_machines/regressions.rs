@@ -1,0 +1,63 @@
+//! `--regressions`: the seeds and plans that have shown a bug, and the check for determinism. They simulate hours, so
+//! `.ci/sim fixed` runs them optimised, and `cargo test` only runs the short ones.
+use anyhow::Context as _;
+
+use crate::world::{plans, scaling};
+use crate::{RUNNER, Scenario};
+
+/// Seeds of the scenario `values`.
+const SEEDS: &[u64] = &[
+    // In both runs, a follower pulls the owner's table before the owner has merged the follower's.
+    700_167,
+    2_798_939_983,
+    // Two of four members restart empty, after a fifth node has left that is still a seed.
+    533,
+    // Eight nodes are split in half for five minutes. A substitute follower then completes the other side's majority.
+    1_076_101_437,
+    // A node loses its claim while it pulls a table, and so refuses the table.
+    485_150_368,
+    // A slot moves, and both new replicas pause at once. Its previous owner is stale, and does an unclean failover.
+    1_075_486_725,
+    // A script never finishes, and the queries of workers are parked behind it.
+    3_456_857_631,
+];
+/// The number of seeds per plan. The seed decides when nodes detect a fault.
+const PLAN_SEEDS: u64 = 4;
+
+pub(crate) fn run() -> anyhow::Result<()> {
+    for scenario in RUNNER.scenarios {
+        RUNNER.assert_deterministic(*scenario);
+    }
+    for seed in SEEDS {
+        RUNNER
+            .run(Scenario::Values, *seed, 0)
+            .with_context(|| format!("--scenario values --seed {seed}"))?;
+    }
+    plans::regressions::check(PLAN_SEEDS)?;
+    scaling::check_frames_per_publication()?;
+
+    println!("all regressions passed, and each scenario is deterministic");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_same_seed_gives_the_same_trace() {
+        RUNNER.assert_deterministic(Scenario::Chaos);
+    }
+
+    #[test]
+    fn each_scenario_passes_a_seed() {
+        for scenario in RUNNER.scenarios {
+            RUNNER.run(*scenario, 7, 0).unwrap();
+        }
+    }
+
+    #[test]
+    fn regression_plans_show_no_anomaly() {
+        plans::regressions::check(1).unwrap();
+    }
+}
