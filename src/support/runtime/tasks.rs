@@ -69,7 +69,7 @@ pub fn spawn_critical(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
-    register(name, tokio::spawn(supervised(name, true, task)))
+    register(name, spawn_boxed(Box::pin(supervised(name, true, task))))
 }
 
 /// Spawns a background task.
@@ -77,7 +77,12 @@ pub fn spawn_background(
     name: &'static str,
     task: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<()> {
-    tokio::spawn(supervised(name, false, task))
+    spawn_boxed(Box::pin(supervised(name, false, task)))
+}
+
+/// The compiler copies tokio's code for tasks for each type of future. A long-lived task can afford a box instead.
+fn spawn_boxed(task: BoxedTask) -> JoinHandle<()> {
+    tokio::spawn(task)
 }
 
 /// Spawns an isolated task, which serves a single client or call.
@@ -145,7 +150,7 @@ impl Spawner {
 impl Default for Spawner {
     /// Spawns tasks on the caller's tokio runtime.
     fn default() -> Self {
-        Self::new(tokio::spawn)
+        Self::new(spawn_boxed)
     }
 }
 

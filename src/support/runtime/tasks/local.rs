@@ -1,5 +1,6 @@
 //! The same spawn functions for `!Send` tasks, which stay on the caller's thread.
 use std::future::Future;
+use std::pin::Pin;
 
 use tokio::task::{JoinHandle, spawn_local};
 
@@ -10,7 +11,7 @@ pub fn spawn_critical(
     name: &'static str,
     task: impl Future<Output = ()> + 'static,
 ) -> JoinHandle<()> {
-    register(name, spawn_local(supervised(name, true, task)))
+    register(name, spawn_boxed(Box::pin(supervised(name, true, task))))
 }
 
 /// Spawns a background task.
@@ -18,7 +19,11 @@ pub fn spawn_background(
     name: &'static str,
     task: impl Future<Output = ()> + 'static,
 ) -> JoinHandle<()> {
-    spawn_local(supervised(name, false, task))
+    spawn_boxed(Box::pin(supervised(name, false, task)))
+}
+
+fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()>>>) -> JoinHandle<()> {
+    spawn_local(task)
 }
 
 /// Spawns an isolated task, which serves a single client or call.
