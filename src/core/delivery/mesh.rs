@@ -338,8 +338,17 @@ impl Mesh {
 
     /// Advances the clock by `ms`, and ticks all nodes after each tick interval.
     pub fn run(&mut self, ms: u64) {
-        for _ in 0..ms / self.config.tick_ms {
-            self.now += self.config.tick_ms;
+        self.run_in_steps(ms, self.config.tick_ms);
+    }
+
+    /// Like [`Self::run`], for minutes in which only TTLs run. The ticks are rare, but not so rare that a node sees a stall.
+    pub fn idle(&mut self, ms: u64) {
+        self.run_in_steps(ms, 200);
+    }
+
+    fn run_in_steps(&mut self, ms: u64, step_ms: u64) {
+        for _ in 0..ms / step_ms {
+            self.now += step_ms;
             for node in self.machines.keys().copied().collect::<Vec<_>>() {
                 self.inject(node, Event::Tick);
             }

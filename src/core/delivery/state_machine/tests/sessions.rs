@@ -62,9 +62,9 @@ fn confirmed_messages_stay_confirmed_after_the_session_has_expired() {
     let [owner, _, requester] = mesh.roles();
     let last = publish(&mut mesh, owner, 2);
     confirm(&mut mesh, requester, Position { offset: 1, ..last });
-    mesh.run(500_000);
+    mesh.idle(500_000);
     assert_eq!(unread_after(&mut mesh, requester), Some(1));
-    mesh.run(2_000_000);
+    mesh.idle(2_000_000);
     let data = mesh.machines[&owner].ownership().slot_data(alice().slot(SLOTS));
     assert!(data.is_none_or(|data| data.user(&alice()).is_none()), "the record expires");
 }

@@ -150,14 +150,14 @@ fn a_record_expires_with_the_session_and_not_before() {
     mesh.connect(requester, 1);
     mesh.set_attribute(owner, "k", "1");
     mesh.request(owner, RequestKind::Operation(OperationBody::User(UserChange::Subscribe(news()))));
-    mesh.run(300_000);
+    mesh.idle(300_000);
     mesh.disconnect(requester, 1);
-    mesh.run(110_000);
+    mesh.idle(110_000);
     assert_eq!(mesh.attributes(follower), single_attribute("k", "1"));
     assert_eq!(mesh.connect(requester, 2), [news()]);
     mesh.run(20_000);
     mesh.disconnect(requester, 2);
-    mesh.run(130_000);
+    mesh.idle(130_000);
     assert_eq!((mesh.attributes(follower), mesh.connect(requester, 3)), (vec![], vec![]));
 }
 
@@ -166,7 +166,7 @@ fn the_record_of_a_user_who_never_connected_expires_too() {
     let mut mesh = Mesh::new();
     let [owner, _, requester] = mesh.roles();
     mesh.set_attribute(owner, "k", "1");
-    mesh.run(100_000);
+    mesh.idle(100_000);
     assert_eq!(mesh.attributes(requester), single_attribute("k", "1"));
     mesh.run(40_000);
     assert_eq!(mesh.attributes(requester), []);
