@@ -1,4 +1,4 @@
-# `.ci/run` for each push, and `.ci/deep` each night.
+# `.ci/run` and the demo on macOS for each push, and `.ci/deep` each night.
 name: CI
 
 on:
@@ -43,6 +43,16 @@ jobs:
           cargo clean --workspace
           cargo clean --workspace --profile sim
           cargo clean --workspace --target-dir target/checked
+
+  macos:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install 1.95 --profile minimal
+      # Builds the program, starts the demo's three nodes, and passes a message between two of them.
+      - run: cargo +1.95 test --locked --test integration processes::demo
 
   deep:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
