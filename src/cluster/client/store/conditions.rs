@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::link::PROTOCOL_MIN;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
 use orbweb_protocol::value::{ClusterLayout, KeySpace};
 use orbweb_runtime::metrics::Counter;
@@ -55,7 +56,11 @@ impl ClusterConditions {
         let unavailable_since = &mut *lock(&self.unavailable_since);
         *unavailable_since = is_unavailable.then(|| unavailable_since.unwrap_or(now));
         let is_long_ago = |time| now.since(time) >= OWNER_TIMEOUT_MS;
-        self.has_long_outage.store(unavailable_since.is_some_and(is_long_ago), Ordering::Relaxed);
+        let is_long = unavailable_since.is_some_and(is_long_ago);
+
+        // The owners would accept a layout from this node that the old member doesn't follow. 0 is an unknown version.
+        let has_old_member = (1..PROTOCOL_MIN).contains(&cluster_state.protocol_version);
+        self.has_long_outage.store(is_long || has_old_member, Ordering::Relaxed);
     }
 
     /// Uses a layout from now on, unless a later one is known.

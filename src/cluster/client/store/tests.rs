@@ -9,6 +9,7 @@ use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{ClusterLayout, KeySpace, StoredValue, ValueEdit};
@@ -34,7 +35,7 @@ fn sole_owner() -> SharedStateMachine {
         names,
         copies: 1,
         serving,
-        protocol_version: orbweb_protocol::link::PROTOCOL_MAX,
+        protocol_version: PROTOCOL_MAX,
         ..ClusterState::default()
     };
     machine.handle(Event::ClusterState(cluster_state.into()), Millis(0), &mut Vec::new());
@@ -79,6 +80,27 @@ fn deletion() -> ValueStep {
         ValueKey::new(KeySpace::Database(0), b"key").expect("a valid key"),
         ValueEdit::Delete,
     )
+}
+
+#[tokio::test]
+async fn a_joining_node_sends_nothing_while_a_member_is_too_old() {
+    let (sender, _mailbox) = EngineSender::channel();
+    let conditions = Arc::<ClusterConditions>::default();
+    let store =
+        Store::new(sender.clone(), None, conditions.clone(), ShardId(0), SLOTS, Layout::default());
+    let observe = |protocol_version| {
+        let state = ClusterState { protocol_version, ..ClusterState::default() };
+        conditions.observe(Incarnation(1), &state, NOW);
+    };
+
+    observe(PROTOCOL_MIN - 1);
+    let refused = store.run_step(deletion());
+    assert_eq!(sender.queued(), 0);
+    assert_eq!(refused.await.err(), Some(StoreError::NotServing));
+
+    observe(PROTOCOL_MIN);
+    let _pending = store.run_step(deletion());
+    assert_eq!(sender.queued(), 1);
 }
 
 #[tokio::test]
