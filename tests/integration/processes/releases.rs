@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::processes::clients::http;
 use crate::processes::clients::redis::Redis;
 use crate::processes::clients::workerman::{Workerman, string};
-use crate::processes::harness::{API_KEY, Node, Process, cluster_with};
+use crate::processes::harness::{API_KEY, Node, Process, cluster_with, eventually};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 const SETTINGS: &str = r#"
@@ -49,6 +49,32 @@ fn a_data_dir_of_release_0_3_opens() -> Result<()> {
 #[test]
 fn a_data_dir_of_release_0_4_opens() -> Result<()> {
     with_data_dir("data-0.4", check_all_types)
+}
+
+/// No key is read before the conversion, so that of release 0.3 also finds a key outside its group.
+#[test]
+fn the_keys_of_releases_without_layouts_are_sharded_until_they_are_converted() -> Result<()> {
+    with_data_dir("data-0.3", |node| {
+        make_whole(node)?;
+        check_strings(node)
+    })?;
+    with_data_dir("data-0.4", |node| {
+        make_whole(node)?;
+        check_all_types(node)
+    })
+}
+
+fn make_whole(node: &Node) -> Result<()> {
+    let layout = || http::api(node.admin, "layout", &json!({}));
+    let inherited = layout()?;
+    ensure!(inherited["sharded"] == json!(["*"]), "the layout is {inherited}");
+
+    http::api(node.admin, "layout_change", &json!({"sharded": []}))?;
+    eventually(|| {
+        let layout = layout()?;
+        ensure!(layout == json!({"sharded": [], "groups": []}), "the layout is {layout}");
+        Ok(())
+    })
 }
 
 /// Two nodes are fewer than `bootstrap_expect`, so they serve only because their disks have the membership.

@@ -102,10 +102,15 @@ fn the_backup_node_is_the_next_node() {
 }
 
 #[test]
-fn a_backup_without_bindings_is_decoded() {
+fn a_backup_is_decoded_with_and_without_bindings() {
     let client = backup_of(8, 3);
     let encoded = rmp_serde::to_vec(&(client.id, client.port, client.from, &client.session))
         .expect("encoded");
+    assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));
+
+    let bindings = Some(ClientBindings { user: Some("ann".into()), worker: None });
+    let client = ClientBackup { bindings, ..backup_of(8, 3) };
+    let encoded = rmp_serde::to_vec(&client).expect("encoded");
     assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));
 }
 
