@@ -1,7 +1,6 @@
 //! The command that a failed run prints.
 
-/// The command that replays a run in a build like this one. The build matters, because some sizes differ with `--cfg
-/// mutants`.
+/// The command that replays a run in a build like this one.
 pub fn replay_command(program: &str, args: &str, without: Option<&str>) -> String {
     let wrapper = match cfg!(mutants) {
         true => "RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-mutants ",

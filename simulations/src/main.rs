@@ -5,7 +5,7 @@
 //!
 //! - `options` is the command line, and `scenario` names the scenarios.
 //! - `whole_nodes` runs whole nodes, and `components` single parts of them. Both use a virtual clock.
-//! - `processes` is the subcommand `chaos`: real processes of the production binary.
+//! - `processes` is the subcommand `chaos`: real processes of `orbweb`.
 //! - `value_clients` has the Redis clients that whole nodes and real processes share.
 //! - `checkers` has one file for each guarantee.
 //! - `harness` has the records that the checkers read, and the clients and parameters that whole nodes and real

@@ -7,7 +7,7 @@
 //! computes from its view of the cluster the *preferred owner* of a slot, and the nodes that come next on the ring
 //! (`cluster/placement.rs`). The preferred owner must claim the slot. Then it is the *owner*.
 //!
-//! **Directories.** Each directory depends only on itself and on those listed before it. A test enforces this.
+//! **Directories.** Each directory depends only on itself and on those listed before it.
 //!
 //! | | |
 //! | --- | --- |

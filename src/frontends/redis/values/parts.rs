@@ -86,7 +86,7 @@ pub(crate) fn run_parts(
             PlanPart::Script(call) => PartResult::Script(run_script(call, values)?),
             PlanPart::Command(call, keys) => {
                 let plan = call.with_call(layout, |command, call| command.planner()?(call));
-                // A sender of release 0.4 may have other key groups.
+                // A sender that omits its layout may have other key groups.
                 let plan =
                     plan.ok().filter(|plan| plan.keys().eq(&keys)).ok_or(RemoteReply::Declined)?;
                 let reply = plan.run_on(values);

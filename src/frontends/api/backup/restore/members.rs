@@ -106,7 +106,7 @@ impl CollectionPart {
         let is_next = match state.value {
             _ if self.number == 1 => true,
             Some(value) if value.bytes == progress(self.number - 1) => true,
-            // Nodes of 0.4 record nothing.
+            // The record of the progress may have expired.
             _ => self.continues_list(store).await?,
         };
         transaction.guards.push(ValueGuard { key: key.clone(), version: state.version });
