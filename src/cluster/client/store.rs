@@ -264,7 +264,7 @@ impl Store {
 
     /// Whether this node accepts requests. It doesn't during a long outage.
     pub fn is_serving(&self) -> bool {
-        !self.inner.conditions.has_long_outage()
+        !self.inner.conditions.refuses_requests()
     }
 
     /// The slot of a key. All keys of a transaction must be in one slot.

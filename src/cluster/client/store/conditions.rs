@@ -22,7 +22,8 @@ const _: () =
 #[derive(Debug, Default)]
 pub struct ClusterConditions {
     unavailable_since: Mutex<Option<Millis>>,
-    has_long_outage: AtomicBool,
+    /// Set after a long outage, and while a member has an unsupported protocol version.
+    refuses_requests: AtomicBool,
     /// The latest layout that this node knows.
     layout: watch::Sender<Option<Arc<ClusterLayout>>>,
     /// How often it has changed.
@@ -60,7 +61,7 @@ impl ClusterConditions {
 
         // The owners would accept a layout from this node that the old member doesn't follow. 0 is an unknown version.
         let has_old_member = (1..PROTOCOL_MIN).contains(&cluster_state.protocol_version);
-        self.has_long_outage.store(is_long || has_old_member, Ordering::Relaxed);
+        self.refuses_requests.store(is_long || has_old_member, Ordering::Relaxed);
     }
 
     /// Uses a layout from now on, unless a later one is known.
@@ -104,7 +105,7 @@ impl ClusterConditions {
     }
 
     /// Whether this node has been unable to serve for longer than the request timeout.
-    pub(super) fn has_long_outage(&self) -> bool {
-        self.has_long_outage.load(Ordering::Relaxed)
+    pub(super) fn refuses_requests(&self) -> bool {
+        self.refuses_requests.load(Ordering::Relaxed)
     }
 }
