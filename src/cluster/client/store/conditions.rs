@@ -104,7 +104,7 @@ impl ClusterConditions {
         self.converting.load(Ordering::SeqCst)
     }
 
-    /// Whether this node has been unable to serve for longer than the request timeout.
+    /// Whether this node has been unable to serve for longer than the request timeout, or a member is too old.
     pub(super) fn refuses_requests(&self) -> bool {
         self.refuses_requests.load(Ordering::Relaxed)
     }
