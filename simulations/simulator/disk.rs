@@ -1,5 +1,5 @@
 //! A simulated disk. On power loss, each file may be truncated anywhere after its last sync. The disk can also fill up,
-//! fail, be slow, flip bits, or revert to an old state.
+//! fail, be slow, flip bits, lose files or their ends, or revert to an old state.
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +15,8 @@ struct File {
     synced: usize,
     /// The same, if power is lost while the last sync is in progress.
     synced_before: usize,
+    /// The bytes that have survived a power loss by chance.
+    lucky: usize,
     /// Bytes that were truncated. Until the truncation is synced, a power loss may restore some of them.
     truncated: Vec<u8>,
 }
@@ -41,6 +43,8 @@ struct State {
     deleted: BTreeMap<u64, File>,
     /// Whether the last sync has completed. What the node did after it, such as deleting files, happened later.
     sync_completed: bool,
+    /// Whether the open file was deleted. Writes to it still succeed.
+    is_unlinked: bool,
     /// Remaining capacity in bytes; `None` is unlimited.
     free_bytes: Option<usize>,
     fault: Option<Fault>,
@@ -111,9 +115,37 @@ impl Disk {
             file.bytes.append(&mut file.truncated);
             let length = rng.random_range(file.synced_before..=file.bytes.len());
             file.bytes.truncate(length);
+            file.lucky += length - file.synced_before;
             (file.synced, file.synced_before) = (length, length);
         }
         *free_bytes = None;
+    }
+
+    /// A copy without the bytes that have survived a power loss although they weren't synced.
+    pub fn without_unsynced(&self) -> Self {
+        let copy = self.snapshot();
+        for file in copy.state().files.values_mut() {
+            file.bytes.truncate(file.bytes.len().saturating_sub(file.lucky));
+        }
+        copy
+    }
+
+    /// Deletes all files, as another program would.
+    pub fn delete_all(&self) {
+        let mut state = self.state();
+        state.files.clear();
+        state.deleted.clear();
+        state.is_unlinked = true;
+    }
+
+    /// Removes up to a third of the last file.
+    pub fn cut_file(&self, rng: &mut StdRng) {
+        if let Some(file) = self.state().files.values_mut().next_back() {
+            let length = rng.random_range(file.bytes.len() * 2 / 3..=file.bytes.len());
+            file.bytes.truncate(length);
+            file.synced = length;
+            file.synced_before = length;
+        }
     }
 
     /// Flips one bit of one file.
@@ -141,12 +173,16 @@ impl LogFiles for Disk {
         let mut state = self.state();
         state.fail_on(&[Fault::ReadOnly])?;
         state.files.insert(number, File::default());
+        state.is_unlinked = false;
         Ok(())
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state();
         state.fail_on(&[Fault::ReadOnly, Fault::Full])?;
+        if state.is_unlinked {
+            return Ok(());
+        }
         let State { files, free_bytes, .. } = &mut *state;
         let written = free_bytes.map_or(bytes.len(), |free_bytes| free_bytes.min(bytes.len()));
         let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;
@@ -160,6 +196,9 @@ impl LogFiles for Disk {
         state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
         if state.fault.take_if(|fault| *fault == Fault::BrokenOnce).is_some() {
             return Err(io::Error::other("injected sync failure"));
+        }
+        if state.is_unlinked {
+            return Ok(());
         }
         let State { files, deleted, sync_completed, .. } = &mut *state;
         let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;

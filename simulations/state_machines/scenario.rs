@@ -66,6 +66,7 @@ pub(crate) const REQUIRED_MARKS: &[&str] = &[
     "job reserved by a script",
     "join",
     "leave",
+    "live node reported dead",
     "lock acquired",
     "permanent outbound loss",
     "one-way cut",
@@ -82,5 +83,7 @@ pub(crate) const REQUIRED_MARKS: &[&str] = &[
     "orphaned replica adopted",
     "published right after subscribing",
     "learner caught up",
+    "unclean failover",
     "user changed",
+    "values merged",
 ];

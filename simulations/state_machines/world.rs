@@ -12,7 +12,7 @@
 //! - Workloads: [`clients`] has their state. [`traffic`] publishes and subscribes, [`tracked_users`] connects and
 //!   watches users, [`removals`] removes histories, [`value_workload`] uses values, and [`collection_workload`]
 //!   collections and [`scripts`], which run in a [`script_run`]. [`history_recorder`] and [`random_operations`] record
-//!   histories for the linearizability checker.
+//!   histories for the linearizability checker. [`canaries`] are keys that must never go missing.
 //! - Observation: [`responses`] checks responses and deliveries, [`backend`] receives webhook events, and [`observer`]
 //!   tracks which sides of a partition served.
 //! - Cost: [`scaling`] measures how a cluster scales.
@@ -44,6 +44,7 @@ use simulator::positions::PositionChecker;
 
 mod backend;
 mod blackouts;
+mod canaries;
 mod clients;
 mod collection_workload;
 pub(crate) mod config;
@@ -72,6 +73,7 @@ mod traffic;
 mod value_workload;
 
 use blackouts::Power;
+use canaries::Canaries;
 use clients::Clients;
 use config::RunConfig;
 use crashes::{CrashPoint, RESTART_MS};
@@ -165,6 +167,8 @@ enum SimEvent {
     WriteDisk(Incarnation),
     /// The disk has synced a batch that the node waits for.
     Synced(Incarnation, u64),
+    /// The files of a running node are deleted.
+    EmptyDisk,
     Blackout,
     PowerLoss(usize, u8),
     PowerOn(usize),
@@ -210,6 +214,7 @@ pub(crate) struct World {
     isolated: BTreeSet<Incarnation>,
     sides: Sides,
     observer: Observer,
+    canaries: Canaries,
     /// How many nodes have died since the cluster was last fully replicated.
     recent_crashes: u8,
     /// The activity during which a second node may crash while a replica is missing.
@@ -258,6 +263,7 @@ impl World {
             isolated: BTreeSet::new(),
             sides: Sides::default(),
             observer: Observer::default(),
+            canaries: Canaries::default(),
             recent_crashes: 0,
             second_crash: None,
             last_suspected: None,
@@ -309,6 +315,7 @@ impl World {
         }
         if self.has_disks() {
             self.schedule(SimEvent::Blackout, 2_000);
+            self.schedule(SimEvent::EmptyDisk, 1_000);
         }
         self.advance(self.config.fault_phase_ms)?;
         self.stop_faults()?;
@@ -414,6 +421,7 @@ impl World {
             SimEvent::DetectPeer(observer, peer) => self.detect_peer(observer, peer),
             SimEvent::ObserveReplicas => {
                 self.observe_replicas();
+                self.observe_health();
                 Ok(())
             }
             SimEvent::SetTickInterval(ms) => {
@@ -474,6 +482,10 @@ impl World {
                 self.read()
             }
             SimEvent::Blackout => self.blackout(),
+            SimEvent::EmptyDisk => {
+                self.empty_disk();
+                Ok(())
+            }
             SimEvent::PowerLoss(chosen, disk_fault) => self.lose_power(chosen, disk_fault),
             SimEvent::Crash => self.crash(),
             SimEvent::CrashDuring(activity, node) => self.crash_during(activity, node),

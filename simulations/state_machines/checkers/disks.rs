@@ -1,6 +1,6 @@
 //! I14: a disk contains what its node had at the last sync. Data that expired while the cluster was running is not
 //! restored from it.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use orbweb_delivery::state_machine::StateMachine;
@@ -19,6 +19,9 @@ use crate::channel_clients::{ChannelClients, EXPIRING};
 /// The longest lifetime of an expiring publication. It may be acknowledged and written to disk some time before its TTL
 /// starts there. The TTL restarts once if the publication is merged into a stream.
 const LIFETIME_MS_MAX: u64 = 2 * EXPIRING.history_ttl_ms + 400;
+
+/// A TTL on disk counts from the write, which may follow the change by a few failed syncs.
+const DEADLINE_TOLERANCE_MS: u64 = 500;
 
 /// An item of slot data that does not expire within a run.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -86,4 +89,46 @@ pub(crate) fn check_restored(
         );
     }
     Ok(())
+}
+
+/// Checks that a damaged disk claims to be complete only if it still has all that was `synced`.
+pub(crate) fn check_damaged(
+    synced: &RecoveredState,
+    damaged: &RecoveredState,
+) -> anyhow::Result<()> {
+    let mut runs = damaged.votes.iter().flat_map(|votes| &votes.runs);
+    ensure!(
+        damaged.cluster_time_ms >= synced.cluster_time_ms || !runs.any(|run| run.is_complete),
+        "I14: a disk has lost its writes from {} to {} ms, and counts as complete",
+        damaged.cluster_time_ms,
+        synced.cluster_time_ms,
+    );
+    Ok(())
+}
+
+/// When the values of a node expire.
+pub(crate) struct Deadlines(BTreeMap<(ValueKey, Stamp), u64>);
+
+impl Deadlines {
+    pub(crate) fn of(machine: &StateMachine, slots: u16, now: u64) -> Self {
+        let replicas = (0..slots).filter_map(|slot| machine.ownership().slot_data(Slot(slot)));
+        let entries = replicas.flat_map(|data| data.values.snapshot_entries(Millis(now)));
+        Self(
+            entries
+                .filter_map(|entry| Some(((entry.key, entry.stamp), now + entry.value?.ttl_ms?)))
+                .collect(),
+        )
+    }
+
+    /// Checks that an outage has moved no deadline.
+    pub(crate) fn check(&self, restored: &Self, now: u64) -> anyhow::Result<()> {
+        for (value, after) in &restored.0 {
+            let Some(before) = self.0.get(value) else { continue };
+            ensure!(
+                after.abs_diff(now.max(*before)) <= DEADLINE_TOLERANCE_MS,
+                "I14: {value:?} was to expire at {before} ms, and after an outage at {after} ms"
+            );
+        }
+        Ok(())
+    }
 }

@@ -59,6 +59,8 @@ pub(super) struct Power {
     /// The intervals in which all nodes were down or waiting for each other. The last one may still be open.
     outages: Vec<Range<u64>>,
     epochs: EpochChecker,
+    /// When the values of each node were to expire before it lost power.
+    deadlines: BTreeMap<usize, disks::Deadlines>,
 }
 
 impl Power {
@@ -150,13 +152,16 @@ impl World {
         self.disks.full = None;
         let outage_ms = self.rng.random_range(50..1_000);
         for (node, number) in all {
+            let deadlines =
+                disks::Deadlines::of(&self.nodes[&node].machine, self.config.slots, self.now);
+            self.power.deadlines.insert(number, deadlines);
             self.remove_node(node);
-            let disk = self.power_off_disk(number);
+            self.power_off_disk(number);
             let mut delay_ms = outage_ms + self.rng.random_range(0..1_000);
             if number == chosen {
                 let old = self.power.old_disk.take().filter(|(owner, _)| *owner == number);
                 if is(DiskFault::Corrupted) {
-                    disk.flip_bit(&mut self.rng);
+                    self.damage_disk(number)?;
                 } else if is(DiskFault::Wiped) {
                     self.disks.by_node.insert(number, Disk::default());
                 } else if is(DiskFault::Outdated) {
@@ -250,6 +255,16 @@ impl World {
                 if let Some(started) = self.nodes.get_mut(&node).filter(|_| restarts_cluster) {
                     started.majority.unseen.clone_from(&members);
                     started.gate.restore(members);
+                }
+                if let Some(before) = self.power.deadlines.remove(&number) {
+                    before.check(
+                        &disks::Deadlines::of(
+                            &self.nodes[&node].machine,
+                            self.config.slots,
+                            self.now,
+                        ),
+                        self.now,
+                    )?;
                 }
                 let uptime_ms = |at| self.power.uptime_ms(at);
                 let started = &self.nodes[&node].machine;

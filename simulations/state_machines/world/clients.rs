@@ -5,6 +5,7 @@ use orbweb_delivery::event::RequestId;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::user::UserChange;
+use orbweb_protocol::value::ValueKey;
 
 use crate::channel_clients::ChannelClients;
 use crate::checkers::history_removal::RemovalChecker;
@@ -48,6 +49,8 @@ pub(crate) enum PendingRequest {
     Collection(usize, CollectionCall),
     /// An operation in one of the recorded histories of values.
     Recorded { history: usize, call: usize },
+    /// The write of a canary, or a read of one.
+    Canary { key: ValueKey, sent_at: u64 },
 }
 
 /// A request of the value workload. `min` is the highest value that its counter was known to have when it started.

@@ -90,6 +90,10 @@ pub(crate) struct RunConfig {
     /// Whether `join` is one name, which resolves only to the nodes in reach, and `bootstrap_expect` is set. Otherwise
     /// all nodes are seeds.
     pub(crate) one_seed: bool,
+    /// Whether nodes may report each other dead long before a heartbeat is missed, also falsely.
+    pub(crate) early_reports: bool,
+    /// The setting `values.replica_wait`. It is short, so that many faults outlast it.
+    pub(crate) replica_wait_ms: u64,
 }
 
 impl RunConfig {
@@ -162,6 +166,8 @@ impl RunConfig {
             partitions: false,
             majority: false,
             one_seed: false,
+            early_reports: seed % 3 == 1,
+            replica_wait_ms: if seed % 7 < 4 { 5_000 } else { 20_000 },
         };
         // In `crashes`, all positions must be recovered. So a reconnecting client must not miss more publications of a
         // channel than fit into one response.

@@ -41,6 +41,8 @@ pub(super) struct Disks {
     pub(super) syncing: BTreeMap<Incarnation, bool>,
     /// The node whose disk is full.
     pub(super) full: Option<usize>,
+    /// For each node that has booted from a copy, the node whose disk that was.
+    pub(super) originals: BTreeMap<usize, usize>,
     syncs: u64,
 }
 
@@ -142,6 +144,7 @@ impl World {
             && self.rng.random_ratio(1, FAILS_EVERY);
         self.disks.by_node[&number].set_fault(fails.then_some(Fault::BrokenOnce));
         let mut awaited = None;
+        let mut is_written = true;
         loop {
             let batch = ownership.take_batch(Millis(self.now), &log.priority_slots());
             let (more, batch_info) = (batch.has_more, (batch.number, batch.has_waiters));
@@ -151,6 +154,7 @@ impl World {
             {
                 self.outcome.mark(if fails { "failed sync" } else { "full disk" }, 1);
                 ownership.record_write_failure(batch_info.0, slots);
+                is_written = false;
                 break;
             }
             writer.majority.written = Some(members.membership.clone());
@@ -159,7 +163,7 @@ impl World {
                 break;
             }
         }
-        let is_healthy = !fails && self.disks.full != Some(number);
+        let is_healthy = is_written && self.disks.full != Some(number);
         if self.disks.syncs.is_multiple_of(REREAD_EVERY) && is_healthy && self.disk_checks_enabled {
             let DataDirContents { on_disk: recovered, corrupt: damaged, .. } =
                 DataDirContents::read(&self.disks.by_node[&number])?;
@@ -186,14 +190,42 @@ impl World {
         self.dispatch(node, Event::JournalSynced(batch))
     }
 
-    /// Applies a power loss to the disk of a node, and returns the disk.
-    pub(super) fn power_off_disk(&mut self, number: usize) -> Disk {
+    /// Deletes the files of a running node in some runs, as a clean-up job would.
+    pub(super) fn empty_disk(&mut self) {
+        if let Some(node) = self.random_up_node()
+            && self.rng.random_bool(0.3)
+        {
+            self.log(format_args!("the files of {node:?} are deleted"));
+            self.outcome.mark("files deleted", 1);
+            self.disks.by_node[&self.nodes[&node].number].delete_all();
+        }
+    }
+
+    /// Flips a bit on the disk of a node that is off, or cuts a file short.
+    pub(super) fn damage_disk(&mut self, number: usize) -> anyhow::Result<()> {
+        let disk = &self.disks.by_node[&number];
+        let synced = DataDirContents::read(&disk.without_unsynced())?.on_disk;
+        match self.rng.random_bool(0.5) {
+            true => disk.flip_bit(&mut self.rng),
+            false => disk.cut_file(&mut self.rng),
+        }
+        disks::check_damaged(&synced, &DataDirContents::read(disk)?.on_disk)
+    }
+
+    /// Boots a node from a copy of the disk of a running one.
+    pub(super) fn boot_clone(&mut self, original: usize, clone: usize) -> anyhow::Result<()> {
+        self.disks.by_node.insert(clone, self.disks.by_node[&original].snapshot());
+        self.disks.originals.insert(clone, original);
+        self.power_on(clone)
+    }
+
+    /// Applies a power loss to the disk of a node.
+    pub(super) fn power_off_disk(&mut self, number: usize) {
         let disk = self.disks.by_node.entry(number).or_default().clone();
         if self.disks.synced_at.get(&number).is_none_or(|at| at + SYNC_DURATION_MS_MAX <= self.now)
         {
             disk.complete_sync();
         }
         disk.lose_power(&mut self.rng);
-        disk
     }
 }

@@ -136,6 +136,7 @@ impl World {
     pub(super) fn pause_until_resumed(&mut self, peer: Incarnation) {
         let Some(node) = self.nodes.get_mut(&peer) else { return };
         node.paused.get_or_insert_default();
+        self.canaries.record_fault();
         self.log(format_args!("{peer:?} pauses"));
         self.schedule(SimEvent::CloseLinks(peer), self.config.idle_timeout_ms);
         for observer in

@@ -121,7 +121,7 @@ impl World {
     }
 }
 
-fn key(history: usize, key: Key) -> ValueKey {
+pub(super) fn key(history: usize, key: Key) -> ValueKey {
     let name = format!("{{h{history}}}{key}");
     ValueKey::new(KeySpace::Database(0), name.as_bytes()).expect("a short key")
 }

@@ -75,10 +75,15 @@ impl World {
     }
 
     /// The quorum with which a node starts.
-    pub(super) fn new_quorum(&self, disk: Option<&RecoveredState>) -> Quorum {
+    pub(super) fn new_quorum(&self, number: usize, disk: Option<&RecoveredState>) -> Quorum {
         let quorum = Quorum::new(self.config.one_seed.then_some(self.config.nodes));
         match disk {
-            Some(disk) => quorum.with_disk(disk.members.membership.clone(), None),
+            Some(disk) => quorum.with_disk(
+                disk.members.membership.clone(),
+                self.disks.originals.get(&number).map(|original| {
+                    orbweb_ownership::quorum::NameHash::of(&node_id(*original, 0).name)
+                }),
+            ),
             None => quorum,
         }
     }
@@ -90,7 +95,7 @@ impl World {
         let running = running.map(|node| (node.id.clone(), node.majority.quorum.state().clone()));
         let waiting = self.power.waiting_disks().filter(|(number, _)| is_included(*number));
         let state = |(number, disk)| {
-            (node_id(number, number as u128), self.new_quorum(Some(disk)).state().clone())
+            (node_id(number, number as u128), self.new_quorum(number, Some(disk)).state().clone())
         };
         running.chain(waiting.map(state)).collect()
     }
@@ -101,7 +106,7 @@ impl World {
             self.quorum_states(|other| self.sides.side_of(other) == self.sides.side_of(number));
         let (me, view, live) = (Incarnation(number as u128), &View::default(), &peers(&states));
         let observation = QuorumObservation { me, stalled: false, view, live, missing_seeds: 0 };
-        self.new_quorum(Some(disk)).observe(Millis(self.now), observation).is_live
+        self.new_quorum(number, Some(disk)).observe(Millis(self.now), observation).is_live
     }
 
     /// Takes the next step of `orbweb recover`: changes the membership, or once the nodes serve, gives up missing values.

@@ -23,7 +23,7 @@ use super::faults::PAUSE_MS_MAX;
 use super::majority::MajorityState;
 use super::membership::{MemberInfo, NodeFacts, State, cluster_state, node_id, serving};
 use super::network::is_large;
-use super::partitions::DETECTION_MS;
+use super::partitions::{DETECTION_MS, EARLY_DETECTION_MS};
 use super::{SimEvent, World};
 use crate::checkers::replication::{self, AckedWrite};
 use crate::checkers::{full_replicas, leases};
@@ -80,6 +80,11 @@ impl World {
         first: bool,
         recovered: Option<RecoveredState>,
     ) -> anyhow::Result<Incarnation> {
+        self.canaries.record_fault();
+        if recovered.as_ref().is_none_or(|disk| disk.votes.is_none()) {
+            self.canaries.record_empty_start();
+        }
+
         let id = node_id(number, self.rng.random());
         let node = id.incarnation;
         let copies = match self.config.copies_vary {
@@ -112,7 +117,7 @@ impl World {
         let (seeded, gate_decision, serving) = (!first || self.config.partitions, None, None);
         let (ticks, paused, stall) = (0, None, StallDetector::new(GOSSIP_INTERVAL_MS));
         let mut majority = MajorityState::default();
-        majority.quorum = self.new_quorum(recovered.as_ref());
+        majority.quorum = self.new_quorum(number, recovered.as_ref());
         let new = Node {
             id,
             number,
@@ -160,6 +165,9 @@ impl World {
         }
         for observer in self.nodes.keys().copied().collect::<Vec<_>>() {
             let delay_ms = match state {
+                State::Dead if self.config.early_reports => {
+                    self.rng.random_range(EARLY_DETECTION_MS)
+                }
                 State::Dead => self.rng.random_range(400..900),
                 _ if observer == node => 1,
                 _ => self.rng.random_range(20..300),
@@ -291,6 +299,9 @@ impl World {
             let slots = after.slots_won - before.slots_won;
             self.log(format_args!("{node:?} has won {slots} slots"));
             self.observe_claim_won(node);
+        }
+        if after.values_merged > before.values_merged {
+            self.check_merge(node)?;
         }
         self.outcome.mark_counts(before, after);
         for action in actions {
@@ -445,6 +456,7 @@ impl World {
     pub(super) fn remove_node(&mut self, node: Incarnation) {
         if self.nodes.contains_key(&node) {
             self.gossip_state(node, State::Dead);
+            self.canaries.record_fault();
             let removed = self.nodes.remove(&node);
             if let Some(removed) = removed.as_ref().filter(|_| !self.has_disks()) {
                 self.observe_wipe(removed.number);

@@ -113,7 +113,7 @@ impl World {
         owner.paused.is_none() && side.all(|node| promised(node) <= promised(owner))
     }
 
-    fn nodes_on_side_of(&self, node: &Node) -> impl Iterator<Item = &Node> {
+    pub(super) fn nodes_on_side_of(&self, node: &Node) -> impl Iterator<Item = &Node> {
         let side = self.sides.side_of(node.number);
         self.nodes.values().filter(move |other| self.sides.side_of(other.number) == side)
     }
@@ -193,6 +193,7 @@ impl World {
 
     /// Records that the partition has changed.
     pub(super) fn observe_partition(&mut self) {
+        self.canaries.record_fault();
         let is_outnumbered = |node: &&Node| {
             let is_alone = self.nodes_on_side_of(node).count() == 1;
             let members =
@@ -279,6 +280,22 @@ impl World {
             };
             let served = || format!("I15: at {} ms, {} serves {how}", self.now, node.id);
             observer.minority_served.get_or_insert_with(served);
+        }
+    }
+
+    /// The nodes that have all acknowledged values of a slot.
+    pub(super) fn up_to_date_nodes(&self, slot: Slot) -> BTreeSet<usize> {
+        self.observer.slots.get(&slot).map(|slot| slot.up_to_date.clone()).unwrap_or_default()
+    }
+
+    /// Records that a node has lost a part of its disk. The rest is a stale replica.
+    pub(super) fn observe_damage(&mut self, number: usize) {
+        for observation in self.observer.slots.values_mut() {
+            observation.up_to_date.remove(&number);
+            if observation.up_to_date.is_empty() {
+                observation.losses.push(self.now);
+                observation.weak_since.get_or_insert(self.now);
+            }
         }
     }
 

@@ -11,6 +11,8 @@ use super::{SimEvent, World};
 
 /// Nodes detect that another is unreachable after this time.
 pub(super) const DETECTION_MS: Range<u64> = 500..800;
+/// A TCP reset makes a node seem dead this early. It comes from the kernel after a kill, or from a firewall.
+pub(super) const EARLY_DETECTION_MS: Range<u64> = 20..80;
 /// Nodes rediscover each other this long after the network has healed.
 const REDISCOVERY_MS: Range<u64> = 20..300;
 
@@ -51,6 +53,10 @@ impl World {
             for (peer, other) in &all {
                 let was_partitioned = before.side_of(*one) != before.side_of(*other);
                 match (was_partitioned, self.network.are_partitioned(*observer, *peer)) {
+                    (false, true) if self.config.early_reports && self.rng.random_bool(0.5) => {
+                        self.outcome.mark("live node reported dead", 1);
+                        self.schedule_detection(*observer, *peer, EARLY_DETECTION_MS);
+                    }
                     (false, true) => self.schedule_detection(*observer, *peer, DETECTION_MS),
                     (true, false) => {
                         self.restore_link(*observer, *peer)?;

@@ -18,6 +18,12 @@ impl World {
         self.schedule(SimEvent::InvokeRandomOperation, self.client_interval(INTERVAL_MS));
         let Some(node) = self.random_up_node() else { return Ok(()) };
         let history = self.rng.random_range(0..HISTORIES);
+        match self.rng.random_range(0..4) {
+            0 => self.write_canary(node, history)?,
+            1 => self.read_canary(node)?,
+            _ => {}
+        }
+
         let calls = self.clients.histories.entry(history).or_default().calls().iter();
         let writes = calls.filter(|call| !matches!(call.operation, Operation::Read(_))).count();
         let unique = 1 << writes;

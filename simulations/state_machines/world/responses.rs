@@ -123,6 +123,9 @@ impl World {
             (Some(PendingRequest::Collection(group, call)), reply) => {
                 self.handle_collection_reply(node, group, call, reply)?
             }
+            (Some(PendingRequest::Canary { key, sent_at }), reply) => {
+                self.handle_canary_reply(node, key, sent_at, &reply)?
+            }
             (Some(PendingRequest::Recorded { history, call }), reply) => {
                 self.record_reply(node, history, call, reply)?
             }

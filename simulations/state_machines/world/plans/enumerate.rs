@@ -84,7 +84,10 @@ fn faults(cluster: ClusterSpec, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)
             Fault::Cut => 2 * roles.len() < cluster.nodes,
             Fault::Isolate => roles.len() > 1,
             Fault::Pause | Fault::Kill | Fault::Crash => true,
-            Fault::Wipe => cluster.disks,
+            Fault::Wipe | Fault::Damage => cluster.disks,
+            Fault::Clone => {
+                is_first && cluster.disks && cluster.majority && 2 * roles.len() < cluster.nodes
+            }
             Fault::Restart => roles.len() == 1,
             // `lifecycle.rs` enumerates the first three.
             Fault::Stop | Fault::Start | Fault::Replace | Fault::Heal => false,

@@ -61,6 +61,10 @@ pub(crate) enum Fault {
     Crash,
     /// The same, and they lose their disks.
     Wipe,
+    /// The same as `Crash`, and their disks lose their last records.
+    Damage,
+    /// The same as `Cut`, and a copy of another node's disk boots on their side, under a new name.
+    Clone,
     /// They leave gracefully, and restart.
     Restart,
     /// They drain, and stay down until the fault ends.
@@ -160,7 +164,8 @@ fn parse_step(text: &str, cluster: ClusterSpec) -> anyhow::Result<Step> {
         wait_ms: u64::from(seconds) * 1_000,
         writers: parse_keyword(writers)?,
     };
-    ensure!(step.fault != Fault::Wipe || cluster.disks, "only nodes with disks can be wiped");
+    let needs_disks = matches!(step.fault, Fault::Wipe | Fault::Damage | Fault::Clone);
+    ensure!(!needs_disks || cluster.disks, "only nodes with disks can be wiped, damaged or cloned");
     Ok(step)
 }
 

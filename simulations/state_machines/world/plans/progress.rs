@@ -60,6 +60,18 @@ impl ProgressOracle {
             && self.successors.is_subset(&intact)
     }
 
+    /// Whether these nodes are a majority, and one of them is among the `replicas`. Any others may be down.
+    pub(super) fn has_majority_with_replica(
+        &self,
+        running: &BTreeSet<usize>,
+        replicas: &BTreeSet<usize>,
+    ) -> bool {
+        let intact = &self.intact & running;
+        2 * intact.len() > self.nodes
+            && !intact.is_disjoint(replicas)
+            && self.successors.is_subset(&intact)
+    }
+
     /// Whether a drain must end. `running` includes the draining node.
     pub(super) fn must_drain(&self, running: &BTreeSet<usize>) -> bool {
         self.must_serve(running) || running.len() == self.nodes && !self.has_new_names

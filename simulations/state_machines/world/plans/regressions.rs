@@ -3,6 +3,15 @@
 /// The name of each bug, and the plan that reproduces it.
 const REGRESSIONS: &[(&str, &str)] = &[
     ("replicas_are_unreachable", "5 majority: pause ab 15s outside"),
+    ("small_side_starts_empty", "5 serve: cut cd 15s both; +cut cd 15s both"),
+    ("counter_restarts_while_its_replicas_pause", "4 serve disks: pause ab 15s outside"),
+    ("merge_deletes_older_keys", "5 serve: cut ab 15s both; +cut ab 15s both; +cut ab 15s both"),
+    ("clone_votes_for_its_original", "3 majority disks one-seed: clone a 15s both"),
+    (
+        "damaged_disk_counts_as_complete",
+        "3 majority disks one-seed: heal 6s outside; kill abc 1s nobody; +damage a 1s nobody; +start ac 15s both",
+    ),
+    ("two_of_five_nodes_are_down", "5 majority: kill ac 15s outside"),
     ("lock_is_granted_twice", "5 majority: cut ab 15s both"),
     ("minority_restarts", "5 majority: cut cd 6s nobody; +crash cd 15s both"),
     (

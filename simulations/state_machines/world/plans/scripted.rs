@@ -42,6 +42,9 @@ const ATTEMPT_INTERVAL_MS: u64 = 5_000;
 /// After this many failed attempts, an operator runs `orbweb recover`, if the oracle allows that.
 const ATTEMPTS_BEFORE_RECOVERY: usize = 4;
 
+/// The number of the node that boots from a copied disk.
+const CLONE: usize = 99;
+
 /// The histories of a run's clients, and the guarantees that apply to them.
 pub(crate) struct Observation {
     pub(crate) histories: BTreeMap<usize, ValueHistory>,
@@ -81,7 +84,7 @@ struct ScriptedWorld {
 
 /// Runs a plan. Fails only if the cluster does not form, or a per-node check fails.
 pub(crate) fn run(plan: &Plan, seed: u64, timeline: Timeline) -> anyhow::Result<Observation> {
-    let world = World::new(RunConfig::for_plan(plan.cluster), seed, timeline);
+    let world = World::new(RunConfig::for_plan(plan.cluster, seed), seed, timeline);
     let world = World { memory_pressure: false, disk_checks_enabled: false, ..world };
     let (roles, held_down, exited, leaving) = Default::default();
     let mut scripted = ScriptedWorld {
@@ -124,7 +127,10 @@ impl ScriptedWorld {
         self.invoke(self.roles[0], workload::initial_writes())?;
         self.run_for(REQUEST_MS)?;
         ensure!(self.has_succeeded_since(0), "I18: a healthy cluster refuses values");
-        Ok(())
+
+        let owner = self.node(self.roles[0]).context("all nodes run")?;
+        self.world.write_canary(owner, workload::ACCOUNTS)?;
+        self.run_for(REQUEST_MS)
     }
 
     fn step(&mut self, number: usize, step: &Step) -> anyhow::Result<()> {
@@ -142,6 +148,9 @@ impl ScriptedWorld {
             }
             for node in self.roles.clone() {
                 self.invoke(node, workload::reads(offset_ms))?;
+                if let Some(node) = self.node(node) {
+                    self.world.read_canary(node)?;
+                }
             }
         }
         if step.wait_ms >= ADAPTED_MS + REQUEST_MS {
@@ -170,7 +179,11 @@ impl ScriptedWorld {
         }
         if self.has_succeeded_since(now) && self.world.nodes.len() == running.len() {
             self.oracle.record_serving(&running);
-        } else if self.oracle.must_serve(&running) {
+        } else if self.oracle.must_serve(&running)
+            || self
+                .oracle
+                .has_majority_with_replica(&running, &self.world.up_to_date_nodes(Slot(0)))
+        {
             let evidence =
                 format!("I24: at {now} ms, the nodes {running:?} hold the data and don't serve");
             self.no_progress.get_or_insert(evidence);
@@ -192,16 +205,31 @@ impl ScriptedWorld {
     /// Ends the faults that a step replaces, and applies its partition. So the step's first writes hit a partition that
     /// no node has detected yet.
     fn prepare(&mut self, step: &Step, faulty: &[usize]) -> anyhow::Result<()> {
-        self.was_disrupted |= matches!(step.fault, Fault::Cut | Fault::Isolate | Fault::Pause);
+        self.was_disrupted |=
+            matches!(step.fault, Fault::Cut | Fault::Clone | Fault::Isolate | Fault::Pause);
+        self.kill_clone();
         self.last_fault_at = self.world.now;
         let mut sides = if step.overlaps { self.world.sides.clone() } else { Sides::default() };
         match step.fault {
             Fault::Cut => sides.add_side(faulty),
+            Fault::Clone => sides.add_side(&[faulty, &[CLONE]].concat()),
             Fault::Isolate => faulty.chunks(1).for_each(|node| sides.add_side(node)),
             _ => {}
         }
         self.world.set_partition(sides)?;
+        if step.fault == Fault::Clone {
+            let original = self.roles.iter().find(|number| !faulty.contains(number));
+            self.world.boot_clone(*original.context("no node is left to clone")?, CLONE)?;
+        }
         if step.overlaps { Ok(()) } else { self.revive() }
+    }
+
+    /// Real links refuse a clone once it reaches its original. They aren't simulated here, so it exits before that.
+    fn kill_clone(&mut self) {
+        if let Some(node) = self.node(CLONE) {
+            self.world.remove_node(node);
+        }
+        self.world.power_off(CLONE);
     }
 
     /// Resumes the paused nodes, and starts those that are down.
@@ -245,6 +273,7 @@ impl ScriptedWorld {
             }
             (Fault::Crash, _) => self.kill(number),
             (Fault::Wipe, _) => self.wipe(number),
+            (Fault::Damage, _) => self.damage(number)?,
             _ => {}
         }
         Ok(())
@@ -258,6 +287,15 @@ impl ScriptedWorld {
         }
         self.oracle.record_wipe(number);
         self.has_lost_disk = true;
+    }
+
+    fn damage(&mut self, number: usize) -> anyhow::Result<()> {
+        self.kill(number);
+        self.world.damage_disk(number)?;
+        self.world.observe_damage(number);
+        self.oracle.record_wipe(number);
+        self.has_lost_disk = true;
+        Ok(())
     }
 
     /// Gives the role of a node to one with a new name, which starts soon.
@@ -339,6 +377,7 @@ impl ScriptedWorld {
     /// change values.
     fn finish(mut self, steps: usize) -> anyhow::Result<Observation> {
         self.world.log("faults stop");
+        self.kill_clone();
         self.world.set_partition(Sides::default())?;
         self.revive()?;
         let (mut successes, mut last_attempt_at, mut has_recovered) = (0, 0, false);
@@ -414,12 +453,15 @@ impl ScriptedWorld {
 
 impl RunConfig {
     /// A cluster with one slot and a fast, lossless network. Only its plan injects faults.
-    fn for_plan(ClusterSpec { nodes, majority, disks, one_seed }: ClusterSpec) -> Self {
+    fn for_plan(ClusterSpec { nodes, majority, disks, one_seed }: ClusterSpec, seed: u64) -> Self {
+        let Self { early_reports, replica_wait_ms, .. } = Self::from_seed(Scenario::Moves, seed);
         Self {
             scenario: if disks { Scenario::Blackouts } else { Scenario::Crashes },
             nodes,
             majority,
             one_seed,
+            early_reports,
+            replica_wait_ms,
             sync_before_ack: disks,
             partitions: true,
             slots: 1,
