@@ -226,7 +226,6 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         copies,
         serving,
         names: [(id.incarnation, id.name.clone())].into(),
-        dead: vec![],
         zones: Zones::default(),
         memberships: None,
         protocol_version: PROTOCOL_MAX,

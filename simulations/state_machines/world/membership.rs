@@ -114,7 +114,6 @@ pub(crate) fn cluster_state(
         alive.clone().filter_map(|it| Some((it.id.incarnation, it.zone.clone()?))).collect();
     Arc::new(ClusterState {
         names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
-        dead: in_state(State::Dead).map(|members| members.id.incarnation).collect(),
         memberships: None,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),

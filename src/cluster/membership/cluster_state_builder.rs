@@ -97,7 +97,6 @@ fn build_cluster_state(
     ClusterState {
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
-        dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         memberships: snapshot.majority.as_ref().map(|majority| majority.sets.clone()),
         absent: snapshot.missing_seeds.clone(),
         placement: cache.placement(view, &zones, slots),
@@ -215,7 +214,6 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.copies == right.copies
         && left.serving == right.serving
         && left.protocol_version == right.protocol_version
-        && left.dead == right.dead
         && left.memberships == right.memberships
         && left.absent == right.absent
 }
@@ -303,15 +301,13 @@ mod tests {
     }
 
     #[test]
-    fn the_state_includes_names_deaths_and_stable_memberships() {
+    fn the_state_includes_names_and_member_sets() {
         let mut builder = new_builder();
         let mut snapshot =
             snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Joining)]);
         let first = builder.observe(&snapshot, true, Millis(0)).unwrap();
         assert_eq!(first.names.values().map(NodeName::as_str).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(first.memberships, None);
-        snapshot.dead = vec![live_member("c", 3).id];
-        assert_eq!(builder.observe(&snapshot, true, Millis(1)).unwrap().dead, [Incarnation(3)]);
         let sets: BTreeSet<_> = [vec![NameHash(1)]].into();
         snapshot.majority = Some(orbweb_ownership::quorum::Majority {
             is_present: true,

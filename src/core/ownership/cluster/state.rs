@@ -43,8 +43,6 @@ pub struct ClusterState {
     pub names: BTreeMap<Incarnation, NodeName>,
     /// The zones of the live nodes.
     pub zones: Zones,
-    /// Nodes whose process is known to have exited recently.
-    pub dead: Vec<Incarnation>,
     /// With `partition = "majority"`, the member sets of which a majority is needed.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it

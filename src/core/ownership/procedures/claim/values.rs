@@ -118,14 +118,14 @@ impl ValueRecovery {
     }
 
     /// Until when the owner that chose a set may still serve reads of values.
-    fn leased_until(&self, set: &ReplicaSet, cluster: &ClusterState) -> Millis {
+    fn leased_until(&self, set: &ReplicaSet) -> Millis {
+        // Only the owner's own promise ends its lease. An owner that seems dead may be behind a firewall that sends resets,
+        // and its reads would miss the next write.
         let owner = set.epoch.owner;
-        let lease_is_over = self.responded.contains(&owner) || cluster.dead.contains(&owner);
-        let leased = self
-            .lease_deadlines
-            .get(&owner)
-            .filter(|_| !lease_is_over && !is_disabled(Rule::WaitOutLease));
-        leased.copied().unwrap_or_default()
+        if self.responded.contains(&owner) || is_disabled(Rule::WaitOutLease) {
+            return Millis(0);
+        }
+        self.lease_deadlines.get(&owner).copied().unwrap_or_default()
     }
 
     /// The nodes that may have values which a slot is missing after an unclean failover.
@@ -203,9 +203,7 @@ impl Ownership {
                 abandoned.insert(slot, missing);
             }
             owned.state.values.source = match set {
-                Some(set) => {
-                    ValueSource::Replica { leased_until: values.leased_until(set, cluster) }
-                }
+                Some(set) => ValueSource::Replica { leased_until: values.leased_until(set) },
                 None => ValueSource::Unregistered,
             };
             if has_majority_rule || registry.is_active() || OwnedValues(&mut owned).has_values() {
