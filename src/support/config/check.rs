@@ -129,9 +129,9 @@ impl Config {
     }
 
     fn mesh_warnings(&self) -> impl Iterator<Item = String> {
-        let may_serve_alone = self.mesh_enabled()
-            && self.partition == Partition::Majority
-            && self.bootstrap_expect.is_none();
+        // The secret and the seeds may come from the environment, which the check of a file ignores.
+        let may_serve_alone =
+            self.partition == Partition::Majority && self.bootstrap_expect.is_none();
         let warnings = [
             (
                 may_serve_alone,

@@ -481,6 +481,13 @@ fn likely_mistakes_cause_warnings() {
 }
 
 #[test]
+fn a_majority_without_bootstrap_expect_causes_a_warning_even_without_seeds() {
+    let majority = || flag("client.allow_anonymous", "true").flag("partition", "majority");
+    assert!(majority().config().warnings()[0].contains("bootstrap_expect"));
+    assert_eq!(majority().flag("bootstrap_expect", "3").config().warnings(), [""; 0]);
+}
+
+#[test]
 fn config_show_matches_the_golden_file() {
     let displayed = file("copies = 3\n[namespaces.chat]\nhistory_size = 100\nhistory_ttl = \"5m\"")
         .env("ORBWEB_SECRET", SECRET)
