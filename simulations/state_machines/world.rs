@@ -5,8 +5,8 @@
 //! This file has the event queue and the phases of a run, whose sizes and fault rates are in [`config`]. The other
 //! submodules are:
 //!
-//! - Nodes: [`nodes`] has their lifecycle, inputs and actions, [`disks`] their disk writes, and [`majority`] their
-//!   quorum. [`membership`] has their views, and [`network`] carries their frames.
+//! - Nodes: [`nodes`] has their lifecycle, inputs and actions, [`disks`] their disk writes, and [`quorum`] their
+//!   member sets. [`membership`] has their views, and [`network`] carries their frames.
 //! - Faults: [`faults`], [`crashes`], [`blackouts`], [`isolation`] and [`partitions`] inject them. [`disruptions`]
 //!   schedules random partitions and pauses, and [`plans`] enumerates and follows short fault plans.
 //! - Workloads: [`clients`] has their state. [`traffic`] publishes and subscribes, [`tracked_users`] connects and
@@ -54,7 +54,6 @@ mod disruptions;
 mod faults;
 mod history_recorder;
 mod isolation;
-mod majority;
 mod membership;
 mod memory;
 mod network;
@@ -62,6 +61,7 @@ mod nodes;
 mod observer;
 mod partitions;
 pub(crate) mod plans;
+mod quorum;
 mod random_operations;
 mod removals;
 mod responses;

@@ -10,7 +10,7 @@ use super::Node;
 use super::credentials::load_credentials;
 use super::environment::MeshSockets;
 use super::maintenance::layout_gossip;
-use super::settings::degraded_policy;
+use super::settings::serving_policy;
 use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use crate::node::maintenance::cluster_state_task::{ClusterStateTask, log_serving};
@@ -25,7 +25,7 @@ use orbweb_delivery::event::Event;
 use orbweb_gateway::socket::Listener;
 use orbweb_membership::{ClusterStateBuilder, Membership, MembershipConfig, StoredMembers};
 use orbweb_ownership::placement::Placement;
-use orbweb_ownership::serving::{Serving, ServingGate};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
@@ -102,8 +102,7 @@ pub(super) fn join(
     membership.slots = config.slots;
     membership.weight = config.weight;
     membership.zone = config.zone.as_deref().map(Arc::from);
-    membership.partition = config.partition;
-    membership.bootstrap_expect = config.bootstrap_expect.map(usize::from);
+    membership.policy = serving_policy(config);
     membership.stored = local_member.stored;
     membership.gatewayworker = local_member.gatewayworker;
     membership.redis = local_member.redis;
@@ -162,7 +161,7 @@ pub(super) async fn start_serving<L: Listener>(
         ),
     }
     let SharedHandles { config, status, .. } = shared;
-    let builder = ClusterStateBuilder::new(config.slots, ServingGate::new(degraded_policy(config)));
+    let builder = ClusterStateBuilder::new(config.slots);
     let task = ClusterStateTask::new(builder, peers, shared);
     node.tasks.spawn_critical(
         "cluster state",
@@ -228,6 +227,7 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         names: [(id.incarnation, id.name.clone())].into(),
         zones: Zones::default(),
         memberships: None,
+        is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
     }

@@ -15,7 +15,6 @@ use super::metrics::NodeMetrics;
 use super::query_handler::QueryHandler;
 use super::self_check::SelfCheck;
 use super::shared::SharedHandles;
-use crate::node::maintenance::event_log::EventLog;
 use crate::node::maintenance::readiness;
 use orbweb_api::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
 use orbweb_api::{
@@ -27,6 +26,7 @@ use orbweb_client::traces::Tracer;
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::GatewayStats;
 use orbweb_gatewayworker::GatewayWorkerStats;
+use orbweb_membership::absent::Standing;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
@@ -131,16 +131,13 @@ impl LocalNodeContext {
     }
 
     /// Finishes the registration of metrics. Called after the gateway has started.
-    pub(super) fn set_gateway(
-        &self,
-        stats: Arc<GatewayStats>,
-        memory: MemoryBudget,
-        event_log: Arc<EventLog>,
-    ) {
+    pub(super) fn set_gateway(&self, stats: Arc<GatewayStats>, memory: MemoryBudget) {
         let mut registry = std::mem::take(&mut *lock(&self.registry_builder));
         let (status, cluster_state) = (self.status.clone(), self.cluster_state.clone());
-        let event_log = self.peers.is_some().then_some(event_log);
-        register(&mut registry, NodeMetrics { status, cluster_state, event_log });
+        register(
+            &mut registry,
+            NodeMetrics { status, cluster_state, snapshots: self.snapshots.clone() },
+        );
         register(&mut registry, stats.clone());
         register(&mut registry, stats.refusals.clone());
         register(&mut registry, self.peers.clone());
@@ -248,11 +245,16 @@ impl LocalNodeContext {
     /// may only be cut off, but the cluster is complete without them.
     fn dial_failures(&self) -> Vec<DialFailure> {
         let mut failures = self.peers.as_ref().map(Peers::dial_failures).unwrap_or_default();
-        if let Some((snapshot, query_handler)) = self.snapshot().zip(self.query_handler.get()) {
-            let missing = query_handler.event_log.missing();
+        if let Some(snapshot) = self.snapshot() {
+            let replaced = || {
+                snapshot
+                    .absent
+                    .values()
+                    .filter(|it| it.is_dialed && it.standing != Standing::Missing)
+            };
             failures.retain(|DialFailure { address, .. }| {
                 snapshot.seeds.contains(address)
-                    || snapshot.lost.get(address).is_none_or(|name| missing.contains(name))
+                    || replaced().all(|absent| absent.address != *address)
             });
         }
         failures
@@ -383,7 +385,7 @@ impl NodeContext for LocalNodeContext {
             commands_per_s: query_handler.map(|it| it.event_log.message_rates().0),
             messages_per_s: query_handler.map(|it| it.event_log.message_rates().1),
             events_noted: query_handler.map(|it| it.event_log.event_count()),
-            missing: query_handler.map(|it| it.event_log.missing()).unwrap_or_default(),
+            missing: snapshot.as_deref().map(Snapshot::missing).unwrap_or_default(),
             quorum: self.quorum(),
             round_trips_us: links.iter().map(round_trip).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -15,6 +15,5 @@ pub mod rebalance;
 pub mod recovery;
 mod replication_monitor;
 pub(crate) mod service_status;
-pub mod stable_membership;
 pub(crate) mod stats_collector;
 pub(crate) mod token_keys;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use prometheus_client::metrics::info::Info;
+use tokio::sync::watch;
 
-use crate::node::maintenance::event_log::EventLog;
 use orbweb_delivery::event::StateMachineStatus;
+use orbweb_membership::Snapshot;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::link::PROTOCOL_MAX;
@@ -20,8 +21,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 pub(super) struct NodeMetrics {
     pub(super) status: Arc<ArcSwap<StateMachineStatus>>,
     pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
-    /// The event log, if the node has peers.
-    pub(super) event_log: Option<Arc<EventLog>>,
+    /// The membership, if the node has peers.
+    pub(super) snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
 }
 
 impl Metrics for NodeMetrics {
@@ -133,10 +134,10 @@ impl Metrics for NodeMetrics {
             /// nodes
             "orbweb_memory_refused" => counter(counters.refused_for_memory),
         }
-        if let Some(event_log) = &self.event_log {
+        if let Some(snapshots) = &self.snapshots {
             orbweb_runtime::metrics! { encoder,
                 /// Nodes that disappeared without leaving gracefully. Any: restart them under the same names
-                "orbweb_member_missing" => gauge(event_log.missing().len()),
+                "orbweb_member_missing" => gauge(snapshots.borrow().missing().len()),
             }
         }
     }

@@ -110,7 +110,7 @@ impl QueryHandler {
 
     async fn forget(&self, name: NodeName) -> ForgetResponse {
         let Some(membership) = &self.membership else { return ForgetResponse::Unknown };
-        membership.forget(name, &self.event_log).await
+        membership.forget(name).await
     }
 
     /// Handles a JSON query and returns the JSON response.
@@ -139,7 +139,7 @@ impl QueryHandler {
             Some(ClusterQuery::Forget { node }) => serde_json::to_vec(&self.forget(node).await),
             Some(ClusterQuery::Recover) => {
                 if let Some(membership) = &self.membership {
-                    membership.recover(&self.event_log).await;
+                    membership.recover().await;
                 }
                 serde_json::to_vec(&true)
             }

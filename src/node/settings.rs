@@ -14,8 +14,7 @@ use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quo
 use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_ownership::presence::SessionSettings;
-use orbweb_ownership::restart::RestartQuorum;
-use orbweb_ownership::serving::DegradedPolicy;
+use orbweb_ownership::serving::{DegradedPolicy, Policy};
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_pusher::{App, Apps, PusherFormat};
 
@@ -153,12 +152,15 @@ pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookE
     native.into_iter().chain(webhooks).collect()
 }
 
-pub(super) fn restart_quorum(config: &Config) -> RestartQuorum {
-    let needs_majority = config.partition == config::Partition::Majority;
-    RestartQuorum::new(config.copies.into(), degraded_policy(config), needs_majority)
+pub(super) fn serving_policy(config: &Config) -> Policy {
+    Policy {
+        needs_majority: config.partition == config::Partition::Majority,
+        degraded: degraded_policy(config),
+        bootstrap_expect: config.bootstrap_expect.map(usize::from),
+    }
 }
 
-pub(super) fn degraded_policy(config: &Config) -> DegradedPolicy {
+fn degraded_policy(config: &Config) -> DegradedPolicy {
     match config.degraded {
         config::DegradedMode::Half => DegradedPolicy::Half,
         config::DegradedMode::Refuse => DegradedPolicy::Refuse,

@@ -5,7 +5,6 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Notify, mpsc};
 
 use super::clock::Clocks;
-use crate::node::maintenance::stable_membership::StableMembership;
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_client::store::ClusterConditions;
@@ -44,7 +43,6 @@ pub(super) struct SharedHandles {
     pub(super) conditions: Arc<ClusterConditions>,
     /// Measures cluster time: the total uptime of the cluster.
     pub(super) cluster_clock: Arc<ClusterClock>,
-    pub(super) stable_membership: Arc<StableMembership>,
     /// Wakes the task that writes to the disk.
     pub(super) disk_wakeup: Arc<Notify>,
     pub(super) tracer: Tracer,

@@ -195,7 +195,6 @@ fn create_shared<L>(
         cluster_state: Arc::default(),
         conditions: Arc::default(),
         cluster_clock: Arc::default(),
-        stable_membership: Arc::default(),
         disk_wakeup: Arc::default(),
         tracer,
         config,
@@ -223,7 +222,6 @@ fn open_data_dir(
         engine: shared.engine_handle.clone(),
         flush_requested: shared.disk_wakeup.clone(),
         cluster_clock: shared.cluster_clock.clone(),
-        stable: shared.stable_membership.clone(),
     };
     let opened = Persistence::open(&shared.config, storage, handles)?;
     Ok(opened.map(|(persistence, loaded_data)| (Arc::new(persistence), loaded_data)))
@@ -473,7 +471,7 @@ fn start_diagnostics<L: Listener>(
     let (name, memory, gateway) = (&shared.id.name, &shared.memory, node.gateway.stats());
     let snapshots = node.membership.as_ref().map(Membership::snapshots);
     let event_log = Arc::<EventLog>::default();
-    node_context.set_gateway(gateway.clone(), memory.clone(), event_log.clone());
+    node_context.set_gateway(gateway.clone(), memory.clone());
     let stats_collector = StatsCollector {
         node: name.clone(),
         engine: shared.engine_handle.clone(),
@@ -499,8 +497,6 @@ fn start_diagnostics<L: Listener>(
         membership: node.membership.as_ref().map(|it| MembershipControl {
             snapshots: it.snapshots(),
             commands: it.commands(),
-            stable: shared.stable_membership.clone(),
-            cluster_state: shared.cluster_state.clone(),
             bootstrap_expect: shared.config.bootstrap_expect,
         }),
     });

@@ -10,7 +10,6 @@ use orbweb_membership::liveness::MemberObservation;
 use orbweb_membership::member_tracker::{Inputs, MemberTracker};
 use orbweb_membership::seeds::Seeds;
 use orbweb_membership::{ClusterStateBuilder, MemberState, MembershipConfig, Snapshot};
-use orbweb_ownership::serving::{DegradedPolicy, ServingGate};
 use orbweb_ownership::stall::TICK_MS;
 use orbweb_protocol::ids::{Incarnation, NodeId, SLOTS_DEFAULT};
 use orbweb_protocol::reachability::{PortStatus, ProbeResult};
@@ -77,8 +76,7 @@ impl MeasuredCluster {
             let address = SocketAddr::from(([10, 0, 0, 1], number));
             let mut config = MembershipConfig::new(id.clone(), 1, address);
             config.detector.gossip_interval = Duration::from_millis(GOSSIP_INTERVAL_MS);
-            let state_builder =
-                ClusterStateBuilder::new(SLOTS_DEFAULT, ServingGate::new(DegradedPolicy::Half));
+            let state_builder = ClusterStateBuilder::new(SLOTS_DEFAULT);
             let tracker = MemberTracker::new(&config);
             all.push(MeasuredNode {
                 roster: tracker,
@@ -159,7 +157,7 @@ impl MeasuredNode {
         let inputs = Inputs { observations, linked, probe_results, seeds, state, healthy: true };
         let snapshot = self.roster.observe(now, inputs);
         if self.last_snapshot.as_ref() != Some(&snapshot) {
-            self.state_builder.observe(&snapshot, true, now);
+            self.state_builder.observe(&snapshot, now);
             self.last_snapshot = Some(snapshot);
             self.roster.mark_changed(now);
         }

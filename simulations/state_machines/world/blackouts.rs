@@ -1,15 +1,14 @@
 //! Blackouts: all nodes lose power at once, and restart from their disks. One disk may be lost, corrupted, full or
 //! outdated, or come back late. Everything that was acknowledged before the last sync must survive.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use rand::Rng;
 
+use orbweb_ownership::quorum::Quorum;
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::restart::{RecoveryStep, RespondingPeer, RestartQuorum, next_step};
-use orbweb_ownership::serving::DegradedPolicy;
+use orbweb_ownership::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_wal::DataDirContents;
 
@@ -43,7 +42,8 @@ enum DiskFault {
 }
 
 /// A node that has power again, and waits for the others.
-struct RecoveringNode {
+pub(super) struct RecoveringNode {
+    pub(super) quorum: Quorum,
     since: u64,
     recovered: RecoveredState,
 }
@@ -51,7 +51,7 @@ struct RecoveringNode {
 /// The state of the blackouts of a run.
 #[derive(Default)]
 pub(super) struct Power {
-    waiting: BTreeMap<usize, RecoveringNode>,
+    pub(super) waiting: BTreeMap<usize, RecoveringNode>,
     /// An earlier state of a disk.
     old_disk: Option<(usize, Disk)>,
     /// Whether a node came back after the others had continued without it. Publications may then be duplicated.
@@ -75,16 +75,6 @@ impl Power {
     /// would claim slots whose latest data is only on such a disk.
     pub(super) fn is_recovering(&self) -> bool {
         !self.waiting.is_empty()
-    }
-
-    /// The disks of the nodes that wait for others.
-    pub(super) fn waiting_disks(&self) -> impl Iterator<Item = (usize, &RecoveredState)> {
-        self.waiting.iter().map(|(number, node)| (*number, &node.recovered))
-    }
-
-    /// The members for which those nodes wait.
-    pub(super) fn waiting_members(&mut self) -> impl Iterator<Item = &mut Members> {
-        self.waiting.values_mut().map(|node| &mut node.recovered.members)
     }
 
     /// Whether there has been a blackout.
@@ -195,16 +185,20 @@ impl World {
             recovered.require_membership_for_votes();
         }
         self.outcome.mark("damaged file", damaged.len() as u64);
-        self.power.waiting.insert(number, RecoveringNode { since: self.now, recovered });
+        if self.disks.originals.contains_key(&number) {
+            recovered.mark_runs_incomplete();
+        }
+        let quorum = self.new_quorum(number, Some(&recovered));
+        self.power.waiting.insert(number, RecoveringNode { quorum, since: self.now, recovered });
         self.recover(number)
     }
 
     /// Starts a node that has read its disk, when the production recovery rule allows it.
     pub(super) fn recover(&mut self, number: usize) -> anyhow::Result<()> {
-        let Some(RecoveringNode { since, recovered }) = self.power.waiting.get(&number) else {
+        let Some(RecoveringNode { since, recovered, .. }) = self.power.waiting.get(&number) else {
             return Ok(());
         };
-        let peer = |number: usize, is_running: bool, uptime_ms: u64| RespondingPeer {
+        let peer = |number: usize, is_running: bool, uptime_ms: u64| PeerReport {
             name: node_id(number, 0).name,
             is_running,
             cluster_time_ms: Some(uptime_ms),
@@ -220,42 +214,23 @@ impl World {
             running.map(|node| peer(node.number, node.state != State::Joining, uptime_ms));
         let (name, may_wait) = (node_id(number, 0).name, self.now < since + PEER_WAIT_MS);
         let peers: Vec<_> = waiting.chain(running).filter(|peer| peer.name != name).collect();
-        let quorum = RestartQuorum::new(
-            self.config.copies.into(),
-            DegradedPolicy::Half,
-            self.config.majority,
-        );
-        let has_majority = self.config.majority.then(|| self.has_live_majority(number, recovered));
-        let quorum = quorum.with_majority(has_majority.flatten());
-        match next_step(
-            &name,
-            recovered.cluster_time_ms,
-            &recovered.members,
-            &peers,
-            may_wait,
-            quorum,
-        ) {
+        let awaited = if may_wait { &recovered.members.last_known[..] } else { &[] };
+        match next_step(recovered.cluster_time_ms, awaited, &self.verdict_at_start(number), &peers)
+        {
             RecoveryStep::Wait(_) => {
                 self.schedule(SimEvent::Recover(number), POLL_INTERVAL_MS);
                 Ok(())
             }
-            step @ (RecoveryStep::Join(elapsed_ms) | RecoveryStep::Bootstrap(elapsed_ms)) => {
+            RecoveryStep::Join(elapsed_ms) | RecoveryStep::Bootstrap(elapsed_ms) => {
                 let Some(mut waiting) = self.power.waiting.remove(&number) else { return Ok(()) };
                 waiting.recovered.add_downtime(elapsed_ms, self.config.copies.into());
                 if let Some(outage) = self.power.outages.last_mut() {
                     outage.end = outage.end.min(self.now);
                 }
                 self.log(format_args!("n{number} restores its disk, aged by {elapsed_ms} ms"));
-                let members: BTreeSet<_> =
-                    waiting.recovered.members.all().into_iter().cloned().collect();
-                let restarts_cluster =
-                    matches!(step, RecoveryStep::Bootstrap(_)) && !members.is_empty();
-                let is_alone = restarts_cluster && peers.is_empty();
-                let node = self.start_with(number, is_alone, Some(waiting.recovered))?;
-                if let Some(started) = self.nodes.get_mut(&node).filter(|_| restarts_cluster) {
-                    started.majority.unseen.clone_from(&members);
-                    started.gate.restore(members);
-                }
+                let is_alone = peers.is_empty() && !waiting.recovered.members.all().is_empty();
+                let node =
+                    self.start_with(number, is_alone, waiting.quorum, Some(waiting.recovered))?;
                 if let Some(before) = self.power.deadlines.remove(&number) {
                     before.check(
                         &disks::Deadlines::of(

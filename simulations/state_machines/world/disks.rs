@@ -113,12 +113,12 @@ impl World {
 
     pub(super) fn write_disk(&mut self, node: Incarnation) -> anyhow::Result<()> {
         let present = self.nodes.values().map(|node| node.id.name.clone()).collect();
-        let stable = self.nodes.get(&node).into_iter().flat_map(|node| node.gate.stable());
-        let mut members = Members {
-            last_known: present,
-            stable: stable.cloned().collect(),
-            ..Members::default()
-        };
+        let known = self.disks.by_node.keys().map(|number| node_id(*number, 0).name);
+        let stable = known.filter(|name| {
+            self.nodes.get(&node).is_some_and(|it| it.membership.verdict.counts(name))
+        });
+        let mut members =
+            Members { last_known: present, stable: stable.collect(), ..Members::default() };
         let uptime_ms = self.power.uptime_ms(self.now);
         let Some(writer) = self.nodes.get_mut(&node) else { return Ok(()) };
         let Some(log) = self.disks.logs.get_mut(&node) else { return Ok(()) };
@@ -129,10 +129,10 @@ impl World {
         self.disks.by_node[&number].complete_sync();
         self.disks.synced_at.insert(number, self.now);
         self.disks.syncs += 1;
-        if let Some(membership) = writer.majority.written.take() {
-            writer.majority.quorum.record_saved(membership);
+        if let Some(membership) = writer.membership.written.take() {
+            writer.membership.quorum.record_saved(membership);
         }
-        members.membership = writer.majority.quorum.to_save();
+        members.membership = writer.membership.quorum.to_save();
         let mut ownership = writer.machine.disk();
         // A compaction also writes what is committed, which a real node may not do for an hour.
         if self.disks.syncs.is_multiple_of(COMPACT_EVERY) && self.disk_checks_enabled {
@@ -157,7 +157,7 @@ impl World {
                 is_written = false;
                 break;
             }
-            writer.majority.written = Some(members.membership.clone());
+            writer.membership.written = Some(members.membership.clone());
             awaited = Some(batch_info).filter(|(_, awaited)| *awaited).or(awaited);
             if !more {
                 break;

@@ -5,13 +5,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use orbweb_ownership::placement::{Placement, Ring};
-use orbweb_ownership::serving::{Observation, Serving, ServingGate};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
-use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::PROTOCOL_MAX;
-use orbweb_protocol::time::Millis;
 
 /// The lifecycle state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,53 +50,6 @@ pub(crate) fn view(members: &[MemberInfo]) -> View {
     View::new(up.map(|members| Member { id: members.id.clone(), weight: 1 }))
 }
 
-/// The names of the leaving members.
-pub(crate) fn leaving(members: &[MemberInfo]) -> Vec<NodeName> {
-    members.iter().filter(|s| s.state == State::Leaving).map(|s| s.id.name.clone()).collect()
-}
-
-/// A node's own state when it decides whether to serve.
-pub(crate) struct NodeFacts {
-    /// It was configured with seeds.
-    pub(crate) seeded: bool,
-    /// It claims no slot, and none of its slots waits for a repair.
-    pub(crate) repaired: bool,
-    /// Its process was paused recently.
-    pub(crate) stalled: bool,
-    /// With `partition = "majority"`, whether its side of a partition is large enough to serve.
-    pub(crate) majority: Option<bool>,
-}
-
-/// Whether a node that sees these members may serve, according to the production [`ServingGate`].
-pub(crate) fn serving(
-    gate: &mut ServingGate,
-    members: &[MemberInfo],
-    me: &NodeId,
-    NodeFacts { seeded, repaired, stalled, majority }: NodeFacts,
-    now: Millis,
-) -> Serving {
-    let leaving = leaving(members);
-    let linked = members.iter().any(|s| s.id != *me && s.state != State::Dead);
-    let view = view(members);
-    let (copies, view, leaving) = (replication_factor(members), &view, &leaving[..]);
-    let joining = members.iter().filter(|s| s.state == State::Joining);
-    let joining: Vec<Member> = joining.map(|s| Member { id: s.id.clone(), weight: 1 }).collect();
-    gate.observe(
-        now,
-        Observation {
-            copies,
-            view,
-            joining: &joining,
-            has_seeds: seeded,
-            has_link: linked,
-            stalled,
-            fully_replicated: repaired,
-            has_majority: majority,
-            leaving,
-        },
-    )
-}
-
 /// The cluster state of a node that sees these members.
 pub(crate) fn cluster_state(
     members: &[MemberInfo],
@@ -115,6 +67,7 @@ pub(crate) fn cluster_state(
     Arc::new(ClusterState {
         names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
         memberships: None,
+        is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
         placement: placement(&view, &zones, slots),

@@ -9,8 +9,9 @@ use orbweb_delivery::event::{
     Action, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind, TICK_MS,
 };
 use orbweb_delivery::state_machine::StateMachine;
+use orbweb_ownership::quorum::Quorum;
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::serving::{DegradedPolicy, Serving, ServingGate};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::stall::StallDetector;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
@@ -20,10 +21,10 @@ use orbweb_protocol::value::{ValueQuery, ValueResponse, ValueSettings};
 use super::backend::event_filter;
 use super::clients::Disconnected;
 use super::faults::PAUSE_MS_MAX;
-use super::majority::MajorityState;
-use super::membership::{MemberInfo, NodeFacts, State, cluster_state, node_id, serving};
+use super::membership::{MemberInfo, State, cluster_state, node_id};
 use super::network::is_large;
 use super::partitions::{DETECTION_MS, EARLY_DETECTION_MS};
+use super::quorum::NodeQuorum;
 use super::{SimEvent, World};
 use crate::checkers::replication::{self, AckedWrite};
 use crate::checkers::{full_replicas, leases};
@@ -45,12 +46,9 @@ pub(super) struct Node {
     zone: Option<Arc<str>>,
     /// The members as this node sees them.
     pub(super) members: BTreeMap<Incarnation, MemberInfo>,
-    pub(super) gate: ServingGate,
-    pub(super) majority: MajorityState,
+    pub(super) membership: NodeQuorum,
     /// Whether it was given a seed.
-    seeded: bool,
-    /// The gate's latest decision. `Node::serving` is the latest one that the state machine has received.
-    gate_decision: Option<Serving>,
+    pub(super) seeded: bool,
     pub(super) serving: Option<Serving>,
     pub(super) ticks: u64,
     /// Events that are queued while the node is paused.
@@ -70,7 +68,7 @@ impl World {
     /// Starts a node. The first node bootstraps the cluster, and the others join as learners.
     pub(super) fn start(&mut self, number: usize, first: bool) -> anyhow::Result<Incarnation> {
         let recovered = self.has_disks().then(RecoveredState::default);
-        self.start_with(number, first, recovered)
+        self.start_with(number, first, self.new_quorum(number, recovered.as_ref()), recovered)
     }
 
     /// The same for a node with a disk, from which `recovered` was read.
@@ -78,6 +76,7 @@ impl World {
         &mut self,
         number: usize,
         first: bool,
+        quorum: Quorum,
         recovered: Option<RecoveredState>,
     ) -> anyhow::Result<Incarnation> {
         self.canaries.record_fault();
@@ -97,7 +96,6 @@ impl World {
         if self.config.watched_users > 0 {
             machine.set_webhook_filter(event_filter());
         }
-        let gate = ServingGate::new(DegradedPolicy::Half);
         let state = if first { State::Up } else { State::Joining };
         self.network.set_side(node, self.sides.side_of(number));
         let reachable = self.nodes.values().filter(|n| !self.blocked.contains(&n.id.incarnation));
@@ -114,10 +112,6 @@ impl World {
         let zone = number.checked_rem(self.config.zones).map(|zone| Arc::from(zone.to_string()));
         members.insert(node, MemberInfo { id: id.clone(), state, copies, zone: zone.clone() });
         self.log(format_args!("{id} starts with replication factor {copies}"));
-        let (seeded, gate_decision, serving) = (!first || self.config.partitions, None, None);
-        let (ticks, paused, stall) = (0, None, StallDetector::new(GOSSIP_INTERVAL_MS));
-        let mut majority = MajorityState::default();
-        majority.quorum = self.new_quorum(number, recovered.as_ref());
         let new = Node {
             id,
             number,
@@ -126,14 +120,12 @@ impl World {
             copies,
             zone,
             members,
-            gate,
-            majority,
-            seeded,
-            gate_decision,
-            serving,
-            ticks,
-            paused,
-            stall,
+            membership: NodeQuorum::new(quorum),
+            seeded: !first || self.config.partitions,
+            serving: None,
+            ticks: 0,
+            paused: None,
+            stall: StallDetector::new(GOSSIP_INTERVAL_MS),
         };
         self.nodes.insert(node, new);
         recovered.map_or(Ok(()), |recovered| self.attach_disk(node, number, recovered))?;
@@ -232,23 +224,26 @@ impl World {
             node.stall = StallDetector::new(GOSSIP_INTERVAL_MS);
         }
         let members: Vec<MemberInfo> = node.members.values().cloned().collect();
-        let majority = self.has_majority(node_id, &members, stalled);
-        let Some(node) = self.nodes.get_mut(&node_id) else { return Ok(()) };
-        let status = node.machine.status();
-        let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
-        let facts = NodeFacts { seeded: node.seeded, repaired, stalled, majority };
-        let serving = serving(&mut node.gate, &members, &node.id, facts, Millis(self.now));
-        let memberships = self.config.majority.then_some(&node.majority.sets);
-        let absent = node.majority.absent();
+        self.count_members(node_id, &members, stalled);
+
+        let node = &self.nodes[&node_id];
+        let verdict = &node.membership.verdict;
+        let memberships = verdict.majority_sets();
+        let absent = node.membership.absent();
         let current = node.machine.ownership().cluster_state();
-        let is_current = current.memberships.as_ref() == memberships && current.absent == absent;
-        if !changed && node.gate_decision == Some(serving) && is_current {
+        let is_current = node.serving == Some(verdict.serving)
+            && current.is_minority == verdict.is_minority
+            && current.memberships == memberships
+            && current.absent == absent;
+        if !changed && is_current {
             return Ok(());
         }
-        node.gate_decision = Some(serving);
-        let mut cluster = cluster_state(&members, self.config.slots, serving);
-        Arc::make_mut(&mut cluster).memberships = memberships.cloned();
-        Arc::make_mut(&mut cluster).absent = absent;
+
+        let mut cluster = cluster_state(&members, self.config.slots, verdict.serving);
+        let state = Arc::make_mut(&mut cluster);
+        state.memberships = memberships;
+        state.is_minority = verdict.is_minority;
+        state.absent = absent;
         self.dispatch(node_id, Event::ClusterState(cluster))
     }
 

@@ -1,13 +1,13 @@
 //! Turns a membership snapshot into the cluster state for the state machines: the view, its placements, and whether to
 //! serve.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::metadata::MemberState;
 use super::snapshot::Snapshot;
 use super::standby::Impairment;
 use orbweb_ownership::placement::{Placement, Ring};
-use orbweb_ownership::serving::{Observation, Serving, ServingGate};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
@@ -54,14 +54,10 @@ impl PlacementCache {
     }
 }
 
-/// Builds the cluster state for a snapshot, without `names`. `fully_replicated` is true if all
-/// slots that this node owns have all their replicas.
+/// Builds the cluster state for a snapshot, without `names`.
 fn build_cluster_state(
     snapshot: &Snapshot,
     slots: u16,
-    fully_replicated: bool,
-    now: Millis,
-    gate: &mut ServingGate,
     cache: &mut PlacementCache,
 ) -> ClusterState {
     let view = &snapshot.view;
@@ -71,21 +67,8 @@ fn build_cluster_state(
     let mut joining: Vec<Member> = writable.map(|member| member.to_view_member()).collect();
     let planned = View::new(view.members().iter().chain(&joining).cloned());
     let copies = snapshot.replication_factor();
-    let serving = gate.observe(
-        now,
-        Observation {
-            copies,
-            view,
-            joining: &joining,
-            has_seeds: snapshot.has_seeds,
-            has_link: snapshot.has_link,
-            stalled: snapshot.stalled || !snapshot.healthy,
-            fully_replicated,
-            has_majority: snapshot.majority.as_ref().map(|majority| majority.is_present),
-            leaving: &snapshot.leaving_names(),
-        },
-    );
-    let serving = if snapshot.lowest_version.is_supported { serving } else { Serving::No };
+    let quorum = &snapshot.quorum;
+    let serving = if snapshot.lowest_version.is_supported { quorum.serving } else { Serving::No };
     // A member on probation gets replicas of its slots in advance, as a joining one does.
     let on_standby =
         snapshot.members.iter().filter(|member| view.is_standby(member.id.incarnation));
@@ -97,8 +80,14 @@ fn build_cluster_state(
     ClusterState {
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
-        memberships: snapshot.majority.as_ref().map(|majority| majority.sets.clone()),
-        absent: snapshot.missing_seeds.clone(),
+        memberships: quorum.majority_sets(),
+        is_minority: quorum.is_minority,
+        absent: snapshot
+            .missing_seeds
+            .iter()
+            .cloned()
+            .chain(quorum.unseen.iter().map(NodeName::to_string))
+            .collect(),
         placement: cache.placement(view, &zones, slots),
         planned: cache.placement(&planned, &zones, slots),
         zones,
@@ -122,61 +111,25 @@ fn restored(snapshot: &Snapshot) -> impl Iterator<Item = &NodeId> {
 #[derive(Debug)]
 pub struct ClusterStateBuilder {
     slots: u16,
-    /// Decides whether this node may serve.
-    gate: ServingGate,
     cache: PlacementCache,
     last: Option<Arc<ClusterState>>,
     /// Since when this joining node has known that there are members that it has not discovered.
     incomplete_since: Option<Millis>,
-    /// Members from before a full cluster outage that this node hasn't seen since.
-    unseen: BTreeSet<NodeName>,
 }
 
 impl ClusterStateBuilder {
     /// Creates a builder that hasn't observed a snapshot yet.
-    pub fn new(slots: u16, gate: ServingGate) -> Self {
-        let (cache, unseen) = Default::default();
-        Self { slots, gate, cache, last: None, incomplete_since: None, unseen }
-    }
-
-    /// Restores the stable membership that the node had before a full cluster outage.
-    pub fn restore(&mut self, stable: BTreeSet<NodeName>) {
-        self.unseen.clone_from(&stable);
-        self.gate.restore(stable);
-    }
-
-    /// Removes a member that won't return from the stable membership.
-    pub fn forget(&mut self, name: &NodeName) {
-        self.unseen.remove(name);
-        self.gate.forget(name);
-    }
-
-    /// The gate, which has the stable membership.
-    pub fn gate(&self) -> &ServingGate {
-        &self.gate
+    pub fn new(slots: u16) -> Self {
+        Self { slots, cache: PlacementCache::default(), last: None, incomplete_since: None }
     }
 
     /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
-    /// ms, because whether to serve also depends on time.
-    pub fn observe(
-        &mut self,
-        snapshot: &Snapshot,
-        fully_replicated: bool,
-        now: Millis,
-    ) -> Option<Arc<ClusterState>> {
+    /// ms, because a joining node waits only so long for members.
+    pub fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> Option<Arc<ClusterState>> {
         if self.must_wait_for_members(snapshot, now) {
             return None;
         }
-        let mut state = build_cluster_state(
-            snapshot,
-            self.slots,
-            fully_replicated,
-            now,
-            &mut self.gate,
-            &mut self.cache,
-        );
-        self.unseen.retain(|name| restored(snapshot).all(|id| id.name != *name));
-        state.absent.extend(self.unseen.iter().map(NodeName::to_string));
+        let state = build_cluster_state(snapshot, self.slots, &mut self.cache);
         if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
             return None;
         }
@@ -215,6 +168,7 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.serving == right.serving
         && left.protocol_version == right.protocol_version
         && left.memberships == right.memberships
+        && left.is_minority == right.is_minority
         && left.absent == right.absent
 }
 
@@ -222,12 +176,11 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
 mod tests {
     use super::*;
     use crate::fixtures::{live_member, snapshot_of};
-    use orbweb_ownership::serving::{DegradedPolicy, Serving};
     use orbweb_ownership::view::NameHash;
     use orbweb_protocol::ids::{Incarnation, Slot};
 
     fn new_builder() -> ClusterStateBuilder {
-        ClusterStateBuilder::new(1024, ServingGate::new(DegradedPolicy::Half))
+        ClusterStateBuilder::new(1024)
     }
 
     fn snapshot_with_states(states: &[(&str, MemberState)]) -> Snapshot {
@@ -247,7 +200,7 @@ mod tests {
             ("c", MemberState::Joining),
             ("d", MemberState::Leaving),
         ]);
-        let cluster_state = new_builder().observe(&snapshot, true, Millis(0)).unwrap();
+        let cluster_state = new_builder().observe(&snapshot, Millis(0)).unwrap();
         assert_eq!(cluster_state.serving, Serving::Full);
         let (c, d) = (Incarnation(u128::from(b'c')), Incarnation(u128::from(b'd')));
         assert_eq!(cluster_state.joining.iter().map(|m| m.id.incarnation).collect::<Vec<_>>(), [c]);
@@ -275,7 +228,7 @@ mod tests {
             ("c", MemberState::Joining),
         ]);
         Arc::make_mut(&mut snapshot.members[2]).metadata.headroom = Headroom::DiskFailed;
-        let cluster_state = new_builder().observe(&snapshot, true, Millis(0)).unwrap();
+        let cluster_state = new_builder().observe(&snapshot, Millis(0)).unwrap();
         let c = Incarnation(u128::from(b'c'));
         assert!(
             cluster_state.is_live(c)
@@ -288,15 +241,13 @@ mod tests {
     fn a_state_is_returned_only_when_it_changes() {
         let mut builder = new_builder();
         let two = snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Up)]);
-        let first = builder.observe(&two, true, Millis(0)).unwrap();
+        let first = builder.observe(&two, Millis(0)).unwrap();
         assert!(Arc::ptr_eq(&first.placement, &first.planned), "no node is joining");
-        assert!(builder.observe(&two, true, Millis(20_000)).is_none());
+        assert!(builder.observe(&two, Millis(20_000)).is_none());
         let one = snapshot_with_states(&[("a", MemberState::Up)]);
-        assert_eq!(builder.observe(&one, false, Millis(20_100)).unwrap().serving, Serving::No);
-        assert!(builder.observe(&one, false, Millis(20_200)).is_none());
-        let late = builder.observe(&one, false, Millis(23_100)).unwrap();
-        assert_eq!(late.serving, Serving::Degraded, "elapsed time alone changes the state");
-        let again = builder.observe(&two, false, Millis(23_200)).unwrap();
+        assert_eq!(builder.observe(&one, Millis(20_100)).unwrap().view.len(), 1);
+        assert!(builder.observe(&one, Millis(20_200)).is_none());
+        let again = builder.observe(&two, Millis(23_200)).unwrap();
         assert!(Arc::ptr_eq(&again.placement, &first.placement), "the placement is cached");
     }
 
@@ -305,17 +256,13 @@ mod tests {
         let mut builder = new_builder();
         let mut snapshot =
             snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Joining)]);
-        let first = builder.observe(&snapshot, true, Millis(0)).unwrap();
+        let first = builder.observe(&snapshot, Millis(0)).unwrap();
         assert_eq!(first.names.values().map(NodeName::as_str).collect::<Vec<_>>(), ["a", "b"]);
         assert_eq!(first.memberships, None);
-        let sets: BTreeSet<_> = [vec![NameHash(1)]].into();
-        snapshot.majority = Some(orbweb_ownership::quorum::Majority {
-            is_present: true,
-            is_live: None,
-            sets: sets.clone(),
-        });
-        let last = builder.observe(&snapshot, true, Millis(2)).unwrap();
-        assert_eq!(last.memberships, Some(sets));
+        snapshot.quorum.needs_majority = true;
+        snapshot.quorum.members.sets.insert(vec![NameHash(1)]);
+        let last = builder.observe(&snapshot, Millis(2)).unwrap();
+        assert_eq!(last.memberships, Some(snapshot.quorum.members.sets));
     }
 
     #[test]
@@ -329,9 +276,7 @@ mod tests {
                 Arc::make_mut(member).metadata.copies = *factor;
             }
             now_ms += 1;
-            builder
-                .observe(&snapshot, true, Millis(now_ms))
-                .map(|cluster_state| cluster_state.copies)
+            builder.observe(&snapshot, Millis(now_ms)).map(|cluster_state| cluster_state.copies)
         };
         use MemberState::{Joining, Leaving, Up};
         assert_eq!(factor(&[("a", Up, 3), ("b", Up, 2), ("c", Up, 2)]), Some(2));
@@ -372,34 +317,22 @@ mod tests {
             ("c", MemberState::Up),
         ]));
         let mut builder = new_builder();
-        assert!(builder.observe(&incomplete, true, Millis(0)).is_none(), "b is linked with c");
-        assert!(builder.observe(&incomplete, true, Millis(DISCOVERY_TIMEOUT_MS - 1)).is_none());
-        let cluster_state = builder.observe(&all, true, Millis(DISCOVERY_TIMEOUT_MS)).unwrap();
+        assert!(builder.observe(&incomplete, Millis(0)).is_none(), "b is linked with c");
+        assert!(builder.observe(&incomplete, Millis(DISCOVERY_TIMEOUT_MS - 1)).is_none());
+        let cluster_state = builder.observe(&all, Millis(DISCOVERY_TIMEOUT_MS)).unwrap();
         assert_eq!(cluster_state.view.len(), 2);
 
-        assert!(builder.observe(&incomplete, true, Millis(10_000)).is_none());
-        let late =
-            builder.observe(&incomplete, true, Millis(10_000 + DISCOVERY_TIMEOUT_MS)).unwrap();
+        assert!(builder.observe(&incomplete, Millis(10_000)).is_none());
+        let late = builder.observe(&incomplete, Millis(10_000 + DISCOVERY_TIMEOUT_MS)).unwrap();
         assert_eq!(late.view.len(), 1, "c seems to be dead");
 
         let slow_gossip = Snapshot { gossip_interval_ms: 5_000, ..incomplete.clone() };
-        assert!(builder.observe(&all, true, Millis(14_000)).is_some());
-        assert!(builder.observe(&slow_gossip, true, Millis(14_000)).is_none());
-        assert!(builder.observe(&slow_gossip, true, Millis(14_000 + 4 * 5_000 - 1)).is_none());
+        assert!(builder.observe(&all, Millis(14_000)).is_some());
+        assert!(builder.observe(&slow_gossip, Millis(14_000)).is_none());
+        assert!(builder.observe(&slow_gossip, Millis(14_000 + 4 * 5_000 - 1)).is_none());
 
         let up =
             with_links(snapshot_with_states(&[("j", MemberState::Up), ("b", MemberState::Up)]));
-        assert_eq!(builder.observe(&up, true, Millis(40_000)).unwrap().view.len(), 2);
-    }
-
-    #[test]
-    fn a_stalled_or_unhealthy_node_does_not_serve() {
-        for (stalled, healthy) in [(true, true), (false, false)] {
-            let mut snapshot =
-                snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Up)]);
-            (snapshot.stalled, snapshot.healthy) = (stalled, healthy);
-            let cluster_state = new_builder().observe(&snapshot, true, Millis(0)).unwrap();
-            assert_eq!(cluster_state.serving, Serving::No);
-        }
+        assert_eq!(builder.observe(&up, Millis(40_000)).unwrap().view.len(), 2);
     }
 }

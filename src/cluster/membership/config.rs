@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
-use orbweb_config::{Partition, ZONE_BYTES_MAX};
-use orbweb_ownership::quorum::{NameHash, Quorum, QuorumState};
+use orbweb_config::ZONE_BYTES_MAX;
+use orbweb_ownership::quorum::{Quorum, QuorumState};
+use orbweb_ownership::serving::Policy;
+use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
-use orbweb_protocol::membership::{MemberAddress, Membership};
+use orbweb_protocol::membership::MemberAddress;
 use orbweb_runtime::memory::Headroom;
 use orbweb_runtime::tasks::Spawner;
 
@@ -50,10 +52,8 @@ pub struct MembershipConfig {
     pub weight: u16,
     /// This node's zone, if it has one.
     pub zone: Option<Arc<str>>,
-    /// Which sides of a network partition keep serving.
-    pub partition: Partition,
-    /// With `partition = "majority"`, how many nodes that remember nothing may start a cluster.
-    pub bootstrap_expect: Option<usize>,
+    /// Which nodes are enough to serve.
+    pub policy: Policy,
     /// What this node has read from its disk, if it has one.
     pub stored: Option<StoredMembers>,
     /// The address at which GatewayWorker's PHP workers reach this node, if it serves them.
@@ -75,10 +75,8 @@ pub struct MembershipConfig {
 /// The members of a node's previous run.
 #[derive(Clone, Debug, Default)]
 pub struct StoredMembers {
-    /// The sets from which majorities were counted.
-    pub membership: Membership,
-    /// The other nodes. They are dialed like lost members.
-    pub addresses: Vec<MemberAddress>,
+    /// As its disk has them. They are dialed like lost members.
+    pub members: Members,
     /// The node's name in that run, if it has changed.
     pub former_name: Option<NodeName>,
 }
@@ -128,8 +126,7 @@ impl MembershipConfig {
             slots: orbweb_protocol::ids::SLOTS_DEFAULT,
             weight: 1,
             zone: None,
-            partition: Partition::default(),
-            bootstrap_expect: None,
+            policy: Policy::default(),
             stored: None,
             gatewayworker: None,
             redis: None,
@@ -153,23 +150,22 @@ impl MembershipConfig {
 
     /// The other nodes on this node's disk.
     pub(super) fn stored_addresses(&self) -> &[MemberAddress] {
-        self.stored.as_ref().map_or(&[], |stored| &stored.addresses)
+        self.stored.as_ref().map_or(&[], |stored| &stored.members.addresses)
     }
 
     /// Whether this node knows that it isn't the whole cluster, whatever its seeds are.
     pub(super) fn expects_peers(&self) -> bool {
-        self.partition == Partition::Majority && self.bootstrap_expect > Some(1)
+        self.policy.needs_majority && self.policy.bootstrap_expect > Some(1)
             || !self.stored_addresses().is_empty()
     }
 
-    /// The quorum with which this node starts, if `partition` is `majority`.
-    pub(super) fn quorum(&self) -> Option<Quorum> {
-        let quorum =
-            (self.partition == Partition::Majority).then(|| Quorum::new(self.bootstrap_expect))?;
-        let Some(StoredMembers { membership, former_name, .. }) = &self.stored else {
-            return Some(quorum);
-        };
-        Some(quorum.with_disk(membership.clone(), former_name.as_ref().map(NameHash::of)))
+    /// The quorum with which this node starts.
+    pub(super) fn quorum(&self) -> Quorum {
+        let quorum = Quorum::new(self.policy);
+        match &self.stored {
+            Some(stored) => quorum.with_disk(&stored.members, stored.former_name.as_ref()),
+            None => quorum,
+        }
     }
 
     /// The metadata that this node gossips at startup.

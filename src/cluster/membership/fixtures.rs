@@ -2,7 +2,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orbweb_ownership::quorum::{Membership, QuorumState};
+use orbweb_ownership::quorum::{Membership, QuorumState, Verdict};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::view::View;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, NodeId};
@@ -58,10 +59,9 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
         has_seeds: true,
         has_link: members.len() > 1,
         dead: Vec::new(),
-        lost: BTreeMap::new(),
         stalled: false,
         gossip_interval_ms: 100,
-        majority: None,
+        quorum: Verdict { serving: Serving::Full, ..Verdict::default() },
         membership_to_save: Membership::default(),
         absent: BTreeMap::new(),
         missing_seeds: Vec::new(),

@@ -36,7 +36,7 @@ impl Liveness {
         Self { suspicion_timeout_ms, members: BTreeMap::new() }
     }
 
-    /// Takes the nodes that gossip reports as live, and returns those that died. While this process is `stalled`, no
+    /// Takes the nodes that gossip reports as live. While this process is `stalled`, no
     /// node is declared dead for being silent. A confirmed death overrides gossip.
     pub fn observe(
         &mut self,
@@ -44,7 +44,7 @@ impl Liveness {
         stalled: bool,
         observations: &[MemberObservation],
         deaths: &ConfirmedDeaths,
-    ) -> Vec<Arc<LiveMember>> {
+    ) {
         let is_dead =
             |observation: &MemberObservation| deaths.is_dead(observation.member.id.incarnation);
         let mut newest: BTreeMap<&NodeName, &MemberObservation> = BTreeMap::new();
@@ -57,7 +57,6 @@ impl Liveness {
         for (&name, &observation) in &newest {
             self.record(name, observation);
         }
-        let (suspicion_timeout_ms, mut died) = (self.suspicion_timeout_ms, Vec::new());
         self.members.retain(|name, tracked| {
             let seen = newest.get(name);
             if seen.is_some_and(|seen| seen.generation >= tracked.observation.generation) {
@@ -65,14 +64,9 @@ impl Liveness {
                 return true;
             }
             let since = *tracked.missing_since.get_or_insert(now);
-            let silent = !stalled && now.since(since) >= suspicion_timeout_ms;
-            let dead = silent || is_dead(&tracked.observation);
-            if dead {
-                died.push(tracked.observation.member.clone());
-            }
-            !dead
+            let silent = !stalled && now.since(since) >= self.suspicion_timeout_ms;
+            !silent && !is_dead(&tracked.observation)
         });
-        died
     }
 
     /// Records an observation. An older incarnation never replaces a newer one that is still tracked.
@@ -119,7 +113,7 @@ mod tests {
         now: Millis,
         stalled: bool,
         observations: &[MemberObservation],
-    ) -> Vec<Arc<LiveMember>> {
+    ) {
         liveness.observe(
             now,
             stalled,
@@ -137,11 +131,11 @@ mod tests {
         let mut liveness = Liveness::new(200);
         observe(&mut liveness, Millis(0), false, &[observation("a", 1), observation("b", 1)]);
         for now in [1_000, 1_199] {
-            let died = observe(&mut liveness, Millis(now), false, &[observation("a", 1)]);
-            assert_eq!((died.len(), live(&liveness).len()), (0, 2));
+            observe(&mut liveness, Millis(now), false, &[observation("a", 1)]);
+            assert_eq!(live(&liveness).len(), 2);
         }
-        let died = observe(&mut liveness, Millis(1_200), false, &[observation("a", 1)]);
-        assert_eq!((died.len(), live(&liveness)), (1, only_a()));
+        observe(&mut liveness, Millis(1_200), false, &[observation("a", 1)]);
+        assert_eq!(live(&liveness), only_a());
     }
 
     #[test]
@@ -150,7 +144,7 @@ mod tests {
         observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
         observe(&mut liveness, Millis(100), false, &[]);
         observe(&mut liveness, Millis(290), false, &[observation("a", 1)]);
-        assert!(observe(&mut liveness, Millis(400), false, &[]).is_empty());
+        observe(&mut liveness, Millis(400), false, &[]);
         assert_eq!(live(&liveness), only_a(), "the suspicion timeout restarts");
     }
 
@@ -158,10 +152,11 @@ mod tests {
     fn a_stalled_node_declares_no_node_dead() {
         let mut liveness = Liveness::new(200);
         observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
-        assert!(observe(&mut liveness, Millis(9_000), true, &[]).is_empty());
-        assert!(observe(&mut liveness, Millis(9_900), true, &[]).is_empty());
+        observe(&mut liveness, Millis(9_000), true, &[]);
+        observe(&mut liveness, Millis(9_900), true, &[]);
         assert_eq!(live(&liveness), only_a());
-        assert_eq!(observe(&mut liveness, Millis(10_000), false, &[]).len(), 1);
+        observe(&mut liveness, Millis(10_000), false, &[]);
+        assert_eq!(live(&liveness), []);
     }
 
     #[test]
@@ -170,8 +165,8 @@ mod tests {
         observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
         observe(&mut liveness, Millis(10), false, &[observation("a", 2), observation("a", 1)]);
         assert_eq!(live(&liveness), [("a".to_owned(), 2)]);
-        let died = observe(&mut liveness, Millis(300), false, &[observation("a", 2)]);
-        assert!(died.is_empty(), "the first one was replaced, it didn't die");
+        observe(&mut liveness, Millis(300), false, &[observation("a", 2)]);
+        assert_eq!(live(&liveness), [("a".to_owned(), 2)]);
     }
 
     #[test]
@@ -194,9 +189,8 @@ mod tests {
         let bob = live_member("b", 2).id;
         let result = ProbeResult { node: bob, port: PortStatus::Refused, link_responds: false };
         deaths.handle_probe_result(Millis(10), false, &result);
-        assert_eq!(liveness.observe(Millis(10), false, &both, &deaths).len(), 1);
+        liveness.observe(Millis(10), false, &both, &deaths);
         assert_eq!(live(&liveness), only_a());
-        assert!(liveness.observe(Millis(60), false, &both, &deaths).is_empty(), "it died once");
 
         let restarted = [observation("a", 1), observation("b", 2), observation("b", 3)];
         liveness.observe(Millis(110), false, &restarted, &deaths);

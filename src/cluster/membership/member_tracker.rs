@@ -1,5 +1,5 @@
 //! Builds membership snapshots from gossip and links. Pure: the gossip task passes in the inputs and the time.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -13,14 +13,16 @@ use super::metadata::MemberState;
 use super::rejoin_barrier::RejoinBarrier;
 use super::relay::relays;
 use super::seeds::Seeds;
-use super::snapshot::{LiveMember, Snapshot, member_digest};
+use super::snapshot::{LiveMember, Snapshot, member_digest, replication_factor};
 use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
 use super::versions::VersionTracker;
 use super::view_tracker::ViewTracker;
-use orbweb_ownership::quorum::{Majority, Peer, Quorum, QuorumObservation};
+use orbweb_ownership::quorum::{Observation, Peer, Phase, Quorum, Verdict};
+use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::stall::StallDetector;
 use orbweb_ownership::view::{Candidate, NameHash, View};
-use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
+use orbweb_protocol::headroom::Headroom;
+use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
 use orbweb_protocol::time::Millis;
 
@@ -34,11 +36,9 @@ pub const LOST_MEMBERS_MAX: usize = 64;
 /// the list of missing links, because a newly discovered node has no links yet. In larger clusters, the full lists
 /// would dominate the gossip traffic.
 pub const FULL_LINK_LIST_NODES_MAX: usize = 100;
-/// How long the address of a lost member is retried, unless a quorum counts it.
-pub const LOST_MEMBER_TTL_MS: u64 = 3_600_000;
 /// For this long after an input has changed, the tracker builds a snapshot at every tick. All its short timers have
 /// expired by then.
-const ACTIVE_PERIOD_MS: u64 = 2_500;
+const ACTIVE_PERIOD_MS: u64 = DEGRADED_AFTER_MS + 100;
 /// The interval between snapshots after the active period. Each snapshot scans all members.
 const IDLE_INTERVAL_MS: u64 = 500;
 /// With more members than this, even changes wait for the next snapshot, so that one snapshot covers many of them.
@@ -64,13 +64,6 @@ pub struct Inputs<'a> {
     pub healthy: bool,
 }
 
-/// The member that was lost at an address, and when.
-#[derive(Clone, Debug)]
-struct LostMember {
-    id: NodeId,
-    lost_at: Millis,
-}
-
 /// Tracks the members over time and builds snapshots.
 #[derive(Debug)]
 pub struct MemberTracker {
@@ -86,15 +79,13 @@ pub struct MemberTracker {
     links: LinkReport,
     view_tracker: ViewTracker,
     versions: VersionTracker,
-    /// `Some` only if `partition` is `majority`.
-    quorum: Option<Quorum>,
+    quorum: Quorum,
     /// The layout that this node gossips.
     layout: Option<String>,
     /// Whether only the seeds indicate the size of a new cluster.
     counts_seeds: bool,
     absent: AbsentMembers,
     address_lookup: AddressLookup,
-    lost: BTreeMap<SocketAddr, LostMember>,
     /// When the last snapshot was built.
     last_snapshot_at: Millis,
     /// When an input or the snapshot last changed.
@@ -106,11 +97,6 @@ impl MemberTracker {
     pub fn new(config: &MembershipConfig) -> Self {
         let millis = |duration: std::time::Duration| duration.as_millis() as u64;
         let gossip_interval_ms = millis(config.detector.gossip_interval);
-        let lost = config.stored_addresses().iter().map(|member| {
-            let id = NodeId { name: member.name.clone(), incarnation: Incarnation(0) };
-            (member.address, LostMember { id, lost_at: Millis(0) })
-        });
-        let quorum = config.quorum();
         let me = LiveMember {
             id: config.id.clone(),
             address: config.link_address,
@@ -129,12 +115,11 @@ impl MemberTracker {
             links: LinkReport::default(),
             view_tracker: ViewTracker::new(config.id.incarnation),
             versions: VersionTracker::new(config.protocol_min),
-            counts_seeds: quorum.is_some() && config.bootstrap_expect.is_none(),
+            counts_seeds: config.policy.needs_majority && config.policy.bootstrap_expect.is_none(),
             layout: None,
-            quorum,
+            quorum: config.quorum(),
             absent: AbsentMembers::new(config.stored_addresses()),
             address_lookup: config.address_lookup.clone(),
-            lost: lost.collect(),
             last_snapshot_at: Millis(0),
             last_change_at: Millis(0),
         }
@@ -158,22 +143,17 @@ impl MemberTracker {
 
     /// Executes a command. `live` are the members of the last snapshot.
     pub fn execute(&mut self, command: Command, live: &[Arc<LiveMember>]) {
-        if let Command::Forget(name) = &command {
-            self.lost.retain(|_, lost| lost.id.name != *name);
-        }
-        if let Command::Recover = command {
-            self.lost.clear();
-        }
-        if let Command::AnnounceLayout(layout) = command {
-            self.layout = Some(layout);
-            return;
-        }
-        let Some(quorum) = &mut self.quorum else { return };
         match command {
-            Command::AnnounceLayout(_) => {}
-            Command::Forget(name) => quorum.forget(NameHash::of(&name)),
-            Command::Saved(membership) => quorum.record_saved(membership),
-            Command::Recover => quorum.recover(&peers(live)),
+            Command::AnnounceLayout(layout) => self.layout = Some(layout),
+            Command::Saved(membership) => self.quorum.record_saved(membership),
+            Command::Forget(name) => {
+                self.absent.forget(|absent| *absent == name);
+                self.quorum.forget(&name);
+            }
+            Command::Recover => {
+                self.absent.forget(|_| true);
+                self.quorum.recover(&peers(live));
+            }
         }
     }
 
@@ -205,6 +185,7 @@ impl MemberTracker {
             self.confirmed_deaths.handle_probe_result(now, had_late_tick, result)
         }
         self.confirmed_deaths.observe(now, inputs.linked);
+
         let members = self.members(now, stalled, inputs);
         let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);
         let candidate = |m: &Arc<LiveMember>| Candidate {
@@ -220,27 +201,22 @@ impl MemberTracker {
         if self.me.metadata.distrusted != distrusted {
             Arc::make_mut(&mut self.me).metadata.distrusted = distrusted;
         }
+
         let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
         let lowest_version = self.versions.observe(&members, now);
-        let majority = self.quorum.as_mut().map(|quorum| {
-            let observation = QuorumObservation {
-                me: self.me.id.incarnation,
-                stalled,
-                view: &view,
-                live: &peers(&members),
-                missing_seeds: missing_seeds.len(),
-            };
-            let majority = quorum.observe(now, observation);
-            if self.me.metadata.quorum != *quorum.state() {
-                Arc::make_mut(&mut self.me).metadata.quorum = quorum.state().clone();
-            }
-            majority
-        });
-        // The view tracker counts live nodes, whereas the quorum also counts the members that are down.
-        if majority.as_ref().is_some_and(|it| !it.is_present && it.is_live == Some(true)) {
-            self.view_tracker.end_delays(now);
-        }
-        self.prune(now, &members, majority.as_ref());
+        let observation = Observation {
+            me: self.me.id.incarnation,
+            stalled: stalled || !inputs.healthy,
+            copies: replication_factor(&members),
+            view: &view,
+            live: &peers(&members),
+            has_seeds: inputs.seeds.has_remote,
+            missing_seeds: missing_seeds.len(),
+        };
+        let quorum = self.count_members(now, observation);
+        self.absent.observe(now, &members, |name| quorum.counts(name));
+        let lost = self.lost_addresses();
+
         // A relay would bypass the handshake, which refuses a member that is too old.
         let mut relays = relays(&self.me.id, &members, inputs.linked);
         for member in members.iter().filter(|member| !self.versions.supports(member)) {
@@ -250,28 +226,37 @@ impl MemberTracker {
             me: self.me.id.clone(),
             view,
             lowest_version,
-            majority,
-            membership_to_save: self.quorum.as_ref().map(Quorum::to_save).unwrap_or_default(),
-            absent: self.absent.0.clone(),
+            quorum,
+            membership_to_save: self.quorum.to_save(),
+            absent: self.absent.by_name.clone(),
             missing_seeds,
-            dial_targets: self.dial_targets(&members, inputs.seeds),
+            dial_targets: self.dial_targets(&members, inputs.seeds, &lost),
             relays,
             seeds: inputs.seeds.addresses.clone(),
             unresolved_seeds: inputs.seeds.unresolved.clone(),
             has_seeds: inputs.seeds.has_remote,
             has_link: !inputs.linked.is_empty(),
             dead: self.confirmed_deaths.dead(),
-            lost: self
-                .lost
-                .iter()
-                .map(|(address, lost)| (*address, lost.id.name.clone()))
-                .collect(),
             stalled,
             gossip_interval_ms: self.gossip_interval_ms,
             healthy: inputs.healthy,
             replaced_by: self.replaced_by(inputs.observations),
             members,
         }
+    }
+
+    fn count_members(&mut self, now: Millis, observation: Observation<'_>) -> Verdict {
+        let verdict = self.quorum.observe(now, observation);
+        let state = self.quorum.state();
+        if self.me.metadata.quorum != state {
+            Arc::make_mut(&mut self.me).metadata.quorum = state;
+        }
+
+        // The view tracker counts live nodes, whereas the quorum also counts the members that are down.
+        if !verdict.has_majority() && verdict.members.are_agreed && !verdict.is_blocked {
+            self.view_tracker.end_delays(now);
+        }
+        verdict
     }
 
     /// Records that gossip restarts after being down for `outage_ms`. At first it reports no live nodes, although none
@@ -332,13 +317,7 @@ impl MemberTracker {
 
     /// The live members of this cluster, sorted by name. This node's own entry doesn't come from gossip.
     fn members(&mut self, now: Millis, stalled: bool, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
-        for dead in self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths)
-        {
-            self.absent.insert(&dead, now);
-            if dead.metadata.state != MemberState::Leaving {
-                self.lost.insert(dead.address, LostMember { id: dead.id.clone(), lost_at: now });
-            }
-        }
+        self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths);
         let others = self
             .liveness
             .live()
@@ -347,7 +326,10 @@ impl MemberTracker {
         self.update_own_metadata(now, inputs, &members);
         members.push(self.me.clone());
         self.rejoin_barrier.filter(now, &mut members, |member| {
-            self.lost.get(&member.address).is_some_and(|lost| lost.id == member.id)
+            let absent = self.absent.by_name.get(&member.id.name);
+            absent.is_some_and(|absent| {
+                absent.is_dialed && absent.incarnation == Some(member.id.incarnation)
+            })
         });
         members.sort_by(|left, right| left.id.cmp(&right.id));
         let digest = Some(member_digest(&members));
@@ -376,34 +358,24 @@ impl MemberTracker {
         self.me.metadata.slots == member.metadata.slots
     }
 
-    /// Forgets the members that are back, or have been gone for long.
-    fn prune(&mut self, now: Millis, members: &[Arc<LiveMember>], majority: Option<&Majority>) {
-        let is_counted = |name: &NodeName| majority.is_some_and(|majority| majority.counts(name));
-        self.absent.prune(members, is_counted);
-        if !self.lost.is_empty() {
-            let present: BTreeSet<SocketAddr> =
-                members.iter().map(|member| member.address).collect();
-            self.lost.retain(|address, lost| {
-                let is_awaited =
-                    now.since(lost.lost_at) < LOST_MEMBER_TTL_MS || is_counted(&lost.id.name);
-                // A member on this node's disk may be back at another address.
-                let has_moved = lost.id.incarnation == Incarnation(0)
-                    && !self.absent.0.contains_key(&lost.id.name);
-                is_awaited && !has_moved && !present.contains(address)
-            });
-        }
-        while self.lost.len() > LOST_MEMBERS_MAX {
-            let oldest =
-                self.lost.iter().min_by_key(|(_, lost)| lost.lost_at).map(|(address, _)| *address);
-            self.lost.remove(&oldest.unwrap_or(self.me.address));
-        }
+    /// The addresses of the members that were lost last.
+    fn lost_addresses(&self) -> Vec<SocketAddr> {
+        let mut lost: Vec<_> =
+            self.absent.by_name.values().filter(|absent| absent.is_dialed).collect();
+        lost.sort_by_key(|absent| absent.since);
+        lost.iter().rev().take(LOST_MEMBERS_MAX).map(|absent| absent.address).collect()
     }
 
-    fn dial_targets(&self, members: &[Arc<LiveMember>], seeds: &Seeds) -> Vec<DialTarget> {
+    fn dial_targets(
+        &self,
+        members: &[Arc<LiveMember>],
+        seeds: &Seeds,
+        lost: &[SocketAddr],
+    ) -> Vec<DialTarget> {
         let others = members.iter().filter(|member| member.id != self.me.id);
         let mut targets: Vec<DialTarget> =
             others.map(|m| DialTarget { address: m.address, id: Some(m.id.clone()) }).collect();
-        for &address in seeds.addresses.iter().chain(self.lost.keys()) {
+        for &address in seeds.addresses.iter().chain(lost) {
             if targets.iter().all(|target| target.address != address) {
                 targets.push(DialTarget { address, id: None });
             }
@@ -415,7 +387,15 @@ impl MemberTracker {
 fn peers(members: &[Arc<LiveMember>]) -> Vec<Peer<'_>> {
     let peers = members.iter().map(|member| Peer {
         id: &member.id,
-        is_leaving: member.metadata.state == MemberState::Leaving,
+        phase: match member.metadata.state {
+            MemberState::Recovering => Phase::Recovering,
+            MemberState::Joining if member.metadata.headroom == Headroom::DiskFailed => {
+                Phase::Recovering
+            }
+            MemberState::Joining => Phase::Joining,
+            MemberState::Up => Phase::Up,
+            MemberState::Leaving => Phase::Leaving,
+        },
         state: &member.metadata.quorum,
     });
     peers.collect()

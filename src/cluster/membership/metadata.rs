@@ -79,7 +79,7 @@ pub struct MemberMetadata {
     /// The nodes that it saw leave the view and whose re-entry delay (flap damping) hasn't passed, sorted. Empty if it
     /// doesn't gossip this list.
     pub distrusted: Vec<IncarnationHash>,
-    /// The membership on which it bases its quorum. Empty unless its `partition` is `majority`.
+    /// The membership on which it bases its quorum.
     pub quorum: QuorumState,
     /// The layout of the cluster's keys, once it knows one. Membership doesn't interpret the text.
     pub layout: Option<String>,

@@ -3,12 +3,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::absent::AbsentMember;
+use super::absent::{AbsentMember, Standing};
 use super::metadata::{MemberDigest, MemberMetadata, MemberState};
 use super::versions::LowestVersion;
-use orbweb_ownership::quorum::Majority;
+use orbweb_ownership::quorum::Verdict;
 use orbweb_ownership::view::{Member, NameHash, View};
 use orbweb_ownership::zones::Zones;
+use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::membership::{MemberAddress, Membership};
 use orbweb_protocol::reachability::DialTarget;
@@ -77,8 +78,8 @@ pub struct Snapshot {
     pub view: View,
     /// The lowest protocol version of any live or recently seen member.
     pub lowest_version: LowestVersion,
-    /// With `partition = "majority"`, the member sets, and whether this node has a majority of each.
-    pub majority: Option<Majority>,
+    /// The members that count, and whether this node may serve.
+    pub quorum: Verdict,
     /// The membership that this node must write to its disk, and then report with [`crate::Command::Saved`].
     pub membership_to_save: Membership,
     /// The members that have failed or left, by name.
@@ -99,8 +100,6 @@ pub struct Snapshot {
     pub has_link: bool,
     /// Incarnations that are confirmed dead. For a while, gossip that reports them as live is ignored.
     pub dead: Vec<NodeId>,
-    /// The members that were declared dead without having left, by the addresses that are still dialed for them.
-    pub lost: BTreeMap<SocketAddr, NodeName>,
     /// Whether this node's own ticks were late. Its information may then be stale, so it declares no node dead.
     pub stalled: bool,
     /// The interval between gossip rounds. Information may be a few rounds old.
@@ -118,35 +117,52 @@ impl Snapshot {
         self.member(self.me.incarnation)
     }
 
-    /// Whether the setting `partition` lets this node serve. It is false on the minority side of a network partition.
-    pub fn has_majority(&self) -> bool {
-        self.majority.as_ref().is_none_or(|majority| majority.is_present)
-    }
-
     /// Whether all members are live, and a change of the membership is about to be committed. Until then, the cluster may
     /// not survive a failure.
     pub fn is_membership_changing(&self) -> bool {
-        let Some(majority) = self.majority.as_ref().filter(|majority| majority.is_present) else {
+        let Verdict { needs_majority, members, .. } = &self.quorum;
+        if !needs_majority || !self.quorum.has_majority() {
             return false;
-        };
+        }
         let live: BTreeSet<_> =
             self.members.iter().map(|member| NameHash::of(&member.id.name)).collect();
-        (majority.sets.len() > 1 || !majority.counts(&self.me.name))
-            && majority.sets.iter().flatten().all(|name| live.contains(name))
+        (members.sets.len() > 1 || !self.quorum.counts(&self.me.name))
+            && members.sets.iter().flatten().all(|name| live.contains(name))
     }
 
-    /// The nodes that this node should dial after a restart: the live and the lost members, and those that quorums count.
-    pub fn addresses_to_save(&self) -> Vec<MemberAddress> {
-        let live =
-            self.members.iter().filter(|it| it.id != self.me).map(|it| (&it.id.name, it.address));
-        let is_counted =
-            |name| self.majority.as_ref().is_some_and(|majority| majority.counts(name));
-        let absent = self.absent.iter().map(|(name, it)| (name, it.address));
-        let absent = absent
-            .filter(|(name, address)| self.lost.get(address) == Some(name) || is_counted(name));
-        live.chain(absent)
-            .map(|(name, address)| MemberAddress { name: name.clone(), address })
-            .collect()
+    /// The members as this node's disk should have them.
+    pub fn members_to_save(&self) -> Members {
+        let live = || self.members.iter().map(|member| (&member.id.name, member.address));
+        let recent =
+            self.absent.iter().filter(|(_, absent)| absent.is_recent).map(|(name, _)| name);
+        let last_known: BTreeSet<_> = live().map(|(name, _)| name).chain(recent).collect();
+
+        let expected = self
+            .absent
+            .iter()
+            .filter(|(name, absent)| absent.is_dialed || self.quorum.counts(name));
+        let known: BTreeMap<_, _> =
+            expected.map(|(name, absent)| (name, absent.address)).chain(live()).collect();
+        let others = known.iter().filter(|(name, _)| ***name != self.me.name);
+        Members {
+            last_known: last_known.into_iter().cloned().collect(),
+            stable: known
+                .keys()
+                .copied()
+                .filter(|name| self.quorum.counts(name))
+                .cloned()
+                .collect(),
+            membership: self.membership_to_save.clone(),
+            addresses: others
+                .map(|(&name, &address)| MemberAddress { name: name.clone(), address })
+                .collect(),
+        }
+    }
+
+    /// The members that were `up`, and disappeared without a drain.
+    pub fn missing(&self) -> Vec<NodeName> {
+        let missing = self.absent.iter().filter(|(_, absent)| absent.standing == Standing::Missing);
+        missing.map(|(name, _)| name.clone()).collect()
     }
 
     /// The live member of this incarnation.
@@ -187,17 +203,9 @@ impl Snapshot {
         self.members.iter().any(|member| known.lacks_member_known_to(member))
     }
 
-    /// The effective replication factor: the smallest value configured on a live member. Joining members count only if
-    /// there are no others, because they own nothing yet and may never finish joining. Leaving members still own slots,
-    /// so they count.
+    /// The smallest `copies` of the members that own slots.
     pub fn replication_factor(&self) -> u8 {
-        let smallest = |is_joining: bool| {
-            let members = self.members.iter().map(|member| &member.metadata);
-            let members =
-                members.filter(|metadata| (metadata.state <= MemberState::Joining) == is_joining);
-            members.map(|metadata| metadata.copies).min()
-        };
-        smallest(false).or_else(|| smallest(true)).unwrap_or(1)
+        replication_factor(&self.members)
     }
 
     /// The members that have little or no memory for more data.
@@ -213,13 +221,21 @@ impl Snapshot {
         self.members.iter().filter_map(zone).collect()
     }
 
-    /// The names of the leaving members.
-    pub fn leaving_names(&self) -> Vec<NodeName> {
-        self.leaving().map(|member| member.id.name.clone()).collect()
-    }
-
     fn in_state(&self, state: MemberState) -> impl Iterator<Item = &LiveMember> {
         let members = self.members.iter().map(AsRef::as_ref);
         members.filter(move |member: &&LiveMember| member.metadata.state == state)
     }
+}
+
+/// The effective replication factor: the smallest value configured on a live member. Joining members count only if
+/// there are no others, because they own nothing yet and may never finish joining. Leaving members still own slots,
+/// so they count.
+pub(super) fn replication_factor(members: &[Arc<LiveMember>]) -> u8 {
+    let smallest = |is_joining: bool| {
+        let members = members.iter().map(|member| &member.metadata);
+        let members =
+            members.filter(|metadata| (metadata.state <= MemberState::Joining) == is_joining);
+        members.map(|metadata| metadata.copies).min()
+    };
+    smallest(false).or_else(|| smallest(true)).unwrap_or(1)
 }

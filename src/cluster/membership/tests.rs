@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fixtures::live_member;
 use super::*;
-use orbweb_config::Partition;
 use orbweb_protocol::reachability::PortStatus;
 
 mod mesh;
@@ -171,7 +170,10 @@ async fn a_leaving_node_drops_out_of_the_view_immediately_but_stays_a_member() {
     assert!(elapsed < Duration::from_millis(20), "took {elapsed:?}");
     let snapshot = mesh.snapshot('a');
     assert_eq!(members(&snapshot), "abc");
-    assert_eq!(snapshot.leaving_names(), ["b".parse().unwrap()]);
+    assert_eq!(
+        snapshot.leaving().map(|it| it.id.name.clone()).collect::<Vec<_>>(),
+        ["b".parse().unwrap()]
+    );
     mesh.node('b').membership.set_state(MemberState::Up);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(view(&mesh.snapshot('a')), "ac", "a leaving node can't return to `up`");
@@ -294,7 +296,7 @@ async fn with_majority_only_the_larger_side_may_serve() {
     let start = |mesh: &mut TestCluster, name: char| {
         mesh.start_with(name, address_of(name), |config| {
             config.seeds = "abcde".chars().map(|seed| address_of(seed).to_string()).collect();
-            config.partition = Partition::Majority;
+            config.policy.needs_majority = true;
         });
     };
     for name in "abcde".chars() {
@@ -304,7 +306,7 @@ async fn with_majority_only_the_larger_side_may_serve() {
     sleep(Duration::from_secs(1)).await;
     let serving = |mesh: &TestCluster| -> String {
         let snapshots = mesh.snapshots();
-        let serving = snapshots.iter().filter(|snapshot| snapshot.has_majority());
+        let serving = snapshots.iter().filter(|snapshot| snapshot.quorum.has_majority());
         serving.map(|snapshot| snapshot.me.name.as_str().to_owned()).collect()
     };
     assert_eq!(serving(&mesh), "abcde");

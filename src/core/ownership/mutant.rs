@@ -228,4 +228,8 @@ orbweb_protocol::rules! {
     StoreReceipts = "store-receipts",
     /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
     RevokeSnapshot = "revoke-snapshot",
+    /// A node acknowledges with fewer replicas only if it sees half of the members.
+    DegradedNeedsHalf = "degraded-needs-half",
+    /// A disk's vote passes to a new name only when a majority has made that name a member.
+    VoteNeedsConsent = "vote-needs-consent",
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::ids::{Epoch, NodeName, Slot};
-use crate::membership::{MemberAddress, Membership, Votes};
+use crate::membership::{MemberAddress, Membership, NameHash, Names, Votes};
 use crate::peer::{Change, SlotSnapshot};
 pub use segment::{SIGNATURE_BYTES, SegmentReader, append, has_signature};
 
@@ -95,7 +95,7 @@ pub enum Record {
     // `ClusterTime`. A file without them makes the earlier ones invalid, because its node has run without updating them.
     /// The membership, and where its nodes were last seen.
     Membership {
-        /// Empty unless `partition` is `majority`.
+        /// Release 0.5 leaves it empty unless `partition` is `majority`.
         membership: Membership,
         /// The node dials them at its next start, like seeds.
         addresses: Vec<MemberAddress>,
@@ -125,9 +125,9 @@ pub enum Record {
 pub struct Members {
     /// The nodes that wait for each other after a full cluster restart.
     pub last_known: Vec<NodeName>,
-    /// The nodes of which a degraded node must see half. Empty on disks of earlier versions.
+    /// The names of the members, as far as they are known. Up to release 0.5, they may be all that a disk has.
     pub stable: Vec<NodeName>,
-    /// With `partition = "majority"`, the membership from which majorities are counted instead.
+    /// The members that the node counts.
     pub membership: Membership,
     /// Where the other nodes were last seen.
     pub addresses: Vec<MemberAddress>,
@@ -139,12 +139,11 @@ impl Members {
         self.last_known.iter().chain(&self.stable).collect()
     }
 
-    /// Records that a node was renamed. Does nothing if the new name is listed already.
-    pub fn rename(&mut self, old_name: &NodeName, new_name: &NodeName) {
-        if !self.all().contains(new_name) {
-            let names = self.last_known.iter_mut().chain(&mut self.stable);
-            names.filter(|name| *name == old_name).for_each(|name| *name = new_name.clone());
-        }
+    /// The nodes of both lists, and of the membership.
+    pub fn name_hashes(&self) -> Names {
+        let counted = self.membership.sets.iter().flat_map(|set| &set.names).copied();
+        let all: BTreeSet<_> = self.all().into_iter().map(NameHash::of).chain(counted).collect();
+        all.into_iter().collect()
     }
 
     /// The records that store these lists.

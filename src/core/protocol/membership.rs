@@ -1,4 +1,4 @@
-//! The membership of a cluster with `partition = "majority"`, and a node's votes, as gossip and the disk carry them.
+//! The membership of a cluster, and a node's votes, as gossip and the disk carry them.
 //! `orbweb_ownership::quorum` has the rules.
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ pub type Names = Vec<NameHash>;
 /// The nodes from which majorities are counted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct MemberSet {
-    /// Higher than that of each set that its proposer knew.
+    /// Higher than that of each set that its proposer knew. 0 if the set is one node's own record.
     pub version: u64,
     /// Never empty.
     pub names: Names,
@@ -42,6 +42,23 @@ pub struct Membership {
     /// The members that the commit of that set has removed. They don't count.
     #[serde(default)]
     pub removed: Names,
+}
+
+impl Membership {
+    /// A membership with one committed set.
+    pub fn of(set: MemberSet) -> Self {
+        Self { committed: set.version, sets: [set].into(), removed: Names::new() }
+    }
+
+    /// Members on which no majority has agreed.
+    pub fn local(names: Names) -> Self {
+        if names.is_empty() { Self::default() } else { Self::of(MemberSet { version: 0, names }) }
+    }
+
+    /// Whether a majority has agreed on it, so that its node has a vote.
+    pub fn is_agreed(&self) -> bool {
+        self.committed > 0 && !self.sets.is_empty()
+    }
 }
 
 /// A member, and where a node last saw it.

@@ -10,7 +10,6 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::lost_replicas::LostReplicas;
 use super::missing_values::MissingValuesLog;
 use super::replication_monitor::{Notice, ReplicationMonitor};
-use super::stable_membership::{StableChange, StableMembership};
 use crate::node::shared::SharedHandles;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_client::store::ClusterConditions;
@@ -26,13 +25,12 @@ use orbweb_transport::Peers;
 
 /// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::copies";
-/// How often the task checks whether this node may serve, which also depends on elapsed time.
+/// How often the task runs its timers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The task that turns membership snapshots into cluster states.
 pub struct ClusterStateTask {
     builder: ClusterStateBuilder,
-    stable: Arc<StableMembership>,
     engine: EngineSender,
     peers: Peers,
     cluster_state: Arc<ArcSwap<ClusterState>>,
@@ -61,7 +59,6 @@ impl ClusterStateTask {
         let is_factor_capped = false;
         Self {
             builder,
-            stable: shared.stable_membership.clone(),
             engine: shared.engine.clone(),
             peers,
             cluster_state: shared.cluster_state.clone(),
@@ -99,24 +96,14 @@ impl ClusterStateTask {
             }
             let snapshot = snapshots.borrow().clone();
             let status = self.status.load();
-            // `repaired`: this node has no claim in progress, and each of its slots has as many replicas as the view
-            // allows.
-            let repaired = status.slots_claiming == 0 && status.replication.repairable == 0;
             let now = (self.clock)();
-            for change in self.stable.take_changes() {
-                match change {
-                    StableChange::Replace(names) => self.builder.restore(names),
-                    StableChange::Forget(name) => self.builder.forget(&name),
-                }
-            }
-            if let Some(cluster_state) = self.builder.observe(&snapshot, repaired, now) {
+            if let Some(cluster_state) = self.builder.observe(&snapshot, now) {
                 self.log_replication_factor(&snapshot);
                 self.cluster_state.store(cluster_state.clone());
                 if self.engine.push(Event::ClusterState(cluster_state)).await.is_err() {
                     return;
                 }
             }
-            self.stable.update(self.builder.gate());
             let headrooms = snapshot.headrooms();
             if headrooms != self.headrooms {
                 self.headrooms.clone_from(&headrooms);

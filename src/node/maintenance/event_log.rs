@@ -111,16 +111,6 @@ impl EventLog {
         lock(&self.recent_refusals).clone()
     }
 
-    /// Returns the nodes that died or became unreachable without announcing a drain.
-    pub fn missing(&self) -> Vec<NodeName> {
-        lock(&self.members).missing().to_vec()
-    }
-
-    /// Stops counting a node as missing. Returns whether it was.
-    pub fn forget(&self, name: &NodeName) -> bool {
-        lock(&self.members).forget(name)
-    }
-
     /// Returns the commands from clients and the messages to clients, per second.
     pub fn message_rates(&self) -> (u64, u64) {
         (self.commands_per_s.load(Ordering::Relaxed), self.messages_per_s.load(Ordering::Relaxed))

@@ -8,10 +8,8 @@ use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::node::maintenance::recovery::{
-    AwaitedNodes, CLOCK_SYNC_INTERVAL, Recovered, max_cluster_time, recover,
+    CLOCK_SYNC_INTERVAL, Recovered, max_cluster_time, recover,
 };
-use crate::node::maintenance::stable_membership::{StableChange, StableMembership};
-use crate::node::settings::restart_quorum;
 use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
 use orbweb_client::mailbox::EngineSender;
 use orbweb_config::{Config, Partition};
@@ -20,7 +18,6 @@ use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::EngineHandle;
 use orbweb_membership::{Command, MemberState, Snapshot, StoredMembers};
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::restart::RestartQuorum;
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
 use orbweb_protocol::ids::{NodeName, Slot};
 use orbweb_runtime::tasks::lock;
@@ -57,8 +54,7 @@ pub(crate) struct Persistence {
     sync_interval: Duration,
     /// The setting `data_wait`: how long to wait at startup for nodes whose data may be newer.
     wait_timeout: Duration,
-    quorum: RestartQuorum,
-    stable: Arc<StableMembership>,
+    replication_factor: usize,
     engine_sender: EngineSender,
     engine: EngineHandle,
     /// Signals that an operation waits for the disk.
@@ -79,7 +75,6 @@ pub(crate) struct PersistenceHandles {
     pub(crate) engine: EngineHandle,
     pub(crate) flush_requested: Arc<Notify>,
     pub(crate) cluster_clock: Arc<ClusterClock>,
-    pub(crate) stable: Arc<StableMembership>,
 }
 
 /// The data and the write-ahead log files of the previous run.
@@ -92,8 +87,10 @@ pub(crate) struct LoadedData {
 impl LoadedData {
     /// The members with which membership starts.
     pub(crate) fn stored_members(&self) -> StoredMembers {
-        let Members { membership, addresses, .. } = self.on_disk.members.clone();
-        StoredMembers { membership, addresses, former_name: self.former_name.clone() }
+        StoredMembers {
+            members: self.on_disk.members.clone(),
+            former_name: self.former_name.clone(),
+        }
     }
 }
 
@@ -105,7 +102,7 @@ impl Persistence {
     pub(crate) fn open(
         config: &Config,
         storage: Arc<dyn Storage>,
-        PersistenceHandles { engine_sender, engine, flush_requested, cluster_clock, stable }: PersistenceHandles,
+        PersistenceHandles { engine_sender, engine, flush_requested, cluster_clock }: PersistenceHandles,
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
@@ -124,8 +121,9 @@ impl Persistence {
         let DataDirContents { mut on_disk, headers, corrupt: damaged, .. } = contents;
         let former_name =
             headers.last().map(|header| header.node.clone()).filter(|it| *it != config.name);
-        if let Some(former) = &former_name {
-            on_disk.members.rename(former, &config.name);
+        if former_name.is_some() {
+            // The disk may be a copy, whose original has acknowledged more since.
+            on_disk.mark_runs_incomplete();
         }
         if config.mesh_address().is_none() {
             // The node is standalone, so its previous peers can't connect.
@@ -154,8 +152,7 @@ impl Persistence {
             storage,
             sync_interval: config.data_sync,
             wait_timeout: config.data_wait,
-            quorum: restart_quorum(config),
-            stable,
+            replication_factor: config.copies.into(),
             engine_sender,
             engine,
             flush_requested,
@@ -174,14 +171,18 @@ impl Persistence {
         snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
     ) -> MemberState {
         let LoadedData { on_disk, log, .. } = loaded;
-        let has_majority = || snapshots.as_ref()?.borrow().majority.as_ref()?.is_live;
-        let quorum = || self.quorum.with_majority(has_majority());
-        let Recovered { mut on_disk, state, members } =
-            recover(on_disk, context, &self.health, &self.stable, self.wait_timeout, quorum).await;
+        let verdict =
+            || snapshots.as_ref().map(|it| it.borrow().quorum.clone()).unwrap_or_default();
+        let Recovered { mut on_disk, state } = recover(
+            on_disk,
+            context,
+            &self.health,
+            self.wait_timeout,
+            self.replication_factor,
+            verdict,
+        )
+        .await;
         self.health.record_sync(on_disk.cluster_time_ms, 0);
-        if let Some(members) = members {
-            self.stable.change(StableChange::Replace(members.all().into_iter().cloned().collect()));
-        }
         if let Some(votes) = on_disk.votes.take() {
             self.engine.call(move |machine, now| machine.disk().restore_votes(&votes, now)).await;
         }
@@ -231,7 +232,6 @@ impl Persistence {
             self.sync_interval
         });
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut awaited_nodes = AwaitedNodes::default();
         let mut backoff = RETRY_BACKOFF[0];
         let mut clock_written_at = Instant::now();
         loop {
@@ -246,13 +246,8 @@ impl Persistence {
                 () = self.flush_requested.notified() => {}
                 Some(()) = membership_changes => {}
             }
-            let mut members = Members { stable: self.stable.names(), ..Members::default() };
-            if let Some(snapshot) = snapshots.as_ref().map(|snapshots| snapshots.borrow().clone()) {
-                awaited_nodes.observe(member_names(&snapshot));
-                (members.last_known, members.addresses) =
-                    (awaited_nodes.names(), snapshot.addresses_to_save());
-                members.membership.clone_from(&snapshot.membership_to_save);
-            }
+            let members =
+                snapshots.as_ref().map(|it| it.borrow().members_to_save()).unwrap_or_default();
             let mut log = self.log.lock().await;
             let Some(open_log) = log.take() else { return };
             let is_changed = members.membership != saved;
@@ -367,8 +362,10 @@ impl Persistence {
         handed_over: bool,
     ) -> Result<(), DataDirError> {
         let Some(log) = self.log.lock().await.take() else { return Ok(()) };
-        let (last_known, stable) = (members.into_iter().collect(), self.stable.names());
-        let members = Members { last_known, stable, ..lock(&self.saved_members).clone() };
+        let members = Members {
+            last_known: members.into_iter().collect(),
+            ..lock(&self.saved_members).clone()
+        };
         self.engine.call(|machine, _| machine.disk().close()).await;
         let Some((log, mut written)) = self.write_all(log, members.clone(), false).await else {
             return Ok(());

@@ -3,7 +3,7 @@ use super::*;
 use crate::ClusterStateBuilder;
 use crate::fixtures::live_member;
 use crate::rejoin_barrier::WAIT_ROUNDS_MAX;
-use orbweb_ownership::serving::{DegradedPolicy, Serving, ServingGate};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::stall::TICK_MS;
 use orbweb_ownership::view::NameHash;
 use orbweb_protocol::ids::Incarnation;
@@ -72,10 +72,10 @@ impl Fixture {
 #[test]
 fn a_stalled_process_declares_no_node_dead_and_does_not_serve() {
     let mut fixture = fixture();
-    let mut builder = ClusterStateBuilder::new(64, ServingGate::new(DegradedPolicy::Accept));
+    let mut builder = ClusterStateBuilder::new(64);
     let before = fixture.run_for(1_000);
     assert_eq!(before.view.len(), 3);
-    assert_eq!(builder.observe(&before, true, fixture.now).unwrap().serving, Serving::Full);
+    assert_eq!(builder.observe(&before, fixture.now).unwrap().serving, Serving::Full);
 
     fixture.observations.clear();
     fixture.linked.clear();
@@ -85,7 +85,7 @@ fn a_stalled_process_declares_no_node_dead_and_does_not_serve() {
         resumed.view, before.view,
         "a stalled node keeps its view, although it sees no peers"
     );
-    assert_eq!(builder.observe(&resumed, true, fixture.now).unwrap().serving, Serving::No);
+    assert_eq!(builder.observe(&resumed, fixture.now).unwrap().serving, Serving::No);
     assert_eq!(fixture.run_for(300).view, before.view);
 
     fixture.observations = vec![observation("b", 2), observation("c", 3)];
@@ -235,7 +235,8 @@ fn lost_members_are_dial_targets_until_they_return_or_expire() {
     assert_eq!(targets(fixture.observe_after(TICK_MS)), [(3, true), (2, true), (9, false)]);
     fixture.observations.pop();
     assert_eq!(targets(fixture.run_for(300)).len(), 3);
-    fixture.now = fixture.now + LOST_MEMBER_TTL_MS;
+    fixture.run_for(orbweb_ownership::quorum::STABLE_AFTER_MS + 5_000);
+    fixture.now = fixture.now + crate::absent::DIAL_TTL_MS;
     assert_eq!(targets(fixture.run_for(300)), [(3, true), (9, false)]);
 }
 
@@ -323,13 +324,13 @@ fn fixture_with_a_member_that_is_too_old(state: MemberState) -> Fixture {
 #[test]
 fn a_node_does_not_serve_until_a_member_that_is_too_old_has_been_gone_for_a_while() {
     let mut fixture = fixture_with_a_member_that_is_too_old(MemberState::Up);
-    let mut builder = ClusterStateBuilder::new(16, ServingGate::new(DegradedPolicy::Accept));
+    let mut builder = ClusterStateBuilder::new(16);
     let mut state = Arc::default();
     let mut run = |fixture: &mut Fixture, ms: u64| {
         for _ in 0..ms / TICK_MS {
             let snapshot = fixture.observe_after(TICK_MS);
             assert!(snapshot.relays.is_empty() && snapshot.join_refusal().is_none());
-            state = builder.observe(&snapshot, true, fixture.now).unwrap_or(Arc::clone(&state));
+            state = builder.observe(&snapshot, fixture.now).unwrap_or(Arc::clone(&state));
         }
         (state.protocol_version, state.serving)
     };
@@ -348,11 +349,11 @@ fn a_joining_node_is_refused_if_a_member_is_too_old_and_waits_if_that_has_just_s
     let mut stopped = fixture_with_a_member_that_is_too_old(MemberState::Joining);
     stopped.member_tracker.record_gossiped(stopped.observations.clone(), stopped.now);
     stopped.observations.pop();
-    let mut builder = ClusterStateBuilder::new(16, ServingGate::new(DegradedPolicy::Half));
+    let mut builder = ClusterStateBuilder::new(16);
     let state = loop {
         let snapshot = stopped.observe_after(TICK_MS);
         assert_eq!(snapshot.join_refusal(), None);
-        if let Some(state) = builder.observe(&snapshot, true, stopped.now) {
+        if let Some(state) = builder.observe(&snapshot, stopped.now) {
             break state;
         }
     };

@@ -7,7 +7,8 @@ use orbweb_ownership::quorum::{
     SETS_MAX,
 };
 
-/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED`, with hexadecimal numbers.
+/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED;MISSING`, with
+/// hexadecimal numbers.
 pub(crate) const MEMBERSHIP: &str = "members";
 const DURABILITIES: [(Durability, &str); 3] = [
     (Durability::Memory, "memory"),
@@ -25,7 +26,8 @@ pub(crate) fn encode(state: &QuorumState) -> String {
         DURABILITIES.iter().find(|(it, _)| *it == state.durability).map_or("", |(_, text)| text);
     let former_name = encode_list(state.former_name.map(|name| name.0).into_iter());
     let (versioned, removed) = (versioned.join(","), encode_list(removed.iter().map(|it| it.0)));
-    format!("{committed:x};{durability};{former_name};{versioned};{removed}")
+    let missing = encode_list(state.missing.iter().map(|name| name.0));
+    format!("{committed:x};{durability};{former_name};{versioned};{removed};{missing}")
 }
 
 pub(super) fn parse<'a>(
@@ -57,6 +59,7 @@ fn parse_fields(text: &str) -> Option<QuorumState> {
         membership: Membership { committed, sets, removed },
         durability: DURABILITIES.iter().find(|(_, it)| *it == durability)?.0,
         former_name: parse_names(former_name).map(|names| names[0]),
+        missing: parse_list(MEMBERSHIP, fields.next().unwrap_or(""), NameHash).ok()?,
     })
 }
 

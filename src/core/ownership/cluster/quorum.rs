@@ -1,28 +1,27 @@
-//! Decides whether this node is on the side of a network partition that may serve, if the setting `partition` is
-//! `majority`, and changes the membership. Membership passes in the node's observations. This module reads no clock and
-//! changes only its own state.
+//! The membership of a node: the stored set of members that it counts. Startup, status and the state machines all use
+//! the [`Verdict`] of [`Quorum::observe`], which applies [`decide`] to that set. This module reads no clock.
 //!
-//! **Counting.** Each node gossips the member sets that it remembers: the last committed one, and those proposed since.
-//! The nodes that are *present*, in the view or leaving it, may serve if they have a majority of each of these sets. A
-//! node that remembers nothing may have accepted a set with which others are serving. So it counts only if all members
-//! of a set are present. If no node remembers anything, they must be as many as a new cluster expects.
-//!
-//! **Changing.** This is joint consensus, as in Raft. A member of a view that may serve proposes that view as the
-//! next set: at once if nodes are leaving or have joined, and otherwise after 10 s without a change. The set is
-//! committed when all present nodes have it, and a majority of each set has it on disk. Earlier sets then no longer
-//! count, however many nodes still remember them.
+//! The set follows the view: nodes that join or leave at once, and missing ones after 10 s. With `partition =
+//! "majority"`, the nodes agree on each change (`quorum/consensus.rs`). Otherwise each side of a partition may have to
+//! go on alone, so each node makes the change by itself (`quorum/local.rs`).
+mod consensus;
+mod local;
+
 use std::collections::BTreeSet;
 
-use crate::cluster::serving::STABLE_AFTER_MS;
+use crate::cluster::names::{contains, sorted};
+use crate::cluster::serving::{
+    DEGRADED_AFTER_MS, Decision, MemberSets, Policy, Serving, Side, WaitReason, decide,
+};
 use crate::cluster::view::View;
 use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 pub use orbweb_protocol::membership::{MemberSet, Membership, NameHash, Names};
 use orbweb_protocol::time::Millis;
 
-#[cfg(test)]
-mod tests;
-
+/// How long the view must stay unchanged before missing members are removed.
+pub const STABLE_AFTER_MS: u64 = 10_000;
 /// Maximum number of names in all sets of a node together: the gossip codec would corrupt a value longer than 64 KiB.
 /// A node that would have to remember more doesn't serve.
 pub const NAMES_MAX: usize = 7_000;
@@ -30,8 +29,6 @@ pub const NAMES_MAX: usize = 7_000;
 pub const SETS_MAX: usize = 256;
 /// Maximum number of removed members that a node remembers.
 pub const REMOVED_MAX: usize = 16;
-/// A recovery raises the version by this much, so that it also replaces the sets of nodes that are missing.
-const RECOVERY_VERSIONS: u64 = 1 << 32;
 
 /// Whether a node would remember its membership after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -54,6 +51,8 @@ pub struct QuorumState {
     pub durability: Durability,
     /// The name under which the node is a member, if it has restarted with its disk under a new one.
     pub former_name: Option<NameHash>,
+    /// Without `majority`, the members that it counts and doesn't see. A node that joins counts them, too.
+    pub missing: Names,
 }
 
 impl QuorumState {
@@ -63,330 +62,351 @@ impl QuorumState {
     }
 }
 
+/// How far a live node takes part.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Phase {
+    /// It hasn't restored its disk yet, or can't write to it.
+    Recovering,
+    /// It catches up, outside the view.
+    Joining,
+    /// It has joined. Its links decide whether it is in the view.
+    Up,
+    /// It has announced its departure.
+    Leaving,
+}
+
 /// A live node.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
     /// Its current name and incarnation.
     pub id: &'a NodeId,
-    /// Whether it has announced its departure.
-    pub is_leaving: bool,
+    /// As it gossips it.
+    pub phase: Phase,
     /// Its gossip. Ignored for the observing node.
     pub state: &'a QuorumState,
 }
 
+impl Peer<'_> {
+    fn name(&self) -> NameHash {
+        NameHash::of(&self.id.name)
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.phase == Phase::Leaving
+    }
+}
+
 /// The cluster as one node sees it at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct QuorumObservation<'a> {
+pub struct Observation<'a> {
     /// The incarnation of the node that counts.
     pub me: Incarnation,
     /// Whether this node's own ticks are delayed. Its observation may then be stale.
     pub stalled: bool,
+    /// The current replication factor.
+    pub copies: u8,
     /// The nodes that take part in the placement.
     pub view: &'a View,
     /// All live nodes, including this one.
     pub live: &'a [Peer<'a>],
+    /// Whether there is a seed other than this node.
+    pub has_seeds: bool,
     /// How many of this node's seeds aren't in the view.
     pub missing_seeds: usize,
 }
 
-/// The result of an observation.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Majority {
-    /// Whether this node may serve.
-    pub is_present: bool,
-    /// Whether the live nodes will have a majority once they have all started. `None` if none remembers a membership.
-    pub is_live: Option<bool>,
-    /// The sets of which a majority is needed.
-    pub sets: BTreeSet<Names>,
+impl Observation<'_> {
+    /// Whether a node is in the view, or leaving it.
+    fn is_present(&self, peer: &Peer<'_>) -> bool {
+        peer.is_leaving() || self.view.contains(peer.id.incarnation)
+    }
+
+    /// Whether this node is starting, and has found nodes that know the members better than its disk does.
+    fn joins_running_cluster(&self) -> bool {
+        let is_starting =
+            self.live.iter().any(|peer| peer.id.incarnation == self.me && peer.phase < Phase::Up);
+        is_starting && !self.view.is_empty()
+    }
 }
 
-impl Majority {
+/// The result of an observation.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Verdict {
+    /// Whether the setting `partition` is `majority`.
+    pub needs_majority: bool,
+    /// The members that were counted.
+    pub members: MemberSets,
+    /// The decision for the nodes that are in the view or leaving it.
+    pub decision: Decision,
+    /// What this node does now. It follows the decision, except during a stall and for the first seconds of `Degraded`.
+    pub serving: Serving,
+    /// Whether those nodes are less than half of the members.
+    pub is_minority: bool,
+    /// Whether the live nodes can't serve without missing members, even when they have all started.
+    pub is_blocked: bool,
+    /// The members on this node's disk that it hasn't seen with their data since it started.
+    pub unseen: BTreeSet<NodeName>,
+}
+
+impl Verdict {
     /// Whether a set has a node of this name.
     pub fn counts(&self, name: &NodeName) -> bool {
         let name = NameHash::of(name);
-        self.sets.iter().any(|set| contains(set, &name))
+        self.members.sets.iter().any(|set| contains(set, &name))
+    }
+
+    /// Whether the setting `partition` lets this node serve.
+    pub fn has_majority(&self) -> bool {
+        !self.needs_majority || is_quorum(self.decision)
+    }
+
+    /// With `partition = "majority"`, the sets of which claims and registrations need a majority.
+    pub fn majority_sets(&self) -> Option<BTreeSet<Names>> {
+        self.needs_majority.then(|| self.members.sets.clone())
     }
 }
 
 /// Remembers the membership for one node.
 #[derive(Clone, Debug, Default)]
 pub struct Quorum {
-    state: QuorumState,
-    /// The setting `bootstrap_expect`.
-    expected: Option<usize>,
+    policy: Policy,
+    membership: Membership,
     /// The sets on this node's disk; `None` without a disk.
     saved: Option<BTreeSet<MemberSet>>,
+    /// See [`QuorumState::former_name`].
+    former_name: Option<NameHash>,
+    /// See [`QuorumState::missing`].
+    missing: Names,
+    /// See [`Verdict::unseen`].
+    unseen: BTreeSet<NodeName>,
     /// Missing members that an operator has removed.
     forgotten: BTreeSet<NameHash>,
-    /// The last view that was allowed to serve, the latest version, and since when both have been unchanged.
-    unchanged: Option<(Names, u64, Millis)>,
+    /// The nodes that were joining at the last observation.
+    joining: Names,
+    had_peer: bool,
+    /// The last view that was allowed to serve, the latest set, and since when both have been unchanged.
+    unchanged: Option<(Names, MemberSet, Millis)>,
+    /// From when this node may serve with fewer replicas, while the decision is `Degraded`.
+    degraded_at: Option<Millis>,
 }
 
 impl Quorum {
-    /// Creates the quorum of a node that remembers nothing. `expected` is the setting `bootstrap_expect`.
-    pub fn new(expected: Option<usize>) -> Self {
-        Self { expected, ..Self::default() }
+    /// Creates the quorum of a node that remembers nothing.
+    pub fn new(policy: Policy) -> Self {
+        Self { policy, ..Self::default() }
     }
 
-    /// Gives the node a disk, from which it has read this membership.
+    /// Gives the node a disk, from which it has read these members.
     #[must_use]
-    pub fn with_disk(self, membership: Membership, former_name: Option<NameHash>) -> Self {
-        let saved = Some(membership.sets.clone());
-        let durability = Durability::Saved;
-        let state = QuorumState { membership, durability, former_name };
-        Self { state, saved, ..self }
+    pub fn with_disk(self, stored: &Members, former_name: Option<&NodeName>) -> Self {
+        let names = stored.name_hashes();
+        let had_peer = names.len() > 1;
+        let membership = match self.policy.needs_majority && stored.membership.is_agreed() {
+            true => stored.membership.clone(),
+            false => Membership::local(names),
+        };
+
+        Self {
+            membership,
+            saved: Some(stored.membership.sets.clone()),
+            former_name: former_name.map(NameHash::of),
+            unseen: stored.all().into_iter().cloned().collect(),
+            had_peer,
+            ..self
+        }
     }
 
     /// The state to gossip.
-    pub fn state(&self) -> &QuorumState {
-        &self.state
+    pub fn state(&self) -> QuorumState {
+        // Other nodes would take any set for a vote.
+        let membership = if self.membership.is_agreed() {
+            self.membership.clone()
+        } else {
+            Membership::default()
+        };
+        let durability = match &self.saved {
+            None => Durability::Memory,
+            Some(saved) if membership.sets.is_subset(saved) => Durability::Saved,
+            Some(_) => Durability::Unsaved,
+        };
+        QuorumState {
+            membership,
+            durability,
+            former_name: self.former_name,
+            missing: self.missing.clone(),
+        }
     }
 
     /// The membership to write to the disk.
     pub fn to_save(&self) -> Membership {
-        match self.state.durability {
-            Durability::Memory => Membership::default(),
-            Durability::Unsaved | Durability::Saved => self.state.membership.clone(),
-        }
+        if self.saved.is_some() { self.membership.clone() } else { Membership::default() }
     }
 
     /// Records that the disk has this membership.
     pub fn record_saved(&mut self, membership: Membership) {
-        self.saved = self.saved.as_ref().map(|_| membership.sets);
+        if let Some(saved) = &mut self.saved {
+            *saved = membership.sets;
+        }
     }
 
-    /// Removes a missing member without the usual delay, as soon as this node has a majority.
-    pub fn forget(&mut self, name: NameHash) {
-        self.forgotten.insert(name);
+    /// Removes a missing member without the usual delay, as soon as this node may serve.
+    pub fn forget(&mut self, name: &NodeName) {
+        self.unseen.remove(name);
+        self.forgotten.insert(NameHash::of(name));
     }
 
     /// Makes the live nodes the whole cluster, without asking a majority. Only an operator can know that the others
     /// don't serve.
     pub fn recover(&mut self, live: &[Peer<'_>]) {
-        let states = live.iter().map(|peer| peer.state).chain([&self.state]);
-        let latest = states.filter_map(|state| state.membership.sets.last());
-        let committed = latest.map(|set| set.version).max().unwrap_or(0) + RECOVERY_VERSIONS;
-        let names = sorted(live.iter().map(|peer| NameHash::of(&peer.id.name)));
-        let sets = [MemberSet { version: committed, names }].into();
-        self.state.membership = Membership { committed, sets, removed: Names::new() };
-    }
-
-    /// Processes an observation, and returns whether this node may serve.
-    pub fn observe(&mut self, now: Millis, observation: QuorumObservation<'_>) -> Majority {
-        let QuorumObservation { me, stalled, view, live, .. } = observation;
-        self.update_durability();
-        // These leaving nodes won't count after a restart, so they can be removed without their consent.
-        let is_removed = |peer: &Peer<'_>| peer.is_leaving && !peer.state.remembers();
-        let own = self.state.clone();
-        let with_own = |peer: &Peer<'_>| peer.id.incarnation == me;
-        let live: Vec<Peer<'_>> = live
-            .iter()
-            .map(|it| if with_own(it) { Peer { state: &own, ..*it } } else { *it })
-            .collect();
-        let removed = sorted(live.iter().filter(|it| is_removed(it)).map(name));
-        self.state.membership.sets = without(&own.membership.sets, &removed).collect();
-        let live: Vec<Peer<'_>> = live.into_iter().filter(|it| !is_removed(it)).collect();
-        let is_present = |peer: &Peer<'_>| peer.is_leaving || view.contains(peer.id.incarnation);
-        let present: Vec<Peer<'_>> = live.iter().copied().filter(is_present).collect();
-
-        let (membership, sets) = merge(&present, &self.state.membership, &removed);
-        let is_present = !view.is_empty()
-            && fits(&membership.sets)
-            && match sets.is_empty() {
-                true => self.may_bootstrap(observation),
-                false => has_quorum(&present, &sets),
-            };
-        let (_, live_sets) = merge(&live, &self.state.membership, &removed);
-        let is_live = (!live_sets.is_empty()).then(|| has_quorum(&live, &live_sets));
-        if !is_present {
-            self.unchanged = None;
-            let sets = if sets.is_empty() { live_sets } else { sets };
-            return Majority { is_present, is_live, sets };
-        }
-        if stalled || !present.iter().any(with_own) {
-            return Majority { is_present, is_live, sets };
-        }
-        self.state.membership = membership;
-        self.update_durability();
-        if view.contains(me) {
-            let own = self.state.clone();
-            let present = present
-                .iter()
-                .map(|it| if with_own(it) { Peer { state: &own, ..*it } } else { *it });
-            self.change(now, me, &present.collect::<Vec<_>>());
-            self.update_durability();
-        }
-        let (_, sets) = merge(&present, &self.state.membership, &removed);
-        Majority { is_present, is_live, sets }
-    }
-
-    fn update_durability(&mut self) {
-        self.state.durability = match &self.saved {
-            None => Durability::Memory,
-            Some(saved) if self.state.membership.sets.is_subset(saved) => Durability::Saved,
-            Some(_) => Durability::Unsaved,
+        self.unseen.clear();
+        self.had_peer = live.len() > 1;
+        self.membership = match self.policy.needs_majority {
+            true => consensus::recovered(&self.membership, live),
+            false => Membership::local(sorted(live.iter().map(Peer::name))),
         };
     }
 
-    /// Whether a view of nodes that remember nothing is a new cluster. Without `bootstrap_expect`, only the seeds
-    /// indicate its size.
-    fn may_bootstrap(
+    /// Processes an observation. Call this whenever it changes, and about every 100 ms to drive the timers.
+    pub fn observe(&mut self, now: Millis, observation: Observation<'_>) -> Verdict {
+        let own = self.state();
+        let observation = Observation {
+            live: &with_state(observation.live, observation.me, &own),
+            ..observation
+        };
+        let is_first_contact = !self.had_peer;
+        self.had_peer |= observation.live.len() > 1;
+
+        let Count { members, decision, live_members } = match self.policy.needs_majority {
+            true => self.count_by_consensus(now, observation),
+            false => self.count_locally(now, observation, is_first_contact),
+        };
+
+        let present = self.present_side(observation);
+        let mut verdict = Verdict {
+            needs_majority: self.policy.needs_majority,
+            decision,
+            serving: self.serving(now, observation, decision, &present, &members),
+            is_minority: !present.has_half(&members),
+            is_blocked: self.is_blocked(&live_members, observation),
+            members: if members.are_agreed { members } else { live_members },
+            unseen: BTreeSet::new(),
+        };
+        self.update_unseen(observation, &verdict);
+        verdict.unseen.clone_from(&self.unseen);
+        verdict
+    }
+
+    /// The nodes that are in the view or leaving it.
+    fn present_side(&self, observation: Observation<'_>) -> Side {
+        let present = observation.live.iter().filter(|peer| observation.is_present(peer));
+        Side { replicas: observation.view.len(), ..self.side(present, observation) }
+    }
+
+    fn side<'a>(
         &self,
-        QuorumObservation { view, missing_seeds, .. }: QuorumObservation<'_>,
-    ) -> bool {
-        match self.expected {
-            Some(expected) => view.len() >= expected || is_disabled(Rule::BootstrapExpect),
-            None => view.len() > missing_seeds || is_disabled(Rule::OutnumberSeeds),
+        peers: impl Iterator<Item = &'a Peer<'a>> + Clone,
+        observation: Observation<'_>,
+    ) -> Side {
+        let voters = peers
+            .clone()
+            .filter(|peer| peer.state.remembers() || is_disabled(Rule::RestartedDontVote));
+        Side {
+            names: sorted(peers.clone().map(Peer::name)),
+            voters: sorted(voters.map(Peer::name)),
+            former_names: sorted(peers.clone().filter_map(|peer| peer.state.former_name)),
+            replicas: peers.count(),
+            has_seeds: observation.has_seeds,
+            missing_seeds: observation.missing_seeds,
+            had_peer: self.had_peer,
         }
     }
 
-    /// Takes the next step towards a membership that equals the view: commits the latest set, or proposes another.
-    fn change(&mut self, now: Millis, me: Incarnation, present: &[Peer<'_>]) {
-        let staying = sorted(present.iter().filter(|it| !it.is_leaving).map(name));
-        let sets = &self.state.membership.sets;
-        let Some(latest) = sets.last().cloned() else {
-            let sets = [MemberSet { version: 1, names: staying }].into();
-            self.state.membership = Membership { committed: 1, sets, removed: Names::new() };
-            return;
-        };
-        let since = match self.unchanged.take() {
-            Some((names, version, since)) if names == staying && version == latest.version => since,
-            _ => now,
-        };
-        self.unchanged = Some((staying.clone(), latest.version, since));
-        let seen = all_names(present.iter());
-        self.forgotten.retain(|it| contains(&latest.names, it) && !contains(&seen, it));
-
-        let names = self.next_names(&latest.names, staying, present);
-        let is_only_latest = sets.iter().filter(|set| set.version == latest.version).count() == 1;
-        let is_pending = is_only_latest && self.state.membership.committed < latest.version;
-        if is_pending && is_accepted(&latest, sets, present) {
-            let earlier = sets.iter().flat_map(|set| &set.names).copied();
-            let mut removed = sorted(earlier.filter(|it| !contains(&latest.names, it)));
-            removed.truncate(REMOVED_MAX);
-            let committed = latest.version;
-            self.state.membership = Membership { committed, sets: [latest].into(), removed };
-            return;
-        }
-        if names == latest.names && is_only_latest {
-            self.state.former_name.take_if(|_| sets.len() == 1);
-            return;
-        }
-        // While many nodes join, each member sees them in another order. If all proposed each of their views, the sets
-        // wouldn't fit. So one member does, and waits for each commit.
-        let voters = present.iter().filter(|it| !it.is_leaving && it.state.remembers());
-        let is_first = voters.map(|it| it.id).min().is_some_and(|first| first.incarnation == me);
-        let is_due = is_first
-            && !is_pending
-            && latest.names.iter().all(|it| contains(&seen, it) || contains(&names, it))
-            || present.iter().any(|it| it.is_leaving && contains(&latest.names, &name(it)))
-            || !self.forgotten.is_empty()
-            || now.since(since) >= STABLE_AFTER_MS;
-        let mut sets = sets.clone();
-        sets.insert(MemberSet { version: latest.version + 1, names });
-        if is_due && fits(&sets) {
-            self.state.membership.sets = sets;
+    fn is_blocked(&self, members: &MemberSets, observation: Observation<'_>) -> bool {
+        let live = self.side(observation.live.iter(), observation);
+        match decide(members, &live, self.policy, observation.copies) {
+            Decision::Wait(WaitReason::NoMajority) => true,
+            Decision::Wait(WaitReason::LessThanHalf | WaitReason::TooFewReplicas) => {
+                !live.has_all(members)
+            }
+            _ => false,
         }
     }
 
-    /// The set that should follow `latest`. An even number of nodes needs the same majority as one node more. So a set of
-    /// an even size also gets a node that is leaving or has gone: it counts at once if it returns with its disk.
-    fn next_names(&self, latest: &Names, mut staying: Names, present: &[Peer<'_>]) -> Names {
-        let have_disks = present.iter().all(|it| it.state.durability != Durability::Memory);
-        if !have_disks || !staying.len().is_multiple_of(2) || is_disabled(Rule::RetainMembers) {
-            return staying;
+    /// Applies the timers to a decision.
+    fn serving(
+        &mut self,
+        now: Millis,
+        observation: Observation<'_>,
+        decision: Decision,
+        present: &Side,
+        members: &MemberSets,
+    ) -> Serving {
+        let degraded_at = self.degraded_at.take();
+        match decision {
+            // To a process that has just resumed, all peers seem silent.
+            _ if observation.stalled => Serving::No,
+            Decision::Wait(_) => Serving::No,
+            Decision::Serve => Serving::Full,
+            Decision::Degraded if present.is_standalone() => Serving::Standalone,
+            Decision::Degraded => {
+                // Members that have announced their departure aren't waited for.
+                let is_complete = !members.sets.is_empty() && present.has_all(members);
+                let from =
+                    if is_complete { now } else { degraded_at.unwrap_or(now + DEGRADED_AFTER_MS) };
+                self.degraded_at = Some(from);
+                if now >= from { Serving::Degraded } else { Serving::No }
+            }
         }
-        // A leaving node is the most likely to return.
-        let leaving = present.iter().filter(|it| it.is_leaving).map(name).min();
-        let seen = all_names(present.iter());
-        let removed = &self.state.membership.removed;
-        let candidates = if staying.len() < latest.len() {
-            latest
-        } else if removed.iter().any(|it| contains(&staying, it)) {
-            // One commit removed these members, and one of them has returned. So the others may return, too.
-            removed
-        } else {
-            &Names::new()
+    }
+
+    fn update_unseen(&mut self, observation: Observation<'_>, verdict: &Verdict) {
+        let is_seen = |name: &NodeName| {
+            observation.live.iter().any(|peer| {
+                let has_data =
+                    peer.phase > Phase::Recovering || peer.id.incarnation == observation.me;
+                peer.id.name == *name && has_data
+                    || peer.state.former_name == Some(NameHash::of(name))
+            })
         };
-        let gone =
-            candidates.iter().find(|it| !contains(&seen, it) && !self.forgotten.contains(it));
-        staying.extend(leaving.or(gone.copied()));
-        sorted(staying.into_iter())
+        let is_outdated =
+            |name: &NodeName| observation.joins_running_cluster() && !verdict.counts(name);
+        self.unseen.retain(|name| !is_seen(name) && !is_outdated(name));
+    }
+
+    /// Whether the view and the latest set have been the same for [`STABLE_AFTER_MS`].
+    fn is_stable(&mut self, now: Millis, view: &Names, latest: &MemberSet) -> bool {
+        self.unchanged.take_if(|(names, set, _)| names != view || set != latest);
+        let (.., since) = self.unchanged.get_or_insert_with(|| (view.clone(), latest.clone(), now));
+        now.since(*since) >= STABLE_AFTER_MS
     }
 }
 
-/// Merges the memberships of these nodes with this node's own. Also returns all sets that count.
-fn merge(peers: &[Peer<'_>], own: &Membership, excluded: &Names) -> (Membership, BTreeSet<Names>) {
-    let gossiped = || peers.iter().map(|peer| &peer.state.membership);
-    let remembered = || gossiped().chain([own]).filter(|it| !it.sets.is_empty());
-    let last_commit = remembered().map(|it| (it.committed, &it.removed)).max();
-    let committed = last_commit.map_or(0, |(committed, _)| committed);
-    let current: BTreeSet<&MemberSet> =
-        remembered().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
-    let sets: BTreeSet<MemberSet> = without(current, excluded).collect();
-
-    let counted = sets.iter().map(|set| set.names.clone()).collect();
-    let removed = last_commit.map(|(_, removed)| removed.clone()).unwrap_or_default();
-    (Membership { committed, sets, removed }, counted)
+/// The members after an observation, and the decision for the present nodes.
+struct Count {
+    members: MemberSets,
+    decision: Decision,
+    /// The members that will count when all live nodes have started.
+    live_members: MemberSets,
 }
 
-/// Whether these nodes may serve.
-fn has_quorum(peers: &[Peer<'_>], sets: &BTreeSet<Names>) -> bool {
-    let counts = |peer: &&Peer<'_>| peer.state.remembers() || is_disabled(Rule::RestartedDontVote);
-    let (voters, seen) = (all_names(peers.iter().filter(counts)), all_names(peers.iter()));
-    sets.iter().all(|set| is_majority(&voters, set) || set.iter().all(|it| contains(&seen, it)))
+/// With `partition = "majority"`, whether a side with this decision has the majority.
+fn is_quorum(decision: Decision) -> bool {
+    matches!(
+        decision,
+        Decision::Serve | Decision::Degraded | Decision::Wait(WaitReason::TooFewReplicas)
+    )
 }
 
-/// Whether `latest` may replace all other sets.
-fn is_accepted(latest: &MemberSet, sets: &BTreeSet<MemberSet>, present: &[Peer<'_>]) -> bool {
-    let voters = || present.iter().filter(|peer| peer.state.remembers());
-    let knows = |peer: &Peer<'_>| peer.state.membership.sets.contains(latest);
-    let has_stored = |peer: &&Peer<'_>| {
-        peer.state.durability != Durability::Unsaved || is_disabled(Rule::StoreMembership)
-    };
-    // A node whose disk fails doesn't block the change.
-    let stored = all_names(voters().filter(has_stored));
-    let is_stored = voters().all(|it| has_stored(&it))
-        || sets.iter().all(|set| is_majority(&stored, &set.names));
-    voters().all(knows) && is_stored || is_disabled(Rule::JointMajority)
+fn member_sets(membership: &Membership) -> MemberSets {
+    MemberSets {
+        sets: membership.sets.iter().map(|set| set.names.clone()).collect(),
+        are_agreed: membership.is_agreed(),
+    }
 }
 
-fn fits(sets: &BTreeSet<MemberSet>) -> bool {
-    sets.len() <= SETS_MAX && sets.iter().map(|set| set.names.len()).sum::<usize>() <= NAMES_MAX
-}
-
-/// These sets without the `removed` names, except those that become empty.
-fn without<'a>(
-    sets: impl IntoIterator<Item = &'a MemberSet>,
-    removed: &Names,
-) -> impl Iterator<Item = MemberSet> {
-    let shrink = |set: &MemberSet| MemberSet {
-        version: set.version,
-        names: set.names.iter().copied().filter(|it| !contains(removed, it)).collect(),
-    };
-    sets.into_iter().map(shrink).filter(|set| !set.names.is_empty())
-}
-
-fn name(peer: &Peer<'_>) -> NameHash {
-    NameHash::of(&peer.id.name)
-}
-
-/// The current and former names of these nodes.
-fn all_names<'a>(peers: impl Iterator<Item = &'a Peer<'a>>) -> Names {
-    sorted(peers.flat_map(|peer| [Some(name(peer)), peer.state.former_name]).flatten())
-}
-
-fn sorted(names: impl Iterator<Item = NameHash>) -> Names {
-    let mut names: Names = names.collect();
-    names.sort_unstable();
-    names.dedup();
-    names
-}
-
-fn contains(names: &Names, name: &NameHash) -> bool {
-    names.binary_search(name).is_ok()
-}
-
-fn is_majority(voters: &Names, set: &Names) -> bool {
-    2 * set.iter().filter(|name| contains(voters, name)).count() > set.len()
+/// These peers, with the current state of the node `me` in place of its gossip.
+fn with_state<'a>(peers: &[Peer<'a>], me: Incarnation, state: &'a QuorumState) -> Vec<Peer<'a>> {
+    let current =
+        |peer: &Peer<'a>| if peer.id.incarnation == me { Peer { state, ..*peer } } else { *peer };
+    peers.iter().map(current).collect()
 }

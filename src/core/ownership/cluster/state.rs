@@ -45,6 +45,8 @@ pub struct ClusterState {
     pub zones: Zones,
     /// With `partition = "majority"`, the member sets of which a majority is needed.
     pub memberships: Option<BTreeSet<Vec<NameHash>>>,
+    /// Whether the view has less than half of the members.
+    pub is_minority: bool,
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
     /// hasn't seen since, and with `partition = "majority"` but without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,

@@ -291,10 +291,19 @@ impl RecoveredState {
         }
     }
 
-    /// Drops the votes of a run that stored no membership: one beside release 0.4, or with another `partition`. They
+    /// Records that the disk may lack changes which its runs have acknowledged: it is damaged, or it may be a copy.
+    pub fn mark_runs_incomplete(&mut self) {
+        if let Some(votes) = &mut self.votes {
+            for run in &mut Arc::make_mut(votes).runs {
+                run.is_complete = false;
+            }
+        }
+    }
+
+    /// Drops the votes of a run without an agreed membership: one beside release 0.4, or with another `partition`. They
     /// aren't those of a majority.
     pub fn require_membership_for_votes(&mut self) {
-        self.votes.take_if(|_| self.members.membership.sets.is_empty());
+        self.votes.take_if(|_| !self.members.membership.is_agreed());
     }
 
     fn mark_all_incomplete(&mut self) {

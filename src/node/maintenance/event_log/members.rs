@@ -1,10 +1,8 @@
 //! Events about members that join, leave or fail.
-mod missing;
 
 use std::collections::BTreeMap;
 
 use super::NewEvent;
-use missing::MissingNodes;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 
@@ -21,7 +19,6 @@ pub(super) fn member_states(snapshot: &Snapshot) -> MemberStates {
 #[derive(Debug, Default)]
 pub(super) struct MemberTracker {
     states: MemberStates,
-    missing: MissingNodes,
 }
 
 impl MemberTracker {
@@ -52,18 +49,7 @@ impl MemberTracker {
                 events.push(state_event(name, *incarnation, *state));
             }
         }
-        self.missing.observe(&before, &self.states);
         events
-    }
-
-    /// Returns the nodes that died or became unreachable without announcing a drain.
-    pub(super) fn missing(&self) -> &[NodeName] {
-        self.missing.names()
-    }
-
-    /// Stops counting a node as missing. Returns whether it was.
-    pub(super) fn forget(&mut self, name: &NodeName) -> bool {
-        self.missing.forget(name)
     }
 }
 

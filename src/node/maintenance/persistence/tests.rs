@@ -42,7 +42,6 @@ fn handles(engine_sender: EngineSender, engine: EngineHandle) -> PersistenceHand
         engine,
         flush_requested: Arc::default(),
         cluster_clock: Arc::default(),
-        stable: Arc::default(),
     }
 }
 

@@ -159,20 +159,3 @@ proptest! {
         prop_assert_eq!(error.is_some(), !truncated_between_records, "{:?}", error);
     }
 }
-
-#[test]
-fn a_renamed_node_does_not_list_its_old_name() {
-    let names = |list: &[&str]| list.iter().map(|name| name.parse().expect("a name")).collect();
-    let members = |last_known: &[&str]| Members {
-        last_known: names(last_known),
-        stable: names(last_known),
-        ..Members::default()
-    };
-    let renamed = |from: &str, to: &str| {
-        let mut all = members(&["n1", "n2"]);
-        all.rename(&from.parse().expect("a name"), &to.parse().expect("a name"));
-        all
-    };
-    assert_eq!(renamed("n1", "n3"), members(&["n3", "n2"]));
-    assert_eq!(renamed("n1", "n2"), members(&["n1", "n2"]), "that is another node");
-}

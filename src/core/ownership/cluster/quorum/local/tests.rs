@@ -1,72 +1,75 @@
-//! Tests of when a node may serve: each rule, and when it stops applying.
+//! Tests of when a node with `partition = "serve"` may serve: each rule, and when it stops applying.
 use super::*;
+use crate::cluster::quorum::{NameHash, QuorumState, STABLE_AFTER_MS, Verdict};
+use crate::cluster::serving::{DEGRADED_AFTER_MS, DegradedPolicy, Policy, Serving};
+use crate::cluster::view::{Member, View};
+use orbweb_protocol::disk::Members;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 
-/// A gate and its inputs. Each method changes one input.
+/// The quorum of the node `a`, and its inputs. Each letter of a text is a node.
+#[derive(Default)]
 struct Harness {
-    gate: ServingGate,
+    quorum: Quorum,
     copies: u8,
     now: Millis,
-    view: View,
-    joining: Vec<Member>,
+    view: String,
+    joining: &'static str,
+    leaving: String,
+    /// The gossip of each peer.
+    gossip: QuorumState,
     has_seeds: bool,
-    has_link: bool,
     stalled: bool,
-    fully_replicated: bool,
-    has_majority: Option<bool>,
-    leaving: Vec<NodeName>,
+    verdict: Verdict,
 }
 
 fn new_harness(copies: u8, degraded: DegradedPolicy) -> Harness {
-    Harness {
-        gate: ServingGate::new(degraded),
-        copies,
-        now: Millis(1_000),
-        view: View::default(),
-        joining: Vec::new(),
-        has_seeds: true,
-        has_link: false,
-        stalled: false,
-        fully_replicated: true,
-        has_majority: None,
-        leaving: Vec::new(),
-    }
+    let quorum = Quorum::new(Policy { degraded, ..Policy::default() });
+    Harness { quorum, copies, has_seeds: true, ..Harness::default() }
 }
 
-/// Nodes with single-letter names.
-fn members(names: &str) -> Vec<Member> {
-    let id = |name: char| NodeId {
-        name: name.to_string().parse().unwrap(),
-        incarnation: Incarnation(1),
-    };
-    names.chars().map(|name| Member { id: id(name), weight: 1 }).collect()
+fn id(name: char) -> NodeId {
+    NodeId { name: name.to_string().parse().unwrap(), incarnation: Incarnation(name as u128) }
 }
 
 impl Harness {
-    /// Observes these nodes, one letter each, and a link if one of them is a peer.
     fn sees(&mut self, names: &str) -> Serving {
-        self.view = View::new(members(names));
-        self.has_link = names.len() > 1;
+        self.view = names.to_owned();
         self.after(0)
     }
 
     fn after(&mut self, ms: u64) -> Serving {
         self.now = self.now + ms;
+        let up: String = self.view.chars().filter(|name| !self.leaving.contains(*name)).collect();
+        let phases =
+            [(&*up, Phase::Up), (self.joining, Phase::Joining), (&self.leaving, Phase::Leaving)];
+        let nodes = phases
+            .into_iter()
+            .flat_map(|(names, phase)| names.chars().map(move |name| (id(name), phase)));
+        let nodes: Vec<_> = nodes.collect();
+        let live = nodes.iter().map(|(id, phase)| Peer { id, phase: *phase, state: &self.gossip });
+
         let observation = Observation {
-            copies: self.copies,
-            view: &self.view,
-            joining: &self.joining,
-            has_seeds: self.has_seeds,
-            has_link: self.has_link,
+            me: id('a').incarnation,
             stalled: self.stalled,
-            fully_replicated: self.fully_replicated,
-            has_majority: self.has_majority,
-            leaving: &self.leaving,
+            copies: self.copies,
+            view: &View::new(up.chars().map(|name| Member { id: id(name), weight: 1 })),
+            live: &live.collect::<Vec<_>>(),
+            has_seeds: self.has_seeds,
+            missing_seeds: 0,
         };
-        self.gate.observe(self.now, observation)
+        self.verdict = self.quorum.observe(self.now, observation);
+        self.verdict.serving
     }
 
-    /// Observes these nodes until they are the stable membership.
+    fn restores(&mut self, names: &str) {
+        let stored = Members {
+            stable: names.chars().map(|name| id(name).name).collect(),
+            ..Members::default()
+        };
+        self.quorum = self.quorum.clone().with_disk(&stored, None);
+    }
+
+    /// Observes these nodes until they are the members.
     fn stabilizes_with(&mut self, names: &str) {
         self.sees(names);
         self.after(STABLE_AFTER_MS);
@@ -74,18 +77,18 @@ impl Harness {
     }
 
     fn receives_leave_of(&mut self, name: &str) {
-        self.leaving.push(name.parse().unwrap());
+        self.leaving.push_str(name);
     }
 
     /// Observes only `a`, for long enough to serve in degraded mode.
     fn is_left_alone(&mut self) -> Serving {
-        self.joining.clear();
+        self.joining = "";
         self.sees("a");
         self.after(DEGRADED_AFTER_MS)
     }
 
     fn stable(&self) -> String {
-        self.gate.stable().map(NodeName::as_str).collect()
+        ('a'..='z').filter(|name| self.verdict.counts(&id(*name).name)).collect()
     }
 }
 
@@ -98,11 +101,11 @@ fn a_view_of_enough_nodes_serves_in_full() {
 }
 
 #[test]
-fn a_node_with_seeds_waits_for_a_link() {
+fn a_node_with_seeds_waits_for_a_peer() {
     let mut harness = new_harness(1, DegradedPolicy::Accept);
     assert_eq!(harness.sees("a"), Serving::No);
     assert_eq!(harness.after(60_000), Serving::No);
-    harness.has_link = true;
+    harness.joining = "b";
     assert_eq!(harness.after(1), Serving::Full);
 }
 
@@ -120,10 +123,9 @@ fn a_node_without_seeds_is_standalone_until_it_had_a_peer() {
 fn a_node_without_seeds_continues_alone_even_if_a_peer_was_linked_from_the_start() {
     for first_views in [&["a"][..], &["", "a"], &["ab"]] {
         let mut harness = new_harness(3, DegradedPolicy::Half);
-        (harness.has_seeds, harness.has_link) = (false, true);
+        harness.has_seeds = false;
         for names in first_views {
-            harness.view = View::new(members(names));
-            harness.after(0);
+            harness.sees(names);
         }
         harness.receives_leave_of("b");
         assert_eq!(harness.sees("a"), Serving::Degraded, "{first_views:?}");
@@ -133,23 +135,27 @@ fn a_node_without_seeds_continues_alone_even_if_a_peer_was_linked_from_the_start
 #[test]
 fn a_new_node_continues_alone_only_if_a_leaving_node_hands_over_to_it() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
-    harness.has_link = true;
-    harness.view = View::new(members("a"));
-    harness.after(0);
+    harness.joining = "c";
+    harness.sees("a");
     assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::No);
     harness.receives_leave_of("b");
     assert_eq!(harness.after(0), Serving::Degraded);
 }
 
 #[test]
-fn a_node_without_saved_state_takes_its_first_full_view_as_stable() {
-    for (has_seeds, saved, stable) in [(false, "", "ab"), (true, "", "ab"), (false, "acd", "acd")] {
+fn a_node_that_joins_counts_the_members_of_its_peers_in_place_of_those_on_its_disk() {
+    for stored in ["", "axy"] {
         let mut harness = new_harness(2, DegradedPolicy::Half);
-        harness.has_seeds = has_seeds;
-        harness.gate.restore(members(saved).into_iter().map(|member| member.id.name).collect());
-        harness.sees("ab");
-        harness.sees("abe");
-        assert_eq!(harness.stable(), stable);
+        harness.restores(stored);
+        harness.gossip.missing = sorted("defg".chars().map(|name| NameHash::of(&id(name).name)));
+        harness.joining = "a";
+        harness.sees("bc");
+
+        harness.joining = "";
+        harness.sees("abc");
+        harness.after(600_000);
+        assert_eq!(harness.stable(), "abcdefg");
+        assert!(harness.verdict.is_minority && harness.verdict.unseen.is_empty());
     }
 }
 
@@ -194,19 +200,14 @@ fn refuse_refuses_and_accept_accepts() {
 }
 
 #[test]
-fn a_view_becomes_stable_after_ten_unchanged_seconds_if_fully_replicated() {
+fn a_missing_member_is_removed_after_ten_unchanged_seconds() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
-    harness.sees("ab");
-    harness.sees("abd");
-    harness.after(STABLE_AFTER_MS - 1);
-    assert_eq!(harness.stable(), "ab");
     harness.sees("abc");
-    harness.fully_replicated = false;
-    harness.after(STABLE_AFTER_MS);
-    assert_eq!(harness.stable(), "ab");
-    harness.fully_replicated = true;
-    harness.after(0);
+    harness.sees("ab");
+    harness.after(STABLE_AFTER_MS - 1);
     assert_eq!(harness.stable(), "abc");
+    harness.after(1);
+    assert_eq!(harness.stable(), "ab");
 }
 
 #[test]
@@ -217,9 +218,8 @@ fn the_stable_membership_shrinks_only_to_a_view_with_half_of_it() {
     harness.after(60_000);
     assert_eq!(harness.stable(), "abcde");
     harness.stabilizes_with("abc");
-    harness.sees("cxyz");
-    harness.after(60_000);
-    assert_eq!(harness.stable(), "abcxyz", "unknown nodes are added to it");
+    harness.sees("ax");
+    assert_eq!(harness.stable(), "abcx", "a new node counts at once");
 }
 
 #[test]
@@ -229,8 +229,6 @@ fn an_announced_leave_shrinks_the_stable_membership_immediately() {
     harness.receives_leave_of("c");
     harness.after(0);
     assert_eq!(harness.stable(), "ab");
-    harness.after(60_000);
-    assert_eq!(harness.stable(), "ab", "although c is still in the view");
 }
 
 #[test]
@@ -268,8 +266,7 @@ fn a_node_with_a_restored_membership_decides_as_if_it_had_never_stopped() {
     let restored = |names: &str, has_seeds: bool| {
         let mut harness = new_harness(2, DegradedPolicy::Half);
         harness.has_seeds = has_seeds;
-        let name = |name: char| name.to_string().parse().unwrap();
-        harness.gate.restore(names.chars().map(name).collect());
+        harness.restores(names);
         harness
     };
     for has_seeds in [true, false] {
@@ -284,15 +281,23 @@ fn a_node_with_a_restored_membership_decides_as_if_it_had_never_stopped() {
 }
 
 #[test]
-fn a_minority_does_not_serve_however_many_nodes_it_has() {
-    let mut harness = new_harness(2, DegradedPolicy::Accept);
-    harness.stabilizes_with("abcdefg");
-    harness.has_majority = Some(false);
-    assert_eq!(harness.sees("abc"), Serving::No);
-    assert_eq!(harness.after(600_000), Serving::No);
-    assert_eq!(harness.stable(), "abcdefg");
-    harness.has_majority = Some(true);
-    assert_eq!(harness.after(1), Serving::Full);
+fn a_side_that_would_refuse_while_running_does_not_start() {
+    use DegradedPolicy::{Accept, Half, Refuse};
+    for (degraded, starting, stored, is_blocked) in [
+        (Half, "a", "abc", true),
+        (Half, "ab", "abcde", false),
+        (Half, "a", "ab", false),
+        (Half, "ax", "abc", false),
+        (Refuse, "a", "ab", true),
+        (Refuse, "a", "a", false),
+        (Accept, "a", "abc", false),
+    ] {
+        let mut harness = new_harness(2, degraded);
+        harness.restores(stored);
+        harness.joining = starting;
+        harness.after(0);
+        assert_eq!(harness.verdict.is_blocked, is_blocked, "{degraded:?}: {starting} of {stored}");
+    }
 }
 
 #[test]
@@ -325,18 +330,16 @@ fn a_higher_replication_factor_needs_more_nodes_from_then_on() {
 }
 
 #[test]
-fn a_restarted_node_is_the_same_to_the_stable_membership() {
-    let mut harness = new_harness(3, DegradedPolicy::Half);
-    harness.stabilizes_with("abcd");
-    harness.view = View::new(harness.view.members().iter().take(2).cloned().map(|mut member| {
-        member.id.incarnation = Incarnation(9);
-        member
-    }));
-    assert_eq!(harness.after(0), Serving::No);
-    assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::Degraded);
+fn a_renamed_node_takes_the_place_of_its_former_name() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.restores("ab");
+    harness.gossip.former_name = Some(NameHash::of(&id('b').name));
+    harness.sees("ax");
+    assert_eq!(harness.stable(), "ax");
+    assert!(harness.verdict.unseen.is_empty());
 }
 
-/// A gate that has observed the last of these nodes leave.
+/// A node that has observed the last of these nodes leave.
 fn after_a_leave(names: &str) -> Harness {
     let (mut harness, (rest, leaver)) =
         (new_harness(2, DegradedPolicy::Half), names.split_at(names.len() - 1));
@@ -365,9 +368,10 @@ fn a_joining_node_counts_until_the_view_is_stable_without_it() {
     for (missing_ms, expected) in [(100, Serving::No), (STABLE_AFTER_MS, Serving::Degraded)] {
         let mut harness = new_harness(2, DegradedPolicy::Half);
         harness.stabilizes_with("ab");
-        harness.joining = members("c");
+        harness.joining = "c";
         harness.after(100);
-        harness.joining.clear();
+        harness.joining = "";
+        harness.after(0);
         harness.after(missing_ms);
         assert_eq!(harness.is_left_alone(), expected, "c is missing for {missing_ms} ms");
     }
@@ -378,6 +382,6 @@ fn a_degraded_node_keeps_serving_while_another_one_joins() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
     harness.stabilizes_with("ab");
     harness.is_left_alone();
-    harness.joining = members("c");
+    harness.joining = "c";
     assert_eq!(harness.after(100), Serving::Degraded);
 }

@@ -2,7 +2,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::cluster::view::Member;
+use crate::cluster::quorum::{NameHash, Phase, QuorumState, STABLE_AFTER_MS};
+use crate::cluster::serving::Policy;
+use crate::cluster::view::{Member, View};
+use orbweb_protocol::disk::Members;
+use orbweb_protocol::ids::NodeId;
 
 /// Nodes with single-letter names. Each receives the gossip of the others on its side.
 struct Nodes {
@@ -21,11 +25,19 @@ fn id(name: char) -> NodeId {
     NodeId { name: name.to_string().parse().unwrap(), incarnation: Incarnation(name as u128) }
 }
 
+fn new_quorum(bootstrap_expect: Option<usize>) -> Quorum {
+    Quorum::new(Policy { needs_majority: true, bootstrap_expect, ..Policy::default() })
+}
+
+fn stored(membership: &Membership) -> Members {
+    Members { membership: membership.clone(), ..Members::default() }
+}
+
 impl Nodes {
     /// Nodes without disks that have each other as seeds.
     fn new(names: &str) -> Self {
         Self {
-            quorums: names.chars().map(|name| (name, Quorum::default())).collect(),
+            quorums: names.chars().map(|name| (name, new_quorum(None))).collect(),
             disks: BTreeMap::new(),
             stalled_disks: String::new(),
             leaving: String::new(),
@@ -49,7 +61,7 @@ impl Nodes {
         let gossip: BTreeMap<char, (NodeId, QuorumState)> = self
             .quorums
             .iter()
-            .map(|(name, quorum)| (*name, (id(*name), quorum.state.clone())))
+            .map(|(name, quorum)| (*name, (id(*name), quorum.state())))
             .collect();
         let mut serving = String::new();
         for side in sides {
@@ -57,12 +69,14 @@ impl Nodes {
             let view = View::new(up.map(|name| Member { id: id(name), weight: 1 }));
             let peer = |name| Peer {
                 id: &gossip[&name].0,
-                is_leaving: self.leaving.contains(name),
+                phase: if self.leaving.contains(name) { Phase::Leaving } else { Phase::Up },
                 state: &gossip[&name].1,
             };
             let live: Vec<_> = side.chars().map(peer).collect();
             for name in side.chars() {
-                let observation = QuorumObservation {
+                let observation = Observation {
+                    copies: 2,
+                    has_seeds: false,
                     me: id(name).incarnation,
                     stalled: false,
                     view: &view,
@@ -70,7 +84,7 @@ impl Nodes {
                     missing_seeds: self.seeds.chars().filter(|seed| !side.contains(*seed)).count(),
                 };
                 let quorum = self.quorums.get_mut(&name).unwrap();
-                if quorum.observe(self.now, observation).is_present {
+                if quorum.observe(self.now, observation).has_majority() {
                     serving.push(name);
                 }
                 if let Some(disk) =
@@ -87,10 +101,22 @@ impl Nodes {
     fn restart(&mut self, names: &str) {
         for name in names.chars() {
             let quorum = match self.disks.get(&name) {
-                Some(disk) => Quorum::new(self.expected).with_disk(disk.clone(), None),
-                None => Quorum::new(self.expected),
+                Some(disk) => new_quorum(self.expected).with_disk(&stored(disk), None),
+                None => new_quorum(self.expected),
             };
             self.quorums.insert(name, quorum);
+        }
+    }
+
+    /// Starts nodes with new names from copies of the disks of others.
+    fn copy_disks(&mut self, originals: &str, copies: &str) {
+        for (original, copy) in originals.chars().zip(copies.chars()) {
+            let disk = self.disks[&original].clone();
+            self.quorums.insert(
+                copy,
+                new_quorum(self.expected).with_disk(&stored(&disk), Some(&id(original).name)),
+            );
+            self.disks.insert(copy, disk);
         }
     }
 
@@ -118,7 +144,7 @@ impl Nodes {
                 .filter(|it| contains(&set.names, &NameHash::of(&id(**it).name)))
                 .collect()
         };
-        self.quorums[&name].state.membership.sets.iter().map(names).collect()
+        self.quorums[&name].membership.sets.iter().map(names).collect()
     }
 }
 
@@ -179,7 +205,7 @@ fn a_node_that_restarts_in_the_minority_learns_that_it_is_in_the_minority() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe(&["abcde"]);
     nodes.observe(&["abc", "de"]);
-    nodes.quorums.insert('d', Quorum::default());
+    nodes.quorums.insert('d', new_quorum(None));
     assert_eq!(nodes.observe_for(60_000, &["abc", "de"]), "abc");
 }
 
@@ -270,7 +296,7 @@ fn a_drained_node_with_a_disk_counts_when_it_returns() {
     nodes.restart("a");
     assert_eq!(nodes.observe(&["ac"]), "ac");
 
-    nodes.quorums.get_mut(&'a').unwrap().forget(NameHash::of(&id('b').name));
+    nodes.quorums.get_mut(&'a').unwrap().forget(&id('b').name);
     nodes.observe_for(500, &["ac"]);
     assert_eq!(nodes.sets('c'), ["ac"], "an operator can remove such a member");
 }
@@ -340,7 +366,7 @@ fn sets_do_not_pile_up_while_nodes_keep_joining() {
     let mut nodes = Nodes { seeds: String::new(), ..Nodes::new(&all) };
     for len in 3..=all.len() {
         assert_eq!(nodes.observe(&[&all[..len]]), all[..len]);
-        let proposed = nodes.quorums.values().flat_map(|it| &it.state.membership.sets);
+        let proposed = nodes.quorums.values().flat_map(|it| &it.membership.sets);
         let versions: BTreeSet<_> = proposed.clone().map(|set| set.version).collect();
         assert_eq!(proposed.collect::<BTreeSet<_>>().len(), versions.len(), "one node proposes");
         assert!(nodes.sets('a').len() <= 4, "{:?}", nodes.sets('a'));
@@ -355,7 +381,7 @@ fn an_operator_makes_the_live_nodes_the_cluster() {
     nodes.restart("de");
     assert_eq!(nodes.observe_for(60_000, &["ade"]), "");
     let (ids, state) = (['a', 'd', 'e'].map(id), QuorumState::default());
-    let live = ids.each_ref().map(|id| Peer { id, is_leaving: false, state: &state });
+    let live = ids.each_ref().map(|id| Peer { id, phase: Phase::Up, state: &state });
     nodes.quorums.get_mut(&'a').unwrap().recover(&live);
     assert_eq!(nodes.observe_for(500, &["ade"]), "ade");
     assert_eq!(
@@ -364,6 +390,26 @@ fn an_operator_makes_the_live_nodes_the_cluster() {
         "a lost node that returns is a new member"
     );
     assert_eq!(nodes.sets('b'), ["abde"]);
+}
+
+#[test]
+fn a_vote_passes_to_a_new_name_only_with_the_consent_of_a_majority() {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.copy_disks("bc", "xy");
+    assert_eq!(nodes.observe_for(60_000, &["ax", "bc"]), "bc");
+    assert_eq!(nodes.observe_for(60_000, &["axy", "bc"]), "bc");
+
+    assert_eq!(nodes.observe_for(1_000, &["acx"]), "acx");
+    assert_eq!(nodes.observe(&["ax"]), "ax");
+}
+
+#[test]
+fn a_whole_cluster_may_restart_under_new_names() {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.copy_disks("abc", "xyz");
+    assert_eq!(nodes.observe_for(60_000, &["xy"]), "");
+    assert_eq!(nodes.observe_for(1_000, &["xyz"]), "xyz");
+    assert_eq!(nodes.sets('x'), ["xyz"]);
 }
 
 /// Random partitions and restarts of seven nodes, each for a random duration: at most one side serves.

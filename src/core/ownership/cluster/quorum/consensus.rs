@@ -1,0 +1,214 @@
+//! Changes the membership with `partition = "majority"`. This is joint consensus, as in Raft, over gossip.
+//!
+//! Each node gossips the member sets that it remembers: the last committed one, and those proposed since. The nodes
+//! that are *present*, in the view or leaving it, need a majority of each. A member of such a view proposes that view
+//! as the next set. The set is committed when all present nodes have it, and a majority of each set has it on disk.
+//! Earlier sets then no longer count, however many nodes still remember them.
+use std::collections::BTreeSet;
+
+use super::{
+    Count, Durability, MemberSet, Membership, NAMES_MAX, Names, Observation, Peer, Quorum,
+    REMOVED_MAX, SETS_MAX, is_quorum, member_sets, with_state,
+};
+use crate::cluster::names::{contains, is_majority, sorted};
+use crate::cluster::serving::{Decision, WaitReason, decide};
+use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::time::Millis;
+
+#[cfg(test)]
+mod tests;
+
+/// A recovery raises the version by this much, so that it also replaces the sets of nodes that are missing.
+const RECOVERY_VERSIONS: u64 = 1 << 32;
+
+impl Quorum {
+    pub(super) fn count_by_consensus(
+        &mut self,
+        now: Millis,
+        observation: Observation<'_>,
+    ) -> Count {
+        // A leaving node without a vote won't have one after a restart either, so it needn't consent to its removal.
+        let is_removed = |peer: &Peer<'_>| peer.is_leaving() && !peer.state.remembers();
+        let (removed, live): (Vec<_>, Vec<_>) =
+            observation.live.iter().copied().partition(is_removed);
+        let removed = sorted(removed.iter().map(Peer::name));
+        self.membership.sets = without(&self.membership.sets, &removed).collect();
+
+        let present: Vec<_> =
+            live.iter().copied().filter(|peer| observation.is_present(peer)).collect();
+        let merged = merge(&present, &self.membership, &removed);
+        let decision = match fits(&merged.sets) {
+            true => decide(
+                &member_sets(&merged),
+                &self.present_side(observation),
+                self.policy,
+                observation.copies,
+            ),
+            false => Decision::Wait(WaitReason::NoMajority),
+        };
+
+        // A node gets a vote only on the side of the majority. In a minority, it would complete a second one.
+        let me = observation.me;
+        if !is_quorum(decision) {
+            self.unchanged = None;
+        } else if !observation.stalled && present.iter().any(|peer| peer.id.incarnation == me) {
+            self.membership = merged;
+            if observation.view.contains(me) {
+                self.change(now, me, &with_state(&present, me, &self.state()));
+            }
+        }
+
+        Count {
+            members: member_sets(&merge(&present, &self.membership, &removed)),
+            decision,
+            live_members: member_sets(&merge(&live, &self.membership, &removed)),
+        }
+    }
+
+    /// Takes the next step towards a membership that equals the view: commits the latest set, or proposes another.
+    fn change(&mut self, now: Millis, me: Incarnation, present: &[Peer<'_>]) {
+        let staying = sorted(present.iter().filter(|peer| !peer.is_leaving()).map(Peer::name));
+        let latest = match self.membership.sets.last() {
+            Some(latest) if self.membership.is_agreed() => latest.clone(),
+            _ => {
+                self.membership = Membership::of(MemberSet { version: 1, names: staying });
+                return;
+            }
+        };
+        let is_stable = self.is_stable(now, &staying, &latest);
+        let seen = all_names(present);
+        self.forgotten.retain(|name| contains(&latest.names, name) && !contains(&seen, name));
+
+        // Of two proposals with one version, neither is committed: two sides could each count by its own.
+        let sets = &self.membership.sets;
+        let is_only_latest = sets.iter().filter(|set| set.version == latest.version).count() == 1;
+        let is_pending = is_only_latest && self.membership.committed < latest.version;
+        if is_pending && is_accepted(&latest, sets, present) {
+            return self.commit(latest);
+        }
+
+        let names = self.next_names(&latest.names, staying, present);
+        if names == latest.names && is_only_latest {
+            self.former_name.take_if(|_| sets.len() == 1);
+            return;
+        }
+
+        // While many nodes join, each member sees them in another order. If all proposed each of their views, the sets
+        // wouldn't fit. So one member does, and waits for each commit.
+        let voters = present.iter().filter(|peer| !peer.is_leaving() && peer.state.remembers());
+        let is_proposer =
+            voters.map(|peer| peer.id).min().is_some_and(|first| first.incarnation == me);
+        let keeps_missing =
+            latest.names.iter().all(|name| contains(&seen, name) || contains(&names, name));
+        let has_leaver =
+            present.iter().any(|peer| peer.is_leaving() && contains(&latest.names, &peer.name()));
+        let is_due = is_proposer && !is_pending && keeps_missing
+            || has_leaver
+            || !self.forgotten.is_empty()
+            || is_stable;
+
+        let mut sets = sets.clone();
+        sets.insert(MemberSet { version: latest.version + 1, names });
+        if is_due && fits(&sets) {
+            self.membership.sets = sets;
+        }
+    }
+
+    fn commit(&mut self, latest: MemberSet) {
+        let earlier = self.membership.sets.iter().flat_map(|set| &set.names).copied();
+        let mut removed = sorted(earlier.filter(|name| !contains(&latest.names, name)));
+        removed.truncate(REMOVED_MAX);
+        self.membership = Membership { removed, ..Membership::of(latest) };
+    }
+
+    /// The set that should follow `latest`. An even number of nodes needs the same majority as one node more. So a set of
+    /// an even size also gets a node that is leaving or has gone: it counts at once if it returns with its disk.
+    fn next_names(&self, latest: &Names, mut staying: Names, present: &[Peer<'_>]) -> Names {
+        let have_disks = present.iter().all(|it| it.state.durability != Durability::Memory);
+        if !have_disks || !staying.len().is_multiple_of(2) || is_disabled(Rule::RetainMembers) {
+            return staying;
+        }
+
+        // A leaving node is the most likely to return.
+        let leaving = present.iter().filter(|it| it.is_leaving()).map(Peer::name).min();
+        let seen = all_names(present);
+        let removed = &self.membership.removed;
+        let candidates = if staying.len() < latest.len() {
+            latest
+        } else if removed.iter().any(|it| contains(&staying, it)) {
+            // One commit removed these members, and one of them has returned. So the others may return, too.
+            removed
+        } else {
+            &Names::new()
+        };
+
+        let gone =
+            candidates.iter().find(|it| !contains(&seen, it) && !self.forgotten.contains(it));
+        staying.extend(leaving.or(gone.copied()));
+        sorted(staying.into_iter())
+    }
+}
+
+/// A membership of the live nodes that replaces all others.
+pub(super) fn recovered(own: &Membership, live: &[Peer<'_>]) -> Membership {
+    let known = live.iter().map(|peer| &peer.state.membership).chain([own]);
+    let latest = known.flat_map(|membership| &membership.sets).map(|set| set.version).max();
+    Membership::of(MemberSet {
+        version: latest.unwrap_or(0) + RECOVERY_VERSIONS,
+        names: sorted(live.iter().map(Peer::name)),
+    })
+}
+
+/// Merges the memberships of these nodes with this node's own.
+fn merge(peers: &[Peer<'_>], own: &Membership, excluded: &Names) -> Membership {
+    let gossiped = || peers.iter().map(|peer| &peer.state.membership);
+    let remembered = || gossiped().chain([own]).filter(|it| !it.sets.is_empty());
+    let Some((committed, removed)) = remembered().map(|it| (it.committed, &it.removed)).max()
+    else {
+        return Membership::default();
+    };
+
+    // Every proposal since the last commit counts: another side may have committed any of them.
+    let current: BTreeSet<&MemberSet> =
+        remembered().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
+    Membership { committed, sets: without(current, excluded).collect(), removed: removed.clone() }
+}
+
+/// Whether `latest` may replace all other sets.
+fn is_accepted(latest: &MemberSet, sets: &BTreeSet<MemberSet>, present: &[Peer<'_>]) -> bool {
+    // A voter that doesn't know the set could give the removed members a majority of an earlier one.
+    let voters = || present.iter().filter(|peer| peer.state.remembers());
+    let is_known = voters().all(|peer| peer.state.membership.sets.contains(latest));
+
+    // So could one that forgets it in a restart. A majority is enough, so that a failed disk doesn't block the change.
+    let has_stored = |peer: &&Peer<'_>| {
+        peer.state.durability != Durability::Unsaved || is_disabled(Rule::StoreMembership)
+    };
+    let stored = sorted(voters().filter(has_stored).map(Peer::name));
+    let is_stored = voters().all(|peer| has_stored(&peer))
+        || sets.iter().all(|set| is_majority(&stored, &set.names));
+
+    is_known && is_stored || is_disabled(Rule::JointMajority)
+}
+
+fn fits(sets: &BTreeSet<MemberSet>) -> bool {
+    sets.len() <= SETS_MAX && sets.iter().map(|set| set.names.len()).sum::<usize>() <= NAMES_MAX
+}
+
+/// These sets without the `removed` names, except those that become empty.
+fn without<'a>(
+    sets: impl IntoIterator<Item = &'a MemberSet>,
+    removed: &Names,
+) -> impl Iterator<Item = MemberSet> {
+    let shrink = |set: &MemberSet| MemberSet {
+        version: set.version,
+        names: set.names.iter().copied().filter(|it| !contains(removed, it)).collect(),
+    };
+    sets.into_iter().map(shrink).filter(|set| !set.names.is_empty())
+}
+
+/// The current and former names of these nodes.
+fn all_names(peers: &[Peer<'_>]) -> Names {
+    sorted(peers.iter().flat_map(|peer| [Some(peer.name()), peer.state.former_name]).flatten())
+}

@@ -1,0 +1,118 @@
+//! Changes the membership with `partition = "serve"`. Each node follows its own view. Too many members only make it
+//! wait, so it adds them at once, and removes missing ones late.
+use super::{Count, MemberSet, Membership, Names, Observation, Peer, Phase, Quorum, member_sets};
+use crate::cluster::names::{contains, sorted};
+use crate::cluster::serving::{Decision, decide};
+use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::time::Millis;
+
+#[cfg(test)]
+mod tests;
+
+impl Quorum {
+    /// `is_first_contact`: this node knew no other one before this observation.
+    pub(super) fn count_locally(
+        &mut self,
+        now: Millis,
+        observation: Observation<'_>,
+        is_first_contact: bool,
+    ) -> Count {
+        if !self.membership.sets.is_empty() || is_first_membership(observation) {
+            self.add_and_remove_live(observation, is_first_contact);
+        }
+
+        let members = member_sets(&self.membership);
+        let present = self.present_side(observation);
+        let decision = decide(&members, &present, self.policy, observation.copies);
+
+        // Only a side with half of the members may take the others for dead. A smaller one would become a cluster of
+        // its own, and give up the values of the rest.
+        if decision == Decision::Serve && present.has_half(&members) && !observation.stalled {
+            self.remove_missing(now, observation);
+        } else {
+            self.unchanged = None;
+        }
+
+        // The same holds for an operator at a node that doesn't serve.
+        let forgotten = std::mem::take(&mut self.forgotten);
+        if !forgotten.is_empty() && !matches!(decision, Decision::Wait(_)) {
+            self.set_names(
+                self.names().into_iter().filter(|name| !forgotten.contains(name)).collect(),
+            );
+        }
+
+        let live = names_of(observation, |_| true);
+        self.missing = self.names().into_iter().filter(|name| !contains(&live, name)).collect();
+        let members = member_sets(&self.membership);
+        Count { live_members: members.clone(), members, decision }
+    }
+
+    /// Adds the nodes that have joined, and removes those that are leaving or have a new name.
+    fn add_and_remove_live(&mut self, observation: Observation<'_>, is_first_contact: bool) {
+        let in_view = || {
+            observation.live.iter().filter(|peer| observation.view.contains(peer.id.incarnation))
+        };
+        let mut names =
+            if observation.joins_running_cluster() { Names::new() } else { self.names() };
+
+        // Without the members that its peers miss, a node that starts in a minority would take that for the cluster.
+        if names.is_empty() || is_first_contact {
+            let others = in_view().filter(|peer| peer.id.incarnation != observation.me);
+            names.extend(others.flat_map(|peer| &peer.state.missing));
+        }
+
+        // A node that vanishes while it joins may serve with other members, so it counts against this side.
+        let joining = names_of(observation, |peer| peer.phase == Phase::Joining);
+        let was_joining = std::mem::replace(&mut self.joining, joining);
+        if !is_disabled(Rule::JoiningNodesCount) {
+            names.extend(was_joining.into_iter().filter(|name| !contains(&self.joining, name)));
+        }
+        names.extend(in_view().map(Peer::name));
+
+        let live = names_of(observation, |_| true);
+        let leaving = names_of(observation, |peer| peer.is_leaving());
+        let renamed = sorted(
+            in_view()
+                .filter_map(|peer| peer.state.former_name)
+                .filter(|name| !contains(&live, name)),
+        );
+        names.retain(|name| !contains(&leaving, name) && !contains(&renamed, name));
+        self.set_names(sorted(names.into_iter()));
+    }
+
+    /// Makes the view the membership, once it is stable.
+    fn remove_missing(&mut self, now: Millis, observation: Observation<'_>) {
+        let view = names_of(observation, |peer| {
+            observation.view.contains(peer.id.incarnation) && !peer.is_leaving()
+        });
+        if self.is_stable(now, &view, &MemberSet { version: 0, names: self.names() }) {
+            self.former_name.take_if(|_| observation.view.contains(observation.me));
+            self.set_names(view);
+        }
+    }
+
+    fn names(&self) -> Names {
+        self.membership.sets.last().map(|set| set.names.clone()).unwrap_or_default()
+    }
+
+    /// If all members leave together, they stay members: they wait for each other at their next start.
+    fn set_names(&mut self, names: Names) {
+        if !names.is_empty() {
+            self.membership = Membership::local(names);
+        }
+    }
+}
+
+/// Whether a node that knows no members takes its view for the cluster: it has no seeds and so starts one, it sees
+/// enough nodes for all replicas, or a leaving node hands over to this view.
+fn is_first_membership(observation: Observation<'_>) -> bool {
+    let succeeds =
+        observation.live.iter().any(Peer::is_leaving) && !is_disabled(Rule::SucceedLeavingNode);
+    let has_all_replicas = observation.view.len() >= observation.copies.into();
+    !observation.has_seeds
+        || !observation.stalled && observation.live.len() > 1 && (has_all_replicas || succeeds)
+}
+
+fn names_of(observation: Observation<'_>, is_included: impl Fn(&Peer<'_>) -> bool) -> Names {
+    sorted(observation.live.iter().filter(|peer| is_included(peer)).map(Peer::name))
+}
