@@ -149,6 +149,12 @@ fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> 
         let counts = counts.collect::<Vec<_>>().join(", ");
         writeln!(out, "backend processes at {}: {}", node.name, single_line(&counts))?;
     }
+    for (node, keys) in nodes.iter().filter_map(|node| Some((&node.name, node.value_conflicts?))) {
+        writeln!(
+            out,
+            "{node} has merged diverged values since its start; keys in conflict: {keys}"
+        )?;
+    }
     for warning in warnings(nodes, Severity::Warning) {
         writeln!(out, "warning: {}", single_line(&warning.text))?;
     }

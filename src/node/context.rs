@@ -366,6 +366,8 @@ impl NodeContext for LocalNodeContext {
             slots_unrepaired: status.replication.repairable,
             slots_astray: status.replication.pending_handoff,
             missing_values: MissingSlots::from_missing(status.missing_values.clone()),
+            value_conflicts: (status.counters.values_merged > 0)
+                .then_some(status.counters.value_conflicts),
             changes_uncommitted: status.replication.uncommitted,
             links: links.len() as u32,
             link_versions,

@@ -128,6 +128,9 @@ impl Metrics for NodeMetrics {
             /// Merges of two replicas of a slot's values that had diverged. Any: after a partition or a restart, some keys may have
             /// lost a write to a later one
             "orbweb_values_merged" => counter(counters.values_merged),
+            /// Keys that both replicas of such a merge had written, or that it has rolled back. Any: some writes
+            /// were lost
+            "orbweb_values_conflicts" => counter(counters.value_conflicts),
             /// Bytes of presence entries. Large: shorten the info claim in tokens
             "orbweb_memory_presence" => gauge(status.stored_bytes.presence),
             /// Operations refused with error 507, because this node or a replica is out of memory. Any: add memory or

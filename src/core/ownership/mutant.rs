@@ -232,4 +232,6 @@ orbweb_protocol::rules! {
     DegradedNeedsHalf = "degraded-needs-half",
     /// A disk's vote passes to a new name only when a majority has made that name a member.
     VoteNeedsConsent = "vote-needs-consent",
+    /// A merge rolls transactions back only to a table that has all changes from before the split.
+    RollbackNeedsSharedPast = "rollback-needs-shared-past",
 }

@@ -44,6 +44,9 @@ object! {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missing_values: Option<MissingSlots> =
         optional(Object(MISSING_SLOTS), "Its slots whose latest values are only on missing nodes, if any.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    value_conflicts: Option<u64> =
+        optional(Unsigned, "Keys that were in conflict in its merges since its start, if it has merged values.");
     #[serde(default)]
     changes_uncommitted: u64 = required(Unsigned, "Changes that are not yet on enough replicas.");
     links: u32 = required(Unsigned, "Links to other nodes.");
@@ -126,6 +129,7 @@ impl NodeReport {
             slots_unrepaired: 0,
             slots_astray: 0,
             missing_values: None,
+            value_conflicts: None,
             changes_uncommitted: 0,
             links: 0,
             link_versions: BTreeMap::new(),

@@ -73,6 +73,7 @@ fn report() -> NodeReport {
         slots_unrepaired: 0,
         slots_astray: 0,
         missing_values: None,
+        value_conflicts: None,
         changes_uncommitted: 0,
         links: 0,
         link_versions: BTreeMap::new(),

@@ -48,7 +48,10 @@ pub(super) fn find_anomalies(observation: &Observation) -> Anomalies {
         };
         record(anomaly, observation.slot.check(history));
     }
-    record(Anomaly::PartialTransaction, check_transfers(observation));
+    // A slot that has resumed without its values overwrites balances that it never saw.
+    if !observation.has_resumed_without_values {
+        record(Anomaly::PartialTransaction, check_transfers(observation));
+    }
     if !observation.slot.was_lost() {
         record(Anomaly::DeletedValueReappears, check_deleted(observation));
         record(Anomaly::ValueIsLost, check_not_lost(observation));

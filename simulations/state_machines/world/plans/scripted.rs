@@ -56,6 +56,8 @@ pub(crate) struct Observation {
     pub(crate) last_attempt_at: u64,
     /// Whether the nodes have disks, and none was lost.
     pub(crate) has_whole_disks: bool,
+    /// Whether the slot has started empty a second time, or had an unclean failover.
+    pub(crate) has_resumed_without_values: bool,
     /// Whether an operator has recovered the cluster in the end.
     pub(crate) has_recovered: bool,
     /// I24: the first time that the cluster made no progress although it had to.
@@ -404,6 +406,16 @@ impl ScriptedWorld {
             }
         }
         let has_whole_disks = self.world.has_disks() && !self.has_lost_disk;
+        let replicas = self
+            .world
+            .nodes
+            .values()
+            .filter_map(|node| node.machine.ownership().slot_data(Slot(0)));
+        let has_resumed_without_values =
+            replicas.filter_map(|data| data.values.version()).any(|it| {
+                it.history.origins.len() > 1
+                    || it.history.has_unclean_failover_since(&Default::default())
+            });
         let World { clients, mut observer, .. } = self.world;
         Ok(Observation {
             histories: clients.histories,
@@ -412,6 +424,7 @@ impl ScriptedWorld {
             is_available: successes > 0,
             last_attempt_at,
             has_whole_disks,
+            has_resumed_without_values,
             has_recovered,
             no_progress: self.no_progress,
         })

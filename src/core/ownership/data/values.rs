@@ -102,6 +102,8 @@ pub struct ValueTable {
     keep_tombstones_until: Millis,
     /// When this node was last the slot's owner or a designated replica.
     touched_at: Millis,
+    /// See [`Self::take_conflicts`].
+    conflicts: u64,
 }
 
 static EMPTY_TABLE: ValueTable = ValueTable {
@@ -126,6 +128,7 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     forgotten_by_hash: SmallMap::new(),
     keep_tombstones_until: Millis(0),
     touched_at: Millis(0),
+    conflicts: 0,
 };
 
 impl HasEmpty for ValueTable {

@@ -40,6 +40,8 @@ pub struct SlotCounters {
     pub values_evicted: u64,
     /// How often this node has merged the values of a slot key by key, because two replicas had diverged.
     pub values_merged: u64,
+    /// Keys that both replicas of such a merge had written, or that it has rolled back.
+    pub value_conflicts: u64,
     /// Requests refused because this node, or a node that would have stored a replica, was out of memory.
     pub refused_for_memory: u64,
 }

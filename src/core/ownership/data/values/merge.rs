@@ -1,8 +1,10 @@
 //! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
 //! owner never committed. That needs evidence: the winner's owner has heard from a registered replica, and the loser has no
 //! commit that the winner lacks. Otherwise tables are merged key by key: both sides of a partition have served, or the
-//! slot has resumed while its replicas were unreachable. If both ran transactions on a
-//! key, the transactions of one table are rolled back, so that none stays half applied.
+//! slot has resumed while its replicas were unreachable.
+//!
+//! A merge by key changes only keys that the other side has written, with one exception. If both sides ran
+//! transactions on a key since they split, those of one side are rolled back, so that none stays half applied.
 //!
 //! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
 //! couldn't reproduce it: it installs the owner's table instead.
@@ -14,7 +16,7 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Epoch;
 use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValuesSnapshot, VersionVector};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::ValueKey;
+use orbweb_protocol::value::{KeySpace, ValueKey};
 
 impl ValueTable {
     /// Merges the complete table of another node, as an owner or a claimant does.
@@ -71,6 +73,11 @@ impl ValueTable {
         }
     }
 
+    /// Returns how many keys have lost a write in merges since the last call.
+    pub(crate) fn take_conflicts(&mut self) -> u64 {
+        std::mem::take(&mut self.conflicts)
+    }
+
     /// Identifies the last merge by key, if there was one since the table was taken over.
     pub fn merge_id(&self) -> Option<NonZeroU64> {
         self.history.as_ref()?.merge_id
@@ -121,6 +128,7 @@ impl ValueTable {
         if !self.is_large() {
             return self.merge_by_key(other, now);
         }
+
         let mut keys = BTreeSet::new();
         for (ours, theirs) in [(&self.live, &other.live), (&self.tombstones, &other.tombstones)] {
             let mut theirs = theirs.iter().peekable();
@@ -135,12 +143,15 @@ impl ValueTable {
             }
             keys.extend(theirs.map(|(key, _)| key.clone()));
         }
+
         let mut merged = self.with_only(&keys);
         merged.merge_by_key(other.with_only(&keys), now);
         for key in &keys {
             self.remove(key);
         }
         self.insert_from(&merged, &keys);
+
+        self.conflicts += merged.conflicts;
         let Self { epoch, history, committed, replies, last_forgotten, .. } = merged;
         (self.epoch, self.history, self.committed) = (epoch, history, committed);
         (self.replies, self.last_forgotten) = (replies, last_forgotten.max(self.last_stamp()));
@@ -165,23 +176,17 @@ impl ValueTable {
     /// Merges key by key. The later change of each key wins, except between two collections of one type.
     fn merge_by_key(&mut self, mut other: Self, now: Millis) {
         let fingerprints = (self.fingerprint(), other.fingerprint());
+        let mut conflicts = self.written_by_both(&other);
         self.merge_collections(&mut other, now);
+
         if self.history.is_some() {
-            let (ours, theirs) = (self.deleted_by(&other), other.deleted_by(self));
-            for key in &ours {
-                self.forget(key);
-            }
-            for key in &theirs {
-                other.forget(key);
-            }
-            let (ours, theirs) = (self.rolled_back_by(&other), other.rolled_back_by(self));
-            for key in &ours {
-                self.forget(key);
-            }
-            for key in &theirs {
-                other.forget(key);
-            }
+            // Tombstones don't last. Without this step, a key that one side has deleted would reappear.
+            self.forget_on_both_sides(&mut other, Self::deleted_by);
+            conflicts.extend(self.forget_on_both_sides(&mut other, Self::rolled_back_by));
         }
+        self.conflicts += conflicts.len() as u64;
+
+        // The result gets a version of its own. Otherwise a follower would apply the next changes to its unmerged table.
         let mut history = other.history.take().unwrap_or_default();
         let has_same_keys = [0, other.keys_fingerprint].contains(&self.keys_fingerprint);
         if self.history.is_some() || !has_same_keys {
@@ -191,13 +196,46 @@ impl ValueTable {
             }
             history.record_merge(fingerprints.0, fingerprints.1);
         }
-        let (values, replies) =
-            (other.snapshot_entries(now).collect(), other.replies.snapshot_entries(now).collect());
+
+        let values = other.snapshot_entries(now).collect();
+        let replies = other.replies.snapshot_entries(now).collect();
         let snapshot = ValuesSnapshot { values, replies, ..ValuesSnapshot::new(other.epoch) };
         self.merge_by_stamps(&snapshot, 0, now);
         self.last_forgotten = self.last_forgotten.max(other.last_forgotten);
         self.history = Some(history);
         self.adopt_commits(&other);
+    }
+
+    /// Removes from each table the keys that it loses to the other one, and returns them all.
+    fn forget_on_both_sides(
+        &mut self,
+        other: &mut Self,
+        lost_to: fn(&Self, &Self) -> Vec<ValueKey>,
+    ) -> Vec<ValueKey> {
+        let mut ours = lost_to(self, other);
+        let theirs = lost_to(other, self);
+
+        for key in &ours {
+            self.forget(key);
+        }
+        for key in &theirs {
+            other.forget(key);
+        }
+        ours.extend(theirs);
+        ours
+    }
+
+    /// The keys that each table has changed without knowing the other's change.
+    fn written_by_both(&self, other: &Self) -> BTreeSet<ValueKey> {
+        let is_known_there = self.is_known_to(other);
+        let is_known_here = other.is_known_to(self);
+        let is_conflict = |(key, ours): &(&ValueKey, &LastChange)| {
+            let theirs = other.last(key).filter(|theirs| theirs.stamp != ours.stamp);
+            key.space() != KeySpace::LAYOUT
+                && !is_known_there(ours)
+                && theirs.is_some_and(|theirs| !is_known_here(theirs))
+        };
+        self.last_changes().filter(is_conflict).map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns a predicate for whether `other` has applied a change of this table.
@@ -230,9 +268,23 @@ impl ValueTable {
     /// The keys that roll back to their state in `other`: both tables ran concurrent transactions on a key with the
     /// same hash tag, and `other` has the latest of them.
     fn rolled_back_by(&self, other: &Self) -> Vec<ValueKey> {
-        let (is_known, is_known_here) = (self.is_known_to(other), other.is_known_to(self));
+        // A table that has resumed without its replicas also lacks transactions from before the split. A rollback to its
+        // state would delete them.
+        let histories = self.history.as_ref().zip(other.history.as_ref());
+        let shared_since = histories.and_then(|(ours, theirs)| theirs.shares_past_since(ours));
+        let Some(first_term) =
+            (if is_disabled(Rule::RollbackNeedsSharedPast) { Some(0) } else { shared_since })
+        else {
+            return Vec::new();
+        };
+
+        let is_known_there = self.is_known_to(other);
+        let is_known_here = other.is_known_to(self);
+        let is_since_split =
+            |last: &LastChange| last.stamp.epoch.term >= first_term && !is_known_there(last);
         let concurrent =
-            || self.last_changes().filter(|(_, it)| it.in_transaction && !is_known(it));
+            || self.last_changes().filter(|(_, it)| it.in_transaction && is_since_split(it));
+
         // For each hash tag, the latest conflicting change, and whether it belongs to the other table.
         let mut latest = BTreeMap::new();
         for (key, ours) in concurrent() {
@@ -244,6 +296,7 @@ impl ValueTable {
                 *known = conflict.max(*known);
             }
         }
+
         let has_lost = |key: &&ValueKey| {
             latest.get(&key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
                 && !is_disabled(Rule::AtomicRollback)

@@ -76,6 +76,8 @@ impl SlotState {
             let is_refused = catch_up == Some(CatchUp::Refused)
                 || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);
             let is_applied = data.merge_from(part, from_owner, now);
+            node.counters.value_conflicts +=
+                data.values.existing_mut().map_or(0, ValueTable::take_conflicts);
             // The owner's changes must continue its table.
             let has_gap = !is_refused
                 && from_owner

@@ -56,6 +56,8 @@ pub(super) struct Execution<'a> {
     flushed: Vec<ValueKey>,
     /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
+    /// Whether the steps may depend on values that their sender has read.
+    has_guards: bool,
     /// Whether a step could have added data.
     may_grow: bool,
     /// The keys that the request has found expired.
@@ -74,6 +76,7 @@ impl<'a> Execution<'a> {
             removed,
             flushed: Vec::new(),
             continues_transaction: false,
+            has_guards: false,
             may_grow: false,
             expired: SmallMap::new(),
         }
@@ -118,6 +121,7 @@ impl<'a> Execution<'a> {
         for guard in guards {
             self.remove_if_expired(&guard.key);
         }
+        self.has_guards = !guards.is_empty();
         self.may_grow = steps.iter().any(|step| step.edit.may_grow());
         self.execute_steps(steps, bytes_max).map(ValueReply::Executed)
     }
@@ -174,7 +178,9 @@ impl<'a> Execution<'a> {
         let deletes_unseen = self.mode.is_partial
             && (&step.edit, &step.condition) == (&ValueEdit::Delete, &Condition::Always);
         if step.writes() && outcome.is_done() || deletes_unseen {
-            self.continues_transaction |= in_transaction && draft.exists();
+            // A plain `SET` doesn't build on the transaction, so a merge must not undo it.
+            self.continues_transaction |=
+                in_transaction && draft.exists() && (self.has_guards || !step.is_blind_write());
             self.removed.remove(&step.key);
             self.written.insert(step.key.clone(), draft);
         }

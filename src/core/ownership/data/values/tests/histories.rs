@@ -328,3 +328,22 @@ fn an_owner_with_an_empty_log_commits_no_change_of_an_earlier_owner() {
     isolated.commit_all(epoch(3));
     assert_eq!(keys_after_merging(&isolated, &later), [1, 2]);
 }
+
+#[test]
+fn a_table_that_has_resumed_without_its_replicas_rolls_back_no_older_transaction() {
+    let mut stale = initial_table();
+    let mut complete = stale.clone();
+    transact(&mut complete, &KEYS);
+    stale.record_unclean_failover(epoch(5));
+
+    for start in [ValueTable::default(), stale] {
+        let mut resumed = taken_over(&start, 5);
+        transact(&mut resumed, &KEYS[..2]);
+
+        for (mut table, other) in [(complete.clone(), &resumed), (resumed.clone(), &complete)] {
+            merge(&mut table, other);
+            assert_eq!(terms(&table, KEYS), ["5", "5", "1"]);
+            assert_eq!(table.take_conflicts(), 2);
+        }
+    }
+}
