@@ -1,4 +1,4 @@
-"""With `partition = "majority"`, a slot with no live replica refuses commands on values; the cluster reports it."""
+"""A slot with no live replica refuses commands on values; the cluster reports it."""
 
 import asyncio
 import contextlib
@@ -16,8 +16,9 @@ KEYS = [f"key:{n}" for n in range(200)]
 COMMAND = "orbweb give-up-values"
 
 
-async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned() -> None:
-    async with redis_cluster(5, peers=True, more=SHARDED, args=("--set", "partition=majority")) as c:
+@pytest.mark.parametrize("partition", ["majority", "serve"])
+async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned(partition: str) -> None:
+    async with redis_cluster(5, peers=True, more=SHARDED, args=("--set", f"partition={partition}")) as c:
         queried, rest, stopped = c[0], c.nodes[:3], c.nodes[3:]
 
         async def all_written() -> bool:
@@ -69,7 +70,7 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned
 
 
 async def test_a_backup_replaces_the_values_of_lost_replicas(tmp_path: pathlib.Path) -> None:
-    async with redis_cluster(5, peers=True, more=SHARDED + "slots = 256") as c:
+    async with redis_cluster(5, peers=True, more=SHARDED + "slots = 256", args=("--set", "values.replica_wait=5s")) as c:
 
         async def all_written() -> bool:
             return await send(c[0], [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)

@@ -92,7 +92,11 @@ impl World {
         };
         let mut machine = StateMachine::new(node, self.settings(copies), self.rng.random());
         let large_slot_bytes = self.config.large_slot_bytes;
-        machine.set_value_settings(ValueSettings { large_slot_bytes, ..ValueSettings::default() });
+        machine.set_value_settings(ValueSettings {
+            large_slot_bytes,
+            replica_wait_ms: self.config.replica_wait_ms,
+            ..ValueSettings::default()
+        });
         if self.config.watched_users > 0 {
             machine.set_webhook_filter(event_filter());
         }

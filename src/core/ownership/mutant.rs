@@ -29,7 +29,7 @@ orbweb_protocol::rules! {
     MoveAfterCopy = "move-after-copy",
     /// A claimant serves each slot as soon as it has pulled that slot.
     WinPulledSlots = "win-pulled-slots",
-    /// With `partition = "majority"`, a leaving node stays while a slot has no registered replica in the view.
+    /// A leaving node stays while a slot has no registered replica in the view.
     StayWhileRegistered = "stay-while-registered",
     /// A node keeps its replica while it is in the latest replica set that it knows.
     KeepWhileRegistered = "keep-while-registered",
@@ -234,4 +234,8 @@ orbweb_protocol::rules! {
     VoteNeedsConsent = "vote-needs-consent",
     /// A merge rolls transactions back only to a table that has all changes from before the split.
     RollbackNeedsSharedPast = "rollback-needs-shared-past",
+    /// A side with less than half of the members never resumes without missing values.
+    ResumeNeedsHalf = "resume-needs-half",
+    /// Another side does so only after `values.replica_wait`.
+    WaitForReplicas = "wait-for-replicas",
 }

@@ -103,6 +103,8 @@ impl Ownership {
             self.handovers.view_changed_at = now;
         }
         self.node.transit.set_peers(me, &cluster);
+        let has_half = !cluster.is_minority || is_disabled(Rule::ResumeNeedsHalf);
+        self.node.has_half_since = has_half.then(|| self.node.has_half_since.unwrap_or(now));
         self.node.cluster = cluster;
         let NodeState { cluster, abandoned, .. } = &mut self.node;
         abandoned.retain(|_, missing| are_still_missing(missing, cluster));

@@ -1,4 +1,6 @@
 //! Settings of the key-value store: `[values]`.
+use std::time::Duration;
+
 use orbweb_protocol::value::{CacheRule, KeySpace, Layout, ValueSettings};
 
 use super::declaration::declare_settings;
@@ -40,6 +42,12 @@ declare_settings! {
         /// Whether the name of each expired key is published to `__keyevent@DB__:expired`, as Redis does with
         /// `notify-keyspace-events KEx`. Must be the same on all nodes.
         pub notify_expired: bool = false => cluster_wide;
+        /// With `partition = "serve"`, how long values are refused while all their replicas are missing. A side with at
+        /// least half of the members then resumes without them: keys are absent, and counters restart. Declared caches
+        /// resume after 5 s.
+        pub replica_wait: Duration = Duration::from_millis(ValueSettings::default().replica_wait_ms) =>
+            allowed("a duration from 5s to 365d"),
+            check(|wait| (5..=365 * 86_400).contains(&wait.as_secs()));
     }
 }
 
@@ -51,6 +59,7 @@ impl ValuesConfig {
             caches: self.caches.iter().filter_map(|cache| parse_cache(cache)).collect(),
             reports_expiry: self.notify_expired,
             large_slot_bytes: None,
+            replica_wait_ms: self.replica_wait.as_millis() as u64,
         }
     }
 

@@ -219,7 +219,7 @@ impl Claims {
     /// unreachable nodes may have data that this node lacks, if all acceptors have responded.
     fn finish(&mut self, number: u64, missing: Option<MissingDataWindow>, slots: &mut Slots) {
         let claim = self.open.get_mut(&number).expect("only an open claim is finished");
-        for slot in claim.slots.extract_if(.., |slot| !claim.values.undecided.contains(slot)) {
+        for &slot in &claim.slots {
             let Some(owned) = slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;
             };
@@ -227,8 +227,14 @@ impl Claims {
             if claim.won_at == Some(owned.won_at) {
                 owned.unreported_requesters = vec![];
             }
-            owned.missing = missing.unwrap_or(owned.missing);
+            if let Some(missing) = missing
+                && !claim.values.undecided.contains(&slot)
+            {
+                owned.missing = missing;
+            }
         }
+
+        claim.slots.retain(|slot| claim.values.undecided.contains(slot));
         if claim.slots.is_empty() {
             self.open.remove(&number);
         }
@@ -246,6 +252,7 @@ impl Ownership {
         {
             return;
         }
+
         let debounce = &mut self.claims.view_debounce;
         let deadlines =
             [debounce.stable_at(now), debounce.settled_at(!cluster.joining.is_empty(), now)];
@@ -257,6 +264,7 @@ impl Ownership {
             before if self.claims.preemptors.defers_to(before.owner, now) => false,
             before => settled_at.is_none() || !cluster.is_live(before.owner),
         };
+
         let due = self.slots.iter().filter(|slot| {
             matches!(slot.role(), Role::Idle | Role::Follower(_))
                 && cluster.placement.preferred_owner(slot.id) == Some(*me)
@@ -265,6 +273,7 @@ impl Ownership {
         });
         let (held, due): (BTreeSet<Slot>, BTreeSet<Slot>) =
             due.map(|slot| slot.id).partition(|slot| self.awaits_handover(*slot, now));
+
         let handover_deadlines =
             self.handovers.deadlines().into_iter().filter(|_| !held.is_empty());
         self.claims.backoffs.retain(|_, backoff| now < backoff.until + BACKOFF_RESET_MS);
@@ -275,6 +284,7 @@ impl Ownership {
         if due.is_empty() {
             return;
         }
+
         self.claims.started += 1;
         self.claims.last_number += 1;
         let number = self.claims.last_number;
@@ -290,6 +300,7 @@ impl Ownership {
                 self.node.replies.fence(before.owner, *slot, epoch);
             }
         }
+
         out.log_claim(number, ClaimStep::Started, due.len());
         let cluster = &self.node.cluster;
         let mut claim = Claim {
@@ -321,12 +332,16 @@ impl Ownership {
         if !self.claims.open.contains_key(&number) {
             return;
         }
+
+        // A higher promise means that another node may own the slot, and commit with this acceptor.
         if !response.rejected.is_empty() {
             out.log_claim(number, ClaimStep::RejectedBy(from), response.rejected.len());
         }
         for SlotEpoch { slot, epoch } in response.rejected {
             self.lose(number, slot, epoch, now, out);
         }
+
+        // A node that only this acceptor sees may have data or subscribers, so it is asked, too.
         let omissions = response.omissions.unwrap_or_default();
         if let Some(claim) = self.claims.open.get_mut(&number) {
             let same = if omissions.same_live_nodes { &claim.request.live[..] } else { &[] };
@@ -336,6 +351,8 @@ impl Ownership {
         }
         let NodeState { me, departures, cluster, .. } = &mut self.node;
         departures.merge_reported(&response.failed, *me, cluster, now);
+
+        // Without these pulls, the owner would lack acknowledged data.
         let digests: BTreeMap<Slot, SlotDigest> =
             response.digests.iter().map(|digest| (digest.slot, *digest)).collect();
         let mut pulls = Vec::new();
@@ -359,6 +376,7 @@ impl Ownership {
             let equal: Vec<SlotDigest> = response.digests.into_iter().filter(equal).collect();
             self.orphans.record_merged(&self.slots, from, &equal);
         }
+
         let Some(claim) = self.claims.open.get_mut(&number) else { return };
         let Some(acceptor) = claim.acceptors.get_mut(&from) else { return };
         acceptor.record_frame(now);
@@ -368,7 +386,9 @@ impl Ownership {
         if !response.replica_sets.is_empty() && self.node.votes.must_sync() {
             acceptor.lacks_vote = response.replica_sets.iter().all(|known| !known.is_from_owner);
         }
-        let (won, promised) = (claim.won_at.is_some(), acceptor.promised);
+
+        let won = claim.won_at.is_some();
+        let promised = acceptor.promised;
         for SlotInterest { slot, channels } in response.interest {
             let Some(state) = self.slots.get_mut(slot) else { continue };
             if let Some(claimed) = state.claimant_mut(number) {

@@ -49,7 +49,10 @@ impl Ownership {
     }
 
     fn serves_values(&self, slot: &SlotState, now: Millis) -> bool {
-        let phase = slot.owner().map(|owned| owned.value_phase(&self.node, now));
+        let phase = slot
+            .owner()
+            .filter(|owned| !owned.may_miss_values(now))
+            .map(|owned| owned.value_phase(&self.node, now));
         self.node.cluster.required_replicas() > 0
             && matches!(phase, Some(ValuePhase::Unused | ValuePhase::Serving))
     }

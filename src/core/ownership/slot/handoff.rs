@@ -75,10 +75,10 @@ impl SlotState {
         known.is_some_and(|known| known.set.replicas.iter().any(|it| it.incarnation == node.me))
     }
 
-    /// Whether this node is a registered replica of the slot, and no node in the view is. With `partition = "majority"`,
-    /// the slot's values would be refused once these nodes are gone and its owner changes.
+    /// Whether this node is a registered replica of the slot, and no node in the view is. The slot's values
+    /// would be refused once these nodes are gone and its owner changes.
     pub(crate) fn is_last_registered_replica(&self, node: &NodeState) -> bool {
-        let known = node.registry.get(self.id).filter(|_| node.cluster.memberships.is_some());
+        let known = node.registry.get(self.id);
         let is_in_view = |replica: &NodeId| node.cluster.view.contains(replica.incarnation);
         known.is_some_and(|known| !known.set.replicas.iter().any(is_in_view))
             && self.is_registered_replica(node)

@@ -16,7 +16,7 @@ use crate::slot::pending::PendingWork;
 use crate::slot::pending_replies::PendingReplies;
 use crate::slot::presence::SessionSettings;
 use crate::slot::refusals::RefusedOperations;
-use crate::slot::registry::ReplicaSetRegistry;
+use crate::slot::registry::{LearnedSet, ReplicaSetRegistry};
 use crate::slot::transit::Transit;
 use crate::slot::votes::VoteJournal;
 use orbweb_protocol::backend::EventFilter;
@@ -67,6 +67,8 @@ pub(crate) struct NodeState {
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
     pub(crate) pending: PendingWork,
     pub(crate) uncommitted_queues: QueuePool<UncommittedChange>,
+    /// Since when this node has seen at least half of the members, if it does.
+    pub(crate) has_half_since: Option<Millis>,
     /// When a stall of this process was last detected.
     pub(crate) stalled_at: Option<Millis>,
 }
@@ -95,6 +97,7 @@ impl NodeState {
             abandoned: BTreeMap::new(),
             pending: PendingWork::default(),
             uncommitted_queues: QueuePool::default(),
+            has_half_since: None,
             stalled_at: None,
         }
     }
@@ -102,6 +105,13 @@ impl NodeState {
     /// The context for the current event.
     pub(crate) fn context<'a>(&'a mut self, now: Millis, out: &'a mut Output) -> SlotContext<'a> {
         SlotContext { now, node: self, out }
+    }
+
+    /// Whether a slot may be served without values that missing nodes have.
+    pub(crate) fn has_missing_replicas(&self, slot: Slot) -> bool {
+        let Some(LearnedSet { set, .. }) = self.registry.get(slot) else { return false };
+        let is_missing = |replica: &NodeId| !self.cluster.is_live(replica.incarnation);
+        !set.missing.is_empty() || !set.replicas.is_empty() && set.replicas.iter().all(is_missing)
     }
 
     /// The nodes to which this node replicates a slot that it owns.

@@ -40,11 +40,6 @@ impl ReplicaSetRegistry {
         self.sets.get(slot.index())?.as_ref()
     }
 
-    /// Whether a slot had an unclean failover, and the replicas that it lacks may return.
-    pub(crate) fn has_missing_replicas(&self, slot: Slot) -> bool {
-        self.get(slot).is_some_and(|known| !known.set.missing.is_empty())
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.sets.is_empty()
     }
@@ -96,6 +91,18 @@ impl ReplicaSetRegistry {
         self.learn(slot, &set, true);
         self.enqueue(slot);
         set
+    }
+
+    /// Creates a set that only this node knows. The next batch repeats the registered one, for which the next owner must
+    /// wait.
+    pub(crate) fn choose_unregistered(
+        &mut self,
+        slot: Slot,
+        epoch: Epoch,
+        replicas: Vec<NodeId>,
+    ) -> Arc<ReplicaSet> {
+        self.enqueue(slot);
+        Arc::new(ReplicaSet { epoch, number: self.last_closed + 1, replicas, missing: Vec::new() })
     }
 
     /// Adds the set of an owned slot to the next batch.

@@ -14,7 +14,7 @@ use super::node_state::SlotContext;
 use super::output::Output;
 use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
-use super::values::OwnedValues;
+use super::values::{OwnedValues, scope};
 
 use crate::mutant::{Rule, is_disabled};
 pub(super) use operations::SequencedOperation;
@@ -70,8 +70,11 @@ impl OwnedSlot<'_> {
                 PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
                 // This reads nothing either: the worker takes its job with an operation.
                 PeerFrame::Query { query: Query::Values(query), .. } if query.is_wait() => false,
-                PeerFrame::Query { query: Query::Values(_) | Query::Export(_), .. } => {
-                    !OwnedValues(self).accepts_reads(request.received_at, cx)
+                PeerFrame::Query { query: Query::Values(query), .. } => {
+                    !OwnedValues(self).accepts_reads(&scope(query), request.received_at, cx)
+                }
+                PeerFrame::Query { query: Query::Export(_), .. } => {
+                    !OwnedValues(self).accepts_reads(&[], request.received_at, cx)
                 }
                 PeerFrame::Operation(Operation {
                     body: OperationBody::Values(values),
@@ -81,7 +84,7 @@ impl OwnedSlot<'_> {
                     let id = OperationId { requester: request.from, number: *number };
                     !self.state.accepts_operations(self.id, cx)
                         || !self.state.accepts_changes()
-                        || !OwnedValues(self).accepts_writes(cx)
+                        || !OwnedValues(self).accepts_writes(&values.request, cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }
                 PeerFrame::Query { .. } => {

@@ -4,6 +4,7 @@
 mod draft;
 mod execution;
 mod member_draft;
+mod missing;
 mod reads;
 mod removal;
 mod replicas;
@@ -29,6 +30,7 @@ use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::value::{
     SCRIPT_CHANGE_BYTES_MAX, TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest,
 };
+pub(super) use reads::scope;
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
@@ -54,15 +56,18 @@ impl OwnedValues<'_, '_> {
 
     /// Whether an operation can be served at once. A slot's first operation starts the version vector
     /// of its values.
-    pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        if !self.0.state.may_miss_values(cx.now) {
-            self.take_over(cx);
+    pub(super) fn accepts_writes(
+        &mut self,
+        request: &ValueRequest,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        self.resume_caches(request.keys(), cx);
+        if self.lacks(request.keys(), cx) {
+            return self.is_refusing(cx);
         }
-        match self.phase_for_request(cx) {
-            ValuePhase::Recovering => true,
-            ValuePhase::Serving => self.is_set_confirmed(cx),
-            ValuePhase::Unused | ValuePhase::Registering => false,
-        }
+
+        self.take_over(cx);
+        self.phase_for_request(cx) == ValuePhase::Serving && self.is_set_confirmed(cx)
     }
 
     /// Whether an operation may have been executed, and it is unknown whether it took effect.
@@ -91,7 +96,7 @@ impl OwnedValues<'_, '_> {
             .filter(|_| !is_disabled(Rule::RetryGetsFirstReply))
             .cloned();
         if let Some(original_reply) = original_reply {
-            if self.0.state.may_miss_values(cx.now) {
+            if self.lacks(request.keys(), cx) {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
             cx.node.counters.duplicate_operations += 1;
@@ -118,12 +123,19 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
-        if self.0.state.may_miss_values(cx.now) {
+        if self.lacks(request.keys(), cx) {
             return Err(ErrorCode::NoReplica);
         } else if !self.0.state.accepts_changes() {
             return Err(ErrorCode::TooManyRequests);
         }
+
         let script = self.take_script_result(id);
+        if let Some(script) = &script
+            && self.lacks(script.transaction.keys().chain(request.keys()), cx)
+        {
+            return Err(ErrorCode::NoReplica);
+        }
+
         let bytes_max = match script.is_some() {
             true => SCRIPT_CHANGE_BYTES_MAX,
             false => TRANSACTION_BYTES_MAX,
@@ -170,7 +182,7 @@ impl OwnedValues<'_, '_> {
     fn start_execution(&self, cx: &SlotContext<'_>) -> Execution<'_> {
         debug_assert!(self.table().has_history(), "{:?} isn't taken over", self.0.id);
         let mode = WriteMode {
-            is_partial: cx.node.registry.has_missing_replicas(self.0.id),
+            is_partial: cx.node.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
         };

@@ -23,7 +23,7 @@ impl CacheRule {
 }
 
 /// A node's settings for values.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ValueSettings {
     /// How many bytes values may use; `None` = the default share of the memory for data.
     pub bytes_max: Option<u64>,
@@ -33,6 +33,28 @@ pub struct ValueSettings {
     pub reports_expiry: bool,
     /// The size from which the values of a slot count as large; `None` = the default. Simulations lower it.
     pub large_slot_bytes: Option<usize>,
+    /// With `partition = "serve"`, how long a slot waits for missing replicas before it resumes without their values.
+    pub replica_wait_ms: u64,
+}
+
+impl Default for ValueSettings {
+    fn default() -> Self {
+        Self {
+            bytes_max: None,
+            caches: Vec::new(),
+            reports_expiry: false,
+            large_slot_bytes: None,
+            replica_wait_ms: 300_000,
+        }
+    }
+}
+
+impl ValueSettings {
+    /// Whether there is a key, and each one belongs to a declared cache.
+    pub fn are_cached<'a>(&self, keys: impl IntoIterator<Item = &'a ValueKey>) -> bool {
+        let mut keys = keys.into_iter().peekable();
+        keys.peek().is_some() && keys.all(|key| self.caches.iter().any(|cache| cache.matches(key)))
+    }
 }
 
 /// The memory that values use on a node, and how many keys the node has removed as their owner.

@@ -2,6 +2,7 @@
 use super::journal::Disks;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
+use orbweb_protocol::value::ValueSettings;
 
 /// Three nodes with disks.
 struct Cluster {
@@ -61,6 +62,10 @@ impl Cluster {
         let (restarted, now) = (Incarnation(node.0 + RESTART_OFFSET), Millis(self.mesh.now));
         let (mut machine, on_disk) =
             (StateMachine::new(restarted, SETTINGS, 9), self.disks.read(node));
+        machine.set_value_settings(ValueSettings {
+            replica_wait_ms: 5_000,
+            ..ValueSettings::default()
+        });
         machine.disk().restore_votes(on_disk.votes.as_ref().expect("votes"), now);
         on_disk.into_slots().for_each(|(slot, data)| machine.disk().restore(slot, data, now));
         self.mesh.machines.insert(restarted, machine);

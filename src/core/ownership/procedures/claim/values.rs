@@ -3,9 +3,9 @@
 //! prevents further ones. A restarted node counts as that replica if its disk is complete. Until then the
 //! owner refuses requests for the slot's values, and the claim stays open.
 //!
-//! With `partition = "majority"`, this lasts until a replica returns, all replicas have restarted, or an operator
-//! accepts the loss of the missing values. Otherwise the owner does an *unclean failover* once all replicas have been
-//! silent for a few seconds: it serves the values that it has.
+//! This lasts until a replica returns, all replicas have restarted, or an operator accepts the loss of the missing
+//! values. With `partition = "serve"`, a side with half of the members also ends it after `values.replica_wait`, by an
+//! *unclean failover*: it serves the values that it has.
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
@@ -91,20 +91,32 @@ impl ValueRecovery {
     }
 
     /// Whether no node can have later values for a slot than the claimant.
-    fn is_complete(&self, slot: Slot, set: Option<&ReplicaSet>, cluster: &ClusterState) -> bool {
+    fn is_complete(
+        &self,
+        slot: Slot,
+        registry: &ReplicaSetRegistry,
+        cluster: &ClusterState,
+    ) -> bool {
         let is_responder = |node: Incarnation| self.responded.contains(&node);
-        let Some(set) = set else {
-            // The slot is new, or all nodes that have responded have lost its set.
-            return cluster.memberships.is_none()
-                || cluster.absent.is_empty() && cluster.is_unanimous(is_responder)
-                || is_disabled(Rule::UnknownSetWaits);
+        let Some(set) = registry.get(slot).map(|known| &*known.set) else {
+            // The slot is new, or all nodes that have responded have lost its set. Only the missing ones can tell.
+            let is_new = match cluster.memberships {
+                Some(_) => cluster.absent.is_empty() && cluster.is_unanimous(is_responder),
+                None if cluster.is_minority && registry.is_active() => false,
+                None => !cluster.may_miss_all_replicas(),
+            };
+            return is_new || is_disabled(Rule::UnknownSetWaits);
         };
+
+        // A replica that has restarted without a complete disk may lack a lock that another one still has.
         let all_responded =
             || set.replicas.iter().all(|replica| self.has_responded(replica, cluster));
         let has_all_commits = |it: &NodeId| {
             is_responder(it.incarnation) || self.successor_is_complete(it) == Some(true)
         };
         let has_replica = set.replicas.iter().any(has_all_commits) || all_responded();
+
+        // The set may be outdated: a restarted node has forgotten later ones, whose replicas have later commits.
         let is_informed = |node: Incarnation| {
             self.informed.get(&slot).is_some_and(|informed| informed.contains(&node))
                 || is_disabled(Rule::MajorityKnowsSet)
@@ -114,6 +126,7 @@ impl ValueRecovery {
                 || cluster.is_majority(|node| is_responder(node) && is_informed(node))
                 || all_responded() && cluster.is_unanimous(is_responder)
         };
+
         has_replica && is_latest()
     }
 
@@ -155,6 +168,23 @@ impl ValueRecovery {
     }
 }
 
+impl NodeState {
+    /// Whether a claim that was won at this time may give up its missing replicas.
+    fn has_waited_for_replicas(&self, won_at: Millis, now: Millis) -> bool {
+        // With `majority`, they may hold locks. With less than half of the members, they most likely still serve.
+        let (None, Some(has_half_since)) = (&self.cluster.memberships, self.has_half_since) else {
+            return false;
+        };
+
+        // Time in a minority doesn't count: while a partition heals, other nodes may return before the replicas.
+        let wait_ms = match is_disabled(Rule::WaitForReplicas) {
+            true => REJOIN_WINDOW_MS,
+            false => self.memory.value_settings.replica_wait_ms,
+        };
+        now.since(won_at.max(has_half_since)) >= wait_ms
+    }
+}
+
 impl Ownership {
     /// Lets the slots of a won claim serve their values, as far as the responses allow. `force`: all of them serve,
     /// even if that is an unclean failover.
@@ -167,24 +197,27 @@ impl Ownership {
         values
             .responded
             .extend(acceptors.iter().filter(|(_, it)| it.is_done()).map(|(node, _)| *node));
-        let NodeState { cluster, registry, pending, abandoned, .. } = &mut self.node;
+        let has_waited = self.node.has_waited_for_replicas(*won_at, now);
+        let NodeState { cluster, registry, pending, abandoned, parked, .. } = &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
+
         // A replica that still responds isn't missing, however long its data takes to arrive.
         let senders: Vec<Incarnation> = acceptors
             .iter()
             .filter(|(_, it)| !it.is_done() && now.since(it.heard_at) < REJOIN_WINDOW_MS)
             .map(|(node, _)| *node)
             .collect();
-        let has_waited = !has_majority_rule && now.since(*won_at) >= REJOIN_WINDOW_MS;
         let must_serve = force || is_disabled(Rule::NoValuesWhileIncomplete);
+
         for slot in std::mem::take(&mut values.undecided) {
             // The slot may have been lost, or won again by a later claim.
             let Some(mut owned) = self.slots.owned(slot).filter(|it| it.state.won_at == *won_at)
             else {
                 continue;
             };
+
             let set = registry.get(slot).map(|known| &*known.set);
-            let is_complete = values.is_complete(slot, set, cluster);
+            let is_complete = values.is_complete(slot, registry, cluster);
             let mut replicas = set.iter().flat_map(|set| &set.replicas);
             let is_overdue = has_waited
                 && !replicas.any(|it| senders.iter().any(|node| values.is_run_of(*node, it)));
@@ -193,15 +226,23 @@ impl Ownership {
             let is_early = !has_majority_rule && set.is_some() && owned.state.may_miss_data(now);
             if (is_early || !is_complete && !is_overdue) && !must_serve {
                 values.undecided.insert(slot);
+                if parked.has_requests(slot) {
+                    pending.to_reconcile.insert(slot);
+                }
                 continue;
             }
-            abandoned.remove(&slot);
+
+            // Without this mark, a merge would discard the writes of a returning replica as uncommitted.
             owned.state.values.is_unclean =
                 !is_complete || set.is_none() && !cluster.absent.is_empty();
+            abandoned.remove(&slot);
             let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
             if !must_serve && are_still_missing(&mut missing, cluster) {
                 abandoned.insert(slot, missing);
             }
+
+            // A set that has served only caches isn't registered.
+            owned.state.values.set = None;
             owned.state.values.source = match set {
                 Some(set) => ValueSource::Replica { leased_until: values.leased_until(set) },
                 None => ValueSource::Unregistered,
@@ -228,7 +269,9 @@ impl Ownership {
         let abandoned = abandoned.iter().filter(|(slot, _)| is_reported(slot));
         let replicas = abandoned.clone().flat_map(|(_, replicas)| replicas);
         let mut nodes: BTreeSet<&str> = replicas.map(|it| it.name.as_str()).collect();
-        let (mut waiting, mut has_unknown_replicas) = (0, false);
+
+        let mut waiting = 0;
+        let mut has_unknown_replicas = false;
         for Claim { values, won_at, .. } in self.claims.open.values() {
             let is_waiting = |slot: &&Slot| {
                 self.slots
@@ -238,8 +281,8 @@ impl Ownership {
             };
             for slot in values.undecided.iter().filter(is_waiting) {
                 let set = registry.get(*slot).map(|known| &*known.set);
-                // Without a set, the default partition policy waits for no node.
-                waiting += u32::from(set.is_some() || cluster.memberships.is_some());
+                // By default, a cluster that uses no values has no sets, and nothing to report.
+                waiting += u32::from(registry.is_active() || cluster.memberships.is_some());
                 let mut missing =
                     set.into_iter().flat_map(|it| values.missing(it, cluster)).peekable();
                 has_unknown_replicas |= missing.peek().is_none();
@@ -249,6 +292,7 @@ impl Ownership {
         if has_unknown_replicas {
             nodes.extend(cluster.absent.iter().map(String::as_str));
         }
+
         let nodes = nodes.into_iter().map(str::to_owned).collect();
         MissingValues { waiting, abandoned: abandoned.count() as u32, nodes }
     }

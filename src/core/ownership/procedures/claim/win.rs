@@ -1,6 +1,6 @@
 //! Winning a claim. Nodes that were missing may still respond later.
 use super::stale_requests::StaleRequests;
-use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
+use crate::cluster::departures::REJOIN_WINDOW_MS;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::{ClaimStep, Output};
@@ -16,12 +16,14 @@ impl Ownership {
         debug_assert!(claim.won_at.is_none(), "claim {number} is won twice");
         let slots = claim.slots.clone();
         claim.won_at = Some(now);
+
         let elapsed_ms = now.since(claim.started_at);
         out.log_claim(number, ClaimStep::Won { elapsed_ms, is_complete: complete }, slots.len());
         let counters = &mut self.node.counters;
         counters.claim_durations.record(elapsed_ms * 1_000);
         counters.slots_won += slots.len() as u64;
         counters.slots_won_incomplete += if complete { 0 } else { slots.len() as u64 };
+
         // An unresponsive live node may have data that was acknowledged with fewer replicas, so it counts as missing
         // from this moment. A node that is known only from other nodes may be dead, so it counts as missing from the
         // first request.
@@ -36,6 +38,7 @@ impl Ownership {
         let until = missing_since.max().map(|at| at + REJOIN_WINDOW_MS).unwrap_or_default();
         let unreported = claim.acceptors.iter().filter(|(_, acceptor)| !acceptor.promised);
         let unreported: Vec<Incarnation> = unreported.map(|(node, _)| *node).collect();
+
         // An incomplete claim has taken long, so its responses are stale.
         let skips_announcement = |node: &Incarnation| {
             complete
@@ -44,15 +47,15 @@ impl Ownership {
         };
         let recipients: Vec<Incarnation> =
             cluster.live.iter().copied().filter(|it| !skips_announcement(it)).collect();
+
         let stale = StaleRequests::new(claim);
         let replication_factor = cluster.replication_factor();
         let mut missing =
             self.node.departures.missing_data_window(replication_factor, &claim.skipped, now);
         claim.values.undecided.clone_from(&slots);
-        let MissingDataWindow { incomplete_until, committed_missing_until: data_missing_until } =
-            &mut missing;
-        (*incomplete_until, *data_missing_until) =
-            (until.max(*incomplete_until), until.max(*data_missing_until));
+        missing.incomplete_until = until.max(missing.incomplete_until);
+        missing.committed_missing_until = until.max(missing.committed_missing_until);
+
         for slot in &slots {
             // Other owners may have chosen sets since this node last sent one.
             self.node.registry.batches.remove(slot);
@@ -64,6 +67,7 @@ impl Ownership {
             owned.state.unreported_requesters.clone_from(&unreported);
             owned.start_ownership(interest, &mut self.node.context(now, out));
         }
+
         self.decide_values(number, false, now);
         if let Some(claim) = self.claims.open.get_mut(&number) {
             // Nodes that start in the meantime learn from this owner which replicas these slots wait for.
@@ -78,6 +82,7 @@ impl Ownership {
                 self.claims.open.remove(&number);
             }
         }
+
         self.slots.announce(Lane::Data, &recipients, slots.iter().copied(), false, out);
         for slot in slots {
             let subscribers = self.slots.get(slot).and_then(SlotState::subscribers);

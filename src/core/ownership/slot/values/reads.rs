@@ -1,5 +1,7 @@
 //! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
+use std::borrow::Cow;
+
 use super::workers::Awaited;
 use super::{OwnedValues, ValuePhase};
 use crate::data::lazy_box::HasEmpty as _;
@@ -32,7 +34,8 @@ impl SlotState {
         if state.value.is_none() && table.is_misplaced(key) {
             return None;
         }
-        let is_ready = owned.value_phase(node, now) == ValuePhase::Serving;
+        let is_ready =
+            !owned.may_miss_values(now) && owned.value_phase(node, now) == ValuePhase::Serving;
         let has_lease = match owned.lease_state_for_values(self.id, node, now) {
             LeaseState::Missing => false,
             // Only a request can start the renewal.
@@ -47,23 +50,26 @@ impl OwnedValues<'_, '_> {
     /// Whether a query can be served at once. If not, it waits for the slot's registered replicas, or for a read lease.
     pub(in crate::slot) fn accepts_reads(
         &mut self,
+        keys: &[ValueKey],
         received_at: Millis,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        match self.phase_for_request(cx) {
-            ValuePhase::Recovering => true,
-            ValuePhase::Unused | ValuePhase::Registering => false,
-            ValuePhase::Serving => {
-                let lease = self.0.state.lease_state_for_values(self.0.id, cx.node, received_at);
-                self.0.state.use_lease(lease, self.0.id, cx)
-            }
+        self.resume_caches(keys, cx);
+        if self.lacks(keys, cx) {
+            return self.is_refusing(cx);
         }
+        if self.phase_for_request(cx) != ValuePhase::Serving {
+            return false;
+        }
+
+        let lease = self.0.state.lease_state_for_values(self.0.id, cx.node, received_at);
+        self.0.state.use_lease(lease, self.0.id, cx)
     }
 
     /// Logs the removal of an expired key, before any client sees it as expired. Returns false if the replication log
     /// is full.
     fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
-        if !self.table().has_expired(key, cx.now) || self.0.state.may_miss_values(cx.now) {
+        if !self.table().has_expired(key, cx.now) || self.lacks([key], cx) {
             return true;
         }
         let removed = self.remove(vec![key.clone()], cx);
@@ -98,9 +104,7 @@ impl OwnedValues<'_, '_> {
             ValueQuery::AwaitMembers(key, kind) => {
                 return self.reserve(&Awaited::Members(key.clone(), *kind), to, number, cx);
             }
-            _ if self.0.state.may_miss_values(cx.now) => {
-                (Response::Failed(ErrorCode::NoReplica), true)
-            }
+            _ if self.lacks(&*scope(query), cx) => (Response::Failed(ErrorCode::NoReplica), true),
             ValueQuery::Read(key) => {
                 let state = ValueResponse::State(table.state(key, cx.now).without_many_members());
                 (Response::Value(state), table.is_committed(key))
@@ -133,6 +137,14 @@ impl OwnedValues<'_, '_> {
             }
             Some(_) => cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None }),
         }
+    }
+}
+
+/// The keys that decide whether a query reads only caches. The empty name stands for all keys of a database.
+pub(in crate::slot) fn scope(query: &ValueQuery) -> Cow<'_, [ValueKey]> {
+    match query {
+        ValueQuery::List { space, .. } => ValueKey::new(*space, b"").into_iter().collect(),
+        _ => query.keys().into(),
     }
 }
 

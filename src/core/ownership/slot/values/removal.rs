@@ -14,7 +14,7 @@ impl NodeState {
     /// Whether a slot keeps tombstones, because unreachable nodes may have values that its history doesn't cover.
     /// Without memory for them, it doesn't.
     pub(crate) fn needs_tombstones(&self, slot: Slot, now: Millis) -> bool {
-        (self.registry.has_missing_replicas(slot) || self.departures.has_recent_failures(now))
+        (self.has_missing_replicas(slot) || self.departures.has_recent_failures(now))
             && self.memory.usage.is_half_free()
             && !is_disabled(Rule::KeepTombstones)
     }

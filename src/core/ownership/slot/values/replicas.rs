@@ -42,6 +42,8 @@ pub(crate) enum ValueSource {
     /// The latest values may be on missing nodes.
     #[default]
     Missing,
+    /// The same, but the keys of declared caches are served: they may be absent at any time.
+    CachesOnly,
     /// From any nodes, because no replica set is known.
     Unregistered,
     /// From a replica of the last set. The owner of that set may serve reads until its read lease expires.
@@ -94,7 +96,7 @@ impl OwnerValueState {
 impl OwnerState {
     /// The phase isn't stored, because it also changes with the time, the registry and the followers' progress.
     pub(crate) fn value_phase(&self, node: &NodeState, now: Millis) -> ValuePhase {
-        if self.may_miss_values(now) {
+        if self.may_miss_values(now) && self.values.source != ValueSource::CachesOnly {
             ValuePhase::Recovering
         } else if self.replicated_index(node).is_some() {
             ValuePhase::Serving
@@ -105,10 +107,10 @@ impl OwnerState {
         }
     }
 
-    /// Whether the phase is [`ValuePhase::Recovering`].
+    /// Whether missing nodes may have later values.
     pub(crate) fn may_miss_values(&self, now: Millis) -> bool {
         match self.values.source {
-            ValueSource::Missing => true,
+            ValueSource::Missing | ValueSource::CachesOnly => true,
             ValueSource::Unregistered => {
                 self.may_miss_data(now) && !is_disabled(Rule::NoValuesWhileIncomplete)
             }
@@ -158,11 +160,13 @@ impl OwnedValues<'_, '_> {
     pub(crate) fn reconcile(&mut self, cx: &mut SlotContext<'_>) {
         let slot = self.0.id;
         cx.node.pending.awaiting_replicas.remove(&slot);
-        if self.0.state.values.source == ValueSource::Missing
-            || cx.node.cluster.required_replicas() == 0
-        {
+        if self.0.state.values.source == ValueSource::Missing {
+            return self.0.serve_parked(cx);
+        }
+        if cx.node.cluster.required_replicas() == 0 {
             return;
         }
+
         if self.has_values() {
             cx.node.registry.activate();
             self.take_over(cx);
@@ -170,6 +174,7 @@ impl OwnedValues<'_, '_> {
         if !cx.node.registry.is_active() {
             return self.register_as_empty(cx);
         }
+
         if !self.choose_replicas(cx) || self.0.state.awaits_replicas(cx.node) {
             cx.node.pending.awaiting_replicas.insert(slot);
             self.prioritize_snapshots(cx);
@@ -252,10 +257,13 @@ impl OwnedValues<'_, '_> {
     fn choose_replicas(&mut self, cx: &mut SlotContext<'_>) -> bool {
         let (state, NodeState { me, cluster, registry, abandoned, .. }) =
             (&*self.0.state, &mut *cx.node);
+        // The previous owner may still serve reads, which would miss the writes of this set.
         if matches!(state.values.source, ValueSource::Replica { leased_until } if cx.now < leased_until)
         {
             return false;
         }
+
+        // The next owner trusts any one replica, so each must have all commits.
         let targets = cluster.replication_targets(*me, self.0.id);
         let committed = Some(self.table().committed()).filter(|it| it.epoch == self.0.epoch);
         let is_eligible = |node: &Incarnation| match state.log.as_deref() {
@@ -267,6 +275,7 @@ impl OwnedValues<'_, '_> {
                     && follower.unresponsive_ms(cx.now) < FOLLOWER_TIMEOUT_MS
             }),
         };
+
         let required = cluster.required_replicas();
         let missing = abandoned.get(&self.0.id).map_or(&[][..], Vec::as_slice);
         let is_still_valid = |set: &ReplicaSet| {
@@ -278,6 +287,7 @@ impl OwnedValues<'_, '_> {
         if state.values.set.as_deref().is_some_and(is_still_valid) {
             return true;
         }
+
         let followers = state.log.iter().flat_map(|log| log.followers.keys());
         let others = followers.filter(|node| !targets.contains(node));
         let eligible =
@@ -286,13 +296,19 @@ impl OwnedValues<'_, '_> {
             Some(NodeId { name: cluster.names.get(node)?.clone(), incarnation: *node })
         });
         let Some(replicas) = first_valid_set(ids, required, cluster) else { return false };
+
         self.0.state.lease.cancel_request();
         self.0.state.values.chosen_at_index = self.0.next_stamp().index;
         let state = &mut self.0.state.values;
         let is_exempt = state.confirmation == Confirmation::Exempt;
         state.confirmation = if is_exempt { Confirmation::Done } else { Confirmation::Needed };
-        (state.set, state.lease_confirmed_at) =
-            (Some(registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec())), None);
+        state.lease_confirmed_at = None;
+        state.set = Some(match state.source {
+            ValueSource::CachesOnly => {
+                registry.choose_unregistered(self.0.id, self.0.epoch, replicas)
+            }
+            _ => registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec()),
+        });
         true
     }
 

@@ -52,7 +52,7 @@ impl OwnedValues<'_, '_> {
             (Some(_), _) => !is_disabled(Rule::ScriptLocksSlot),
             (None, ValueRequest::Script(script))
                 if !self.table().replies().contains(operation)
-                    && !self.0.state.may_miss_values(cx.now) =>
+                    && !self.lacks(request.keys(), cx) =>
             {
                 let running = RunningScript {
                     operation,

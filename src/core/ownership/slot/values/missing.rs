@@ -1,0 +1,51 @@
+//! Requests for a slot whose latest values may be on missing nodes (`procedures/claim/values.rs`). They wait at first,
+//! and are then refused: "absent" would be a guess. Only declared caches resume without their values.
+use super::{OwnedValues, ValueSource};
+use crate::cluster::departures::REJOIN_WINDOW_MS;
+use crate::slot::node_state::SlotContext;
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
+use orbweb_protocol::value::ValueKey;
+
+/// For this long after a failover, requests wait for the replicas. They have waited for the failover, too, and a
+/// refusal must come before their timeout, whose outcome is unknown.
+const PARK_MS: u64 = OWNER_TIMEOUT_MS / 2;
+
+impl OwnedValues<'_, '_> {
+    /// Whether the owner doesn't know enough to answer for these keys. A request without keys needs all values.
+    pub(super) fn lacks<'a>(
+        &self,
+        keys: impl IntoIterator<Item = &'a ValueKey>,
+        cx: &SlotContext<'_>,
+    ) -> bool {
+        match self.0.state.values.source {
+            ValueSource::CachesOnly => !cx.node.memory.value_settings.are_cached(keys),
+            _ => self.0.state.may_miss_values(cx.now),
+        }
+    }
+
+    /// Whether a request that the owner can't answer is refused at once, and no longer waits.
+    pub(super) fn is_refusing(&self, cx: &mut SlotContext<'_>) -> bool {
+        // From now on, the status reports the slots that wait.
+        cx.node.registry.activate();
+        self.0.state.values.source != ValueSource::Missing
+            || cx.now.since(self.0.state.won_at) >= PARK_MS
+    }
+
+    /// Resumes the slot's caches without their values, if a request for these keys needs that.
+    pub(super) fn resume_caches<'a>(
+        &mut self,
+        keys: impl IntoIterator<Item = &'a ValueKey>,
+        cx: &SlotContext<'_>,
+    ) {
+        let state = &mut *self.0.state;
+        // With `majority`, a cache is linearizable like any other value.
+        if state.values.source == ValueSource::Missing
+            && cx.node.cluster.memberships.is_none()
+            && cx.now.since(state.won_at) >= REJOIN_WINDOW_MS
+            && cx.node.memory.value_settings.are_cached(keys)
+        {
+            state.values.source = ValueSource::CachesOnly;
+            state.values.is_unclean = true;
+        }
+    }
+}
