@@ -222,6 +222,7 @@ fn open_data_dir(
         engine: shared.engine_handle.clone(),
         flush_requested: shared.disk_wakeup.clone(),
         cluster_clock: shared.cluster_clock.clone(),
+        wall_clock: shared.clocks.wall,
     };
     let opened = Persistence::open(&shared.config, storage, handles)?;
     Ok(opened.map(|(persistence, loaded_data)| (Arc::new(persistence), loaded_data)))

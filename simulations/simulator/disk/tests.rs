@@ -36,7 +36,7 @@ fn data_synced_after_a_failed_sync_survives_a_power_loss() {
         };
         let mut log =
             DiskLog::new(disk.clone(), header, &RecoveredState::default()).expect("an empty disk");
-        let mut write = |record| log.write(vec![record], 1, &Members::default());
+        let mut write = |record| log.write(vec![record], Default::default(), &Members::default());
         write(slot_record(1)).expect("the write succeeds");
         disk.set_fault(Some(Fault::BrokenOnce));
         write(slot_record(2)).expect_err("the sync fails");

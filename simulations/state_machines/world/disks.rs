@@ -6,7 +6,7 @@ use rand::Rng;
 
 use orbweb_delivery::event::Event;
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_protocol::disk::{FORMAT, Members, SegmentHeader};
+use orbweb_protocol::disk::{FORMAT, Members, SegmentHeader, WriteTime};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
 use orbweb_wal::DataDirContents;
@@ -84,7 +84,7 @@ impl World {
             ownership.restore_votes(votes, Millis(self.now));
         }
         for (slot, recovered) in recovered.into_slots() {
-            ownership.restore(slot, recovered, Millis(self.now));
+            ownership.restore(slot, recovered, Millis(self.now), self.now);
         }
         ownership.enable_journal(log.slots());
         self.disks.logs.insert(node, log);
@@ -119,7 +119,7 @@ impl World {
         });
         let mut members =
             Members { last_known: present, stable: stable.collect(), ..Members::default() };
-        let uptime_ms = self.power.uptime_ms(self.now);
+        let time = WriteTime { cluster_time_ms: self.power.uptime_ms(self.now), unix_ms: self.now };
         let Some(writer) = self.nodes.get_mut(&node) else { return Ok(()) };
         let Some(log) = self.disks.logs.get_mut(&node) else { return Ok(()) };
         if self.disks.syncing.contains_key(&node) {
@@ -149,9 +149,7 @@ impl World {
             let batch = ownership.take_batch(Millis(self.now), &log.priority_slots());
             let (more, batch_info) = (batch.has_more, (batch.number, batch.has_waiters));
             log.set_large_slots(&batch.large_slots);
-            if let Err(WriteError { slots, .. }) =
-                log.write(batch.into_records(), uptime_ms, &members)
-            {
+            if let Err(WriteError { slots, .. }) = log.write(batch.into_records(), time, &members) {
                 self.outcome.mark(if fails { "failed sync" } else { "full disk" }, 1);
                 ownership.record_write_failure(batch_info.0, slots);
                 is_written = false;

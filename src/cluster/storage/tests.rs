@@ -10,7 +10,7 @@ use super::storage::{FsStorage, Storage as _};
 use super::*;
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{
-    FORMAT, Members, Record, SegmentError, SegmentHeader, SegmentReader, append,
+    FORMAT, Members, Record, SegmentError, SegmentHeader, SegmentReader, WriteTime, append,
 };
 use orbweb_protocol::ids::{Epoch, Incarnation, NodeName, Slot};
 use orbweb_protocol::message::OperationId;
@@ -35,6 +35,10 @@ fn names(names: &[&str]) -> Vec<NodeName> {
 
 fn members(last_known: &[&str], stable: &[&str]) -> Members {
     Members { last_known: names(last_known), stable: names(stable), ..Members::default() }
+}
+
+fn at(cluster_time_ms: u64) -> WriteTime {
+    WriteTime { cluster_time_ms, unix_ms: 0 }
 }
 
 fn no_members() -> Members {
@@ -78,7 +82,7 @@ fn a_restart_continues_the_log_and_old_files_are_deleted_once_all_slots_are_rewr
     assert!(on_disk.is_empty() && log.slots().is_empty());
     log.write(
         vec![snapshot_record(1, 5), snapshot_record(2, 6)],
-        70_000,
+        at(70_000),
         &members(&["n1", "n2"], &["n1", "n3"]),
     )
     .expect("enough free space");
@@ -89,9 +93,9 @@ fn a_restart_continues_the_log_and_old_files_are_deleted_once_all_slots_are_rewr
         (70_000, members(&["n1", "n2"], &["n1", "n3"]), false)
     );
     assert_eq!(log.slots(), [1, 2].map(Slot));
-    log.write(vec![snapshot_record(2, 7)], 80_000, &no_members()).expect("enough free space");
+    log.write(vec![snapshot_record(2, 7)], at(80_000), &no_members()).expect("enough free space");
     assert_eq!(files(&path), [1, 2], "slot 1 starts in the old file");
-    log.write(vec![snapshot_record(1, 8)], 80_100, &no_members()).expect("enough free space");
+    log.write(vec![snapshot_record(1, 8)], at(80_100), &no_members()).expect("enough free space");
     assert_eq!(files(&path), [2]);
     assert!(log.slots_to_compact(80_100).is_empty(), "the file is small and new");
     assert_eq!(
@@ -99,10 +103,11 @@ fn a_restart_continues_the_log_and_old_files_are_deleted_once_all_slots_are_rewr
         [1, 2].map(Slot),
         "expired payloads must be deleted"
     );
-    log.write(vec![snapshot_record(1, 8), snapshot_record(2, 7)], 4_000_000, &no_members())
+    log.write(vec![snapshot_record(1, 8), snapshot_record(2, 7)], at(4_000_000), &no_members())
         .expect("enough free space");
     assert_eq!(files(&path), [3]);
-    log.write(vec![Record::CleanShutdown], 4_000_000, &no_members()).expect("enough free space");
+    log.write(vec![Record::CleanShutdown], at(4_000_000), &no_members())
+        .expect("enough free space");
     drop(log);
     assert!(open(&path).1.stopped_cleanly);
 }
@@ -111,17 +116,17 @@ fn a_restart_continues_the_log_and_old_files_are_deleted_once_all_slots_are_rewr
 fn a_failed_write_loses_no_synced_data() {
     let temp_dir = tempdir().expect("a temporary directory");
     let (mut log, _) = open(temp_dir.path());
-    log.write(vec![snapshot_record(1, 5)], 1, &no_members()).expect("enough free space");
+    log.write(vec![snapshot_record(1, 5)], at(1), &no_members()).expect("enough free space");
     let before = fs::read(temp_dir.path().join("0000000001.orbweb")).expect("it was just written");
     // An existing file with the same name makes the creation fail.
     fs::write(temp_dir.path().join("0000000002.orbweb"), "in the way").expect("enough free space");
     log.slots_to_compact(3_600_001);
     let error = log
-        .write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], 2, &no_members())
+        .write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], at(2), &no_members())
         .expect_err("it can't be created");
     assert!([1, 2].map(Slot).iter().all(|slot| error.slots.contains(slot)));
     assert_eq!(fs::read(temp_dir.path().join("0000000001.orbweb")).expect("it is there"), before);
-    log.write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], 3, &no_members())
+    log.write(vec![snapshot_record(1, 6), snapshot_record(2, 6)], at(3), &no_members())
         .expect("the next number is free");
     assert_eq!(files(temp_dir.path()), [2, 3]);
     drop(log);
@@ -133,7 +138,7 @@ fn only_segments_and_blank_files_are_deleted() {
     let temp_dir = tempdir().expect("a temporary directory");
     let write = |expected: &[u64]| {
         let (mut log, _) = open(temp_dir.path());
-        log.write(vec![snapshot_record(1, 5)], 1, &no_members()).expect("enough free space");
+        log.write(vec![snapshot_record(1, 5)], at(1), &no_members()).expect("enough free space");
         assert_eq!(files(temp_dir.path()), expected);
     };
     write(&[1]);
@@ -158,11 +163,11 @@ fn only_segments_and_blank_files_are_deleted() {
 fn an_old_file_that_was_deleted_externally_is_not_an_error() {
     let temp_dir = tempdir().expect("a temporary directory");
     let (mut log, _) = open(temp_dir.path());
-    log.write(vec![snapshot_record(1, 5)], 1, &no_members()).expect("enough free space");
+    log.write(vec![snapshot_record(1, 5)], at(1), &no_members()).expect("enough free space");
     log.slots_to_compact(3_600_001);
     fs::remove_file(segment_path(temp_dir.path(), 1)).expect("it was just written");
     for number in [6, 7] {
-        log.write(vec![snapshot_record(1, number)], 3_600_002, &no_members())
+        log.write(vec![snapshot_record(1, number)], at(3_600_002), &no_members())
             .expect("enough free space");
     }
     assert_eq!(files(temp_dir.path()), [2]);
@@ -174,7 +179,7 @@ fn a_locked_foreign_or_corrupt_directory_reports_the_cause() {
     let (mut log, _) = open(temp_dir.path());
     let second = DataDir::open(temp_dir.path()).expect_err("it is in use").to_string();
     assert!(second.contains("in use by another node"), "{second}");
-    log.write(vec![snapshot_record(1, 5)], 60_000, &members(&["n1"], &[]))
+    log.write(vec![snapshot_record(1, 5)], at(60_000), &members(&["n1"], &[]))
         .expect("enough free space");
     let read = |cluster| {
         let contents = contents::load(&DataDir::read_only(temp_dir.path()), temp_dir.path())?;

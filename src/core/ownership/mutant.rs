@@ -238,4 +238,6 @@ orbweb_protocol::rules! {
     ResumeNeedsHalf = "resume-needs-half",
     /// Another side does so only after `values.replica_wait`.
     WaitForReplicas = "wait-for-replicas",
+    /// The time in which all nodes were down counts towards a value's TTL.
+    TtlRunsThroughOutage = "ttl-runs-through-outage",
 }

@@ -6,7 +6,7 @@
 //! **Segments.** A file is a sequence of frames: a 4-byte length, an 8-byte checksum, and a [`Record`] in MessagePack.
 //! The first record is a [`SegmentHeader`]. It states the format, so that every later version can read the file. Times
 //! are relative milliseconds, as in the snapshots that nodes send each other. They count from the last
-//! [`Record::ClusterTime`], so the time during which all nodes were down doesn't count.
+//! [`Record::ClusterTime`], so the time during which all nodes were down doesn't count, except for values.
 //!
 //! **Corruption.** A power loss can truncate a file anywhere, and a disk can flip bits. Reading a segment stops at the
 //! first unreadable frame, and the records before it are used. So each record must leave its slot in a state that the
@@ -103,6 +103,14 @@ pub enum Record {
     /// All promises and replica sets.
     Votes(Arc<Votes>),
 
+    // Release 0.5 skips the following records, too.
+    /// The wall-clock time at which the cluster time was 0, if it had never paused. It precedes each `ClusterTime`, and
+    /// grows with each outage. From it, the TTLs of values run on while all nodes are down.
+    WallClock {
+        /// Milliseconds since the Unix epoch.
+        origin_ms: i64,
+    },
+
     // Format 3.
     /// Like `Slot`, for a large slot: other records lie between the parts. The snapshot has the state at its first part,
     /// and the slot's records since then apply to it. Only one such snapshot is written at a time.
@@ -118,6 +126,23 @@ pub enum Record {
         /// The data of this part.
         snapshot: SlotSnapshot,
     },
+}
+
+/// The time of a write, on both clocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WriteTime {
+    /// The cluster's running time in milliseconds.
+    pub cluster_time_ms: u64,
+    /// Milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+}
+
+impl WriteTime {
+    /// The records that store it.
+    pub fn records(self) -> [Record; 2] {
+        let origin_ms = self.unix_ms.wrapping_sub(self.cluster_time_ms).cast_signed();
+        [Record::WallClock { origin_ms }, Record::ClusterTime { ms: self.cluster_time_ms }]
+    }
 }
 
 /// The nodes that are recorded on a disk. At the next start, the node uses them to decide what it may have missed.

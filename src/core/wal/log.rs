@@ -8,7 +8,9 @@ use super::LogFiles;
 use super::compaction::{SegmentFile, SegmentIndex, Written};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_protocol::disk::{FORMAT, FORMAT_MAX, Members, Record, SegmentHeader, append};
+use orbweb_protocol::disk::{
+    FORMAT, FORMAT_MAX, Members, Record, SegmentHeader, WriteTime, append,
+};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::membership::Votes;
 
@@ -98,11 +100,11 @@ impl<F: LogFiles> DiskLog<F> {
         self.index.large_slots = slots.iter().copied().collect();
     }
 
-    /// Writes and syncs records, together with the cluster time `cluster_time_ms` and the members.
+    /// Writes and syncs records, together with the time and the members.
     pub fn write(
         &mut self,
         records: Vec<Record>,
-        cluster_time_ms: u64,
+        time: WriteTime,
         members: &Members,
     ) -> Result<(), WriteError> {
         if self.unsynced.take().is_some_and(|last| self.files.sync_file(last).is_err()) {
@@ -112,7 +114,7 @@ impl<F: LogFiles> DiskLog<F> {
         if !unneeded.is_empty() {
             // The members and the cluster time must outlive these files. A full disk has space for them only after the
             // files are deleted.
-            match self.write_or_roll_back(vec![], cluster_time_ms, members) {
+            match self.write_or_roll_back(vec![], time, members) {
                 Err(WriteError { cause, .. }) if !is_disk_full(&cause) => {
                     self.index.unneeded = unneeded
                 }
@@ -123,18 +125,18 @@ impl<F: LogFiles> DiskLog<F> {
                 }
             }
         }
-        self.write_or_roll_back(records, cluster_time_ms, members)
+        self.write_or_roll_back(records, time, members)
     }
 
     fn write_or_roll_back(
         &mut self,
         records: Vec<Record>,
-        cluster_time_ms: u64,
+        time: WriteTime,
         members: &Members,
     ) -> Result<(), WriteError> {
         let slots = records.iter().filter_map(slot_of).map(|(slot, _)| slot);
         let mut slots: Vec<Slot> = slots.collect();
-        self.try_write(records, cluster_time_ms, members).map_err(|cause| {
+        self.try_write(records, time, members).map_err(|cause| {
             // Another program has a file with the next number. The next start reads that as a corrupt segment.
             let is_taken = cause.kind() == ErrorKind::AlreadyExists;
             self.next_number += u64::from(is_taken);
@@ -172,7 +174,7 @@ impl<F: LogFiles> DiskLog<F> {
     fn try_write(
         &mut self,
         records: Vec<Record>,
-        cluster_time_ms: u64,
+        time: WriteTime,
         members: &Members,
     ) -> io::Result<()> {
         self.index.free_bytes = self.files.free_bytes();
@@ -186,6 +188,8 @@ impl<F: LogFiles> DiskLog<F> {
         {
             (self.header.format, self.appendable) = (FORMAT_MAX, false);
         }
+
+        let cluster_time_ms = time.cluster_time_ms;
         let mut bytes = Vec::new();
         let add =
             |bytes: &mut Vec<u8>, record: &Record| append(bytes, record).map_err(io::Error::other);
@@ -209,7 +213,8 @@ impl<F: LogFiles> DiskLog<F> {
         if self.members.as_ref() != Some(members) {
             members.records().iter().try_for_each(|record| add(&mut bytes, record))?;
         }
-        add(&mut bytes, &Record::ClusterTime { ms: cluster_time_ms })?;
+        time.records().iter().try_for_each(|record| add(&mut bytes, record))?;
+
         let (mut length, mut written_slots, mut votes) = (0, Vec::new(), self.votes.clone());
         for record in records {
             if let Record::Votes(new) = &record {
@@ -305,6 +310,7 @@ fn slot_of(record: &Record) -> Option<(Slot, Written)> {
         | Record::Membership { .. }
         | Record::Votes(_)
         | Record::ClusterTime { .. }
+        | Record::WallClock { .. }
         | Record::CleanShutdown => None,
     }
 }

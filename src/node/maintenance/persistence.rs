@@ -18,8 +18,9 @@ use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::EngineHandle;
 use orbweb_membership::{Command, MemberState, Snapshot, StoredMembers};
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
+use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, WriteTime};
 use orbweb_protocol::ids::{NodeName, Slot};
+use orbweb_protocol::time::WallClock;
 use orbweb_runtime::tasks::lock;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
@@ -55,6 +56,7 @@ pub(crate) struct Persistence {
     /// The setting `data_wait`: how long to wait at startup for nodes whose data may be newer.
     wait_timeout: Duration,
     replication_factor: usize,
+    wall_clock: WallClock,
     engine_sender: EngineSender,
     engine: EngineHandle,
     /// Signals that an operation waits for the disk.
@@ -75,6 +77,7 @@ pub(crate) struct PersistenceHandles {
     pub(crate) engine: EngineHandle,
     pub(crate) flush_requested: Arc<Notify>,
     pub(crate) cluster_clock: Arc<ClusterClock>,
+    pub(crate) wall_clock: WallClock,
 }
 
 /// The data and the write-ahead log files of the previous run.
@@ -102,7 +105,7 @@ impl Persistence {
     pub(crate) fn open(
         config: &Config,
         storage: Arc<dyn Storage>,
-        PersistenceHandles { engine_sender, engine, flush_requested, cluster_clock }: PersistenceHandles,
+        PersistenceHandles { engine_sender, engine, flush_requested, cluster_clock, wall_clock }: PersistenceHandles,
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
@@ -153,6 +156,7 @@ impl Persistence {
             sync_interval: config.data_sync,
             wait_timeout: config.data_wait,
             replication_factor: config.copies.into(),
+            wall_clock,
             engine_sender,
             engine,
             flush_requested,
@@ -189,8 +193,9 @@ impl Persistence {
         for (slot, on_disk) in on_disk.into_slots() {
             let mut rest = Some(on_disk);
             while let Some(on_disk) = rest {
+                let unix_ms = self.now().unix_ms;
                 let restore = move |machine: &mut StateMachine, now| {
-                    machine.disk().restore_step(slot, on_disk, now)
+                    machine.disk().restore_step(slot, on_disk, now, unix_ms)
                 };
                 let Some(next) = self.engine.call(restore).await else { return state };
                 rest = next;
@@ -288,7 +293,7 @@ impl Persistence {
     ) -> Option<WriteOutcome> {
         loop {
             // After this write, the disk has at least everything that the node had at this cluster time.
-            let cluster_time_ms = self.health.clock.now_ms();
+            let time @ WriteTime { cluster_time_ms, .. } = self.now();
             let priority_slots = log.priority_slots();
             let taken = self.engine.call(move |machine, now| {
                 (machine.disk().take_batch(now, &priority_slots), machine.usage().stored_bytes)
@@ -302,8 +307,7 @@ impl Persistence {
             let (has_more, number, has_waiters) = (batch.has_more, batch.number, batch.has_waiters);
             if !batch.is_empty() || write_clock {
                 let records = move || batch.into_records();
-                let (open_log, written) =
-                    self.write(log, records, cluster_time_ms, members.clone()).await?;
+                let (open_log, written) = self.write(log, records, time, members.clone()).await?;
                 log = open_log;
                 if let Err(WriteError { slots, cause }) = written {
                     let mark_unwritten = move |machine: &mut StateMachine, _| {
@@ -323,6 +327,13 @@ impl Persistence {
                 return Some((log, Ok(())));
             }
             write_clock = false;
+        }
+    }
+
+    fn now(&self) -> WriteTime {
+        WriteTime {
+            cluster_time_ms: self.health.clock.now_ms(),
+            unix_ms: (self.wall_clock)().as_millis() as u64,
         }
     }
 
@@ -372,7 +383,7 @@ impl Persistence {
         };
         if written.is_ok() {
             let end_record = || vec![Record::CleanShutdown];
-            let result = self.write(log, end_record, self.health.clock.now_ms(), members).await;
+            let result = self.write(log, end_record, self.now(), members).await;
             written = result.map_or(Ok(()), |(_, result)| result);
         }
         let Err(WriteError { cause, .. }) = written else { return Ok(()) };
@@ -388,12 +399,12 @@ impl Persistence {
         &self,
         mut log: DiskLog<BoxedLogFiles>,
         records: impl FnOnce() -> Vec<Record> + Send + 'static,
-        cluster_time_ms: u64,
+        time: WriteTime,
         members: Members,
     ) -> Option<WriteOutcome> {
         let (sender, receiver) = oneshot::channel();
         let write = move || {
-            let written = log.write(records(), cluster_time_ms, &members);
+            let written = log.write(records(), time, &members);
             let _closed = sender.send((log, written));
         };
         let mut done = self.storage.run(Box::new(write));

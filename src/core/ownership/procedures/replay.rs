@@ -1,5 +1,5 @@
 //! Replays the records of a disk, to rebuild the data that its node had at the last sync. Ages are measured in cluster
-//! time (how long the cluster has run), not in wall-clock time.
+//! time (how long the cluster has run), and only for values also in wall-clock time.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -43,6 +43,8 @@ pub struct RecoveredState {
     files: BTreeMap<u64, u64>,
     /// The first file of the current run: the files that the node wrote without a restart or a failure in between.
     first_file_of_run: u64,
+    /// The latest [`Record::WallClock`] of each run, by its first file. Runs up to release 0.5 have none.
+    wall_origins: BTreeMap<u64, Option<i64>>,
     /// The last corrupt file; 0 = none.
     last_corrupt_file: u64,
 }
@@ -195,6 +197,7 @@ impl RecoveredState {
                 (self.awaits_membership, self.awaits_votes) = (true, true);
                 if head.first_file_of_run != self.first_file_of_run {
                     self.first_file_of_run = head.first_file_of_run;
+                    self.wall_origins.insert(head.first_file_of_run, None);
                     self.mark_all_incomplete();
                 }
             }
@@ -243,6 +246,9 @@ impl RecoveredState {
                     rewrite.later.push((record.clone(), now));
                 }
                 self.slot(slot).apply(record, file, now);
+            }
+            Record::WallClock { origin_ms } => {
+                self.wall_origins.insert(self.first_file_of_run, Some(origin_ms));
             }
             Record::CleanShutdown => {}
         }
@@ -362,8 +368,13 @@ impl RecoveredState {
         self.expire();
         let now = self.now();
         self.slots.into_iter().map(move |(slot, replayed)| {
-            let ReplayedSlot { promised, data, .. } = replayed;
-            (slot, StoredSlot::new(slot, promised, &data, now))
+            let ReplayedSlot { promised, data, files, .. } = replayed;
+            // A slot may be from an earlier run than the last one, and so have had more outages.
+            let origin_ms =
+                files.and_then(|(_, last)| *self.wall_origins.range(..=last).next_back()?.1);
+            let unix_ms =
+                origin_ms.map(|origin_ms| self.cluster_time_ms.saturating_add_signed(origin_ms));
+            (slot, StoredSlot::new(slot, promised, &data, now, unix_ms))
         })
     }
 }

@@ -5,7 +5,7 @@ use crate::data::slot_data::{SlotData, SnapshotAssembler, SnapshotParts};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::peer::RecentChange;
+use orbweb_protocol::peer::{RecentChange, SlotSnapshot};
 use orbweb_protocol::time::Millis;
 
 /// How many parts of a snapshot one step restores. Gossip and links run between two steps.
@@ -20,17 +20,26 @@ pub struct StoredSlot {
     recent: Vec<RecentChange>,
     /// The time of the replay, from which the TTLs in the parts count.
     read_at: Millis,
+    /// The same time on the wall clock, if the disk has it.
+    read_at_unix_ms: Option<u64>,
     assembler: SnapshotAssembler,
     restored: SlotData,
 }
 
 impl StoredSlot {
-    pub(super) fn new(slot: Slot, promised: Epoch, data: &SlotData, read_at: Millis) -> Self {
+    pub(super) fn new(
+        slot: Slot,
+        promised: Epoch,
+        data: &SlotData,
+        read_at: Millis,
+        read_at_unix_ms: Option<u64>,
+    ) -> Self {
         Self {
             promised,
             parts: data.start_snapshot(slot, &[], None, read_at),
             recent: data.values.recent_changes(read_at).collect(),
             read_at,
+            read_at_unix_ms,
             assembler: SnapshotAssembler::default(),
             restored: SlotData::default(),
         }
@@ -38,11 +47,11 @@ impl StoredSlot {
 }
 
 impl DiskState<'_> {
-    /// Restores a slot. Call this before the first cluster state is set.
-    pub fn restore(&mut self, slot: Slot, stored: StoredSlot, now: Millis) {
+    /// Restores a slot. Call this before the first cluster state is set. `unix_ms` is `now` on the wall clock.
+    pub fn restore(&mut self, slot: Slot, stored: StoredSlot, now: Millis, unix_ms: u64) {
         let mut rest = Some(stored);
         while let Some(stored) = rest {
-            rest = self.restore_step(slot, stored, now);
+            rest = self.restore_step(slot, stored, now, unix_ms);
         }
     }
 
@@ -52,12 +61,22 @@ impl DiskState<'_> {
         slot: Slot,
         mut stored: StoredSlot,
         now: Millis,
+        unix_ms: u64,
     ) -> Option<StoredSlot> {
         let state = self.slots.get_mut(slot)?;
+        let outage_ms = match stored.read_at_unix_ms {
+            Some(read_at) if !is_disabled(Rule::TtlRunsThroughOutage) => {
+                unix_ms.saturating_sub(read_at)
+            }
+            _ => 0,
+        };
+
         let StoredSlot { promised: highest, parts, read_at, assembler, restored: data, .. } =
             &mut stored;
         let parts_of_step = std::iter::from_fn(|| parts.next(*read_at)).take(PARTS_PER_STEP);
-        for mut part in parts_of_step.filter_map(|part| assembler.push(part, now)) {
+        for mut part in
+            parts_of_step.filter_map(|part| assembler.push(age_values(part, outage_ms), now))
+        {
             let snapshot = &mut part.snapshot;
             let streams = snapshot.streams.iter().map(|stream| &stream.channel);
             let channels: Vec<Channel> =
@@ -79,7 +98,10 @@ impl DiskState<'_> {
         if !stored.parts.is_empty() {
             return Some(stored);
         }
-        let StoredSlot { promised: highest, recent, restored: mut data, .. } = stored;
+        let StoredSlot { promised: highest, mut recent, restored: mut data, .. } = stored;
+        for change in &mut recent {
+            change.age_ms = change.age_ms.saturating_add(outage_ms);
+        }
         if let Some(table) = data.values.existing_mut() {
             table.restore_recent(recent, now);
         }
@@ -94,4 +116,14 @@ impl DiskState<'_> {
         }
         None
     }
+}
+
+/// Shortens the TTLs of a part's values. Those that reach 0 stay until their owner logs their removal.
+fn age_values(mut part: SlotSnapshot, ms: u64) -> SlotSnapshot {
+    let table = part.extensions.as_mut().and_then(|extensions| extensions.values.as_mut());
+    let entries = table.into_iter().flat_map(|table| &mut table.values);
+    for ttl_ms in entries.filter_map(|entry| entry.value.as_mut()?.ttl_ms.as_mut()) {
+        *ttl_ms = ttl_ms.saturating_sub(ms);
+    }
+    part
 }

@@ -9,7 +9,8 @@ const CHECKSUM_BYTES: usize = 8;
 /// How the encoding of a [`Record::Header`] starts, in all formats.
 const HEADER_START: &[u8] = b"\x81\xa4Head";
 /// The encoding of `ClusterTime { ms: 0 }`, a record without effect. It precedes a newer record in the same frame.
-/// Release 0.4 ignores the bytes after a record, so a node can be rolled back with its data.
+/// Older releases ignore the bytes after a record, so a node can be rolled back with its data. Release 0.5 removes one
+/// such prefix, so the records that it must skip have two.
 const SKIPPED_BY_OLD_RELEASES: &[u8] = b"\x81\xa5Lived\x91\x00";
 /// How many bytes of a file [`has_signature`] needs.
 pub const SIGNATURE_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES + HEADER_START.len();
@@ -23,7 +24,12 @@ pub fn has_signature(start: &[u8]) -> bool {
 pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
     let start = bytes.len();
     bytes.extend_from_slice(&[0; LENGTH_BYTES + CHECKSUM_BYTES]);
-    if let Record::Membership { .. } | Record::Votes(_) = record {
+    let prefixes = match record {
+        Record::Membership { .. } | Record::Votes(_) => 1,
+        Record::WallClock { .. } => 2,
+        _ => 0,
+    };
+    for _ in 0..prefixes {
         bytes.extend_from_slice(SKIPPED_BY_OLD_RELEASES);
     }
     if let Err(error) = rmp_serde::encode::write(bytes, record) {
@@ -93,8 +99,11 @@ fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), Segment
     if checksum(body) != u64::from_le_bytes(*expected_checksum) {
         return Err(SegmentError::ChecksumMismatch(offset));
     }
-    let newer = body.strip_prefix(SKIPPED_BY_OLD_RELEASES).filter(|rest| !rest.is_empty());
-    let record = msgpack::decode(newer.unwrap_or(body))
+    let mut encoded = body;
+    while let Some(newer @ [_, ..]) = encoded.strip_prefix(SKIPPED_BY_OLD_RELEASES) {
+        encoded = newer;
+    }
+    let record = msgpack::decode(encoded)
         .map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
     Ok((record, position + LENGTH_BYTES + CHECKSUM_BYTES + length))
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::*;
 use crate::log::DiskLog;
 use crate::{DataDirContents, LogFiles};
-use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader};
+use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, WriteTime};
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::SlotSnapshot;
@@ -136,7 +136,11 @@ impl Node {
             records.extend(next.map(|slot| self.record(slot, true)));
         }
         self.log.set_live_bytes(self.live_bytes());
-        let written = self.log.write(records, 1, &Members::default());
+        let written = self.log.write(
+            records,
+            WriteTime { cluster_time_ms: 1, unix_ms: 0 },
+            &Members::default(),
+        );
         if let Err(error) = written {
             self.to_rewrite.extend(error.slots);
             return Err(error.cause);

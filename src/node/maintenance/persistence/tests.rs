@@ -42,6 +42,7 @@ fn handles(engine_sender: EngineSender, engine: EngineHandle) -> PersistenceHand
         engine,
         flush_requested: Arc::default(),
         cluster_clock: Arc::default(),
+        wall_clock: orbweb_protocol::time::wall_time,
     }
 }
 
@@ -67,7 +68,7 @@ async fn a_hung_write_is_reported_until_it_completes() {
     let shared = persistence.clone();
     let writing = tokio::spawn(async move {
         let records = || vec![Record::ClusterTime { ms: 1 }];
-        shared.write(loaded.log, records, 1, Members::default()).await.is_some()
+        shared.write(loaded.log, records, WriteTime::default(), Members::default()).await.is_some()
     });
 
     // The engine is notified of the hang.
@@ -110,7 +111,12 @@ async fn a_standalone_node_ignores_the_members_in_its_data_directory() {
     let members = Members { stable: present.clone(), last_known: present, ..Members::default() };
     assert!(
         persistence
-            .write(loaded.log, || vec![Record::ClusterTime { ms: 1 }], 1, members)
+            .write(
+                loaded.log,
+                || vec![Record::ClusterTime { ms: 1 }],
+                WriteTime::default(),
+                members
+            )
             .await
             .is_some()
     );

@@ -105,7 +105,7 @@ impl Mesh {
         }
         let machine = mesh.machines.get_mut(&nodes[0]).expect("it has just started");
         for (slot, recovered) in recovered.into_slots() {
-            machine.disk().restore(slot, recovered, Millis(mesh.now));
+            machine.disk().restore(slot, recovered, Millis(mesh.now), mesh.now);
         }
         mesh.set_view(&nodes);
         mesh.run(500);

@@ -67,7 +67,9 @@ impl Cluster {
             ..ValueSettings::default()
         });
         machine.disk().restore_votes(on_disk.votes.as_ref().expect("votes"), now);
-        on_disk.into_slots().for_each(|(slot, data)| machine.disk().restore(slot, data, now));
+        on_disk
+            .into_slots()
+            .for_each(|(slot, data)| machine.disk().restore(slot, data, now, now.0));
         self.mesh.machines.insert(restarted, machine);
         restarted
     }
@@ -161,7 +163,7 @@ fn by_default_a_write_that_seems_uncommitted_survives_an_unclean_failover() {
     cluster.stop(third);
 
     let (third, now) = (cluster.start(third), Millis(cluster.mesh.now));
-    cluster.mesh.machines.get_mut(&third).expect("a node").disk().restore(slot, data, now);
+    cluster.mesh.machines.get_mut(&third).expect("a node").disk().restore(slot, data, now, now.0);
     cluster.show_all();
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
     cluster.start(owner);

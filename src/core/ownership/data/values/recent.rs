@@ -53,7 +53,10 @@ impl ValueTable {
 
     /// Takes over the recent changes of the table that this one is a copy of.
     pub(crate) fn restore_recent(&mut self, changes: Vec<RecentChange>, now: Millis) {
-        for RecentChange { change, age_ms } in changes {
+        // An older change would count as younger than it is, and so extend its TTLs.
+        for RecentChange { change, age_ms } in
+            changes.into_iter().skip_while(|it| it.age_ms > now.0)
+        {
             self.record_recent(|| change, now - age_ms);
         }
     }
