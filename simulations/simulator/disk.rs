@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use orbweb_wal::LogFiles;
+use orbweb_wal::{LogFiles, MANIFEST_COPIES};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -19,6 +19,15 @@ struct File {
     lucky: usize,
     /// Bytes that were truncated. Until the truncation is synced, a power loss may restore some of them.
     truncated: Vec<u8>,
+}
+
+/// A write of the manifest that a power loss may precede or interrupt.
+#[derive(Clone, Debug)]
+struct ManifestWrite {
+    copy: usize,
+    before: Vec<u8>,
+    /// The synced length of each file at that time.
+    synced: BTreeMap<u64, usize>,
 }
 
 /// A fault that a disk has until it is cleared.
@@ -39,6 +48,9 @@ pub enum Fault {
 #[derive(Clone, Default, Debug)]
 struct State {
     files: BTreeMap<u64, File>,
+    manifests: [Vec<u8>; MANIFEST_COPIES],
+    /// The writes of the manifest since the last completed sync, in order.
+    manifest_writes: Vec<ManifestWrite>,
     /// Deleted files that a power loss may restore.
     deleted: BTreeMap<u64, File>,
     /// Whether the last sync has completed. What the node did after it, such as deleting files, happened later.
@@ -78,6 +90,7 @@ impl Disk {
             file.synced_before = file.synced;
         }
         state.sync_completed = true;
+        state.manifest_writes.clear();
     }
 
     /// An independent disk with the same content.
@@ -105,12 +118,31 @@ impl Disk {
 
     /// Truncates each file at a random point in its unsynced data.
     pub fn lose_power(&self, rng: &mut StdRng) {
-        let State { files, deleted, free_bytes, sync_completed, .. } = &mut *self.state();
+        let State {
+            files, deleted, free_bytes, sync_completed, manifests, manifest_writes, ..
+        } = &mut *self.state();
         for (number, file) in std::mem::take(deleted) {
             if !*sync_completed || rng.random_bool(0.5) {
                 files.insert(number, file);
             }
         }
+
+        // The power fails before some writes of the manifest. The syncs before the last one that has begun are complete.
+        let begun = rng.random_range(0..=manifest_writes.len());
+        for write in manifest_writes.drain(begun..).rev() {
+            manifests[write.copy] = write.before;
+        }
+        if let Some(write) = std::mem::take(manifest_writes).pop() {
+            for (number, file) in files.iter_mut() {
+                let synced = write.synced.get(number).copied().unwrap_or(0).max(file.synced_before);
+                file.lucky += synced - file.synced_before;
+                file.synced_before = synced;
+            }
+            if rng.random_bool(0.5) {
+                manifests[write.copy].truncate(rng.random_range(0..32));
+            }
+        }
+
         for file in files.values_mut() {
             file.bytes.append(&mut file.truncated);
             let length = rng.random_range(file.synced_before..=file.bytes.len());
@@ -136,6 +168,8 @@ impl Disk {
         state.files.clear();
         state.deleted.clear();
         state.is_unlinked = true;
+        state.manifests = Default::default();
+        state.manifest_writes.clear();
     }
 
     /// Removes up to a third of the last file.
@@ -203,8 +237,9 @@ impl LogFiles for Disk {
         let State { files, deleted, sync_completed, .. } = &mut *state;
         let mut last = files.last_entry().ok_or(io::ErrorKind::NotFound)?;
         last.get_mut().synced = last.get().bytes.len();
-        deleted.clear();
-        *sync_completed = false;
+        if std::mem::take(sync_completed) {
+            deleted.clear();
+        }
         Ok(())
     }
 
@@ -222,6 +257,25 @@ impl LogFiles for Disk {
         let file = state.files.get_mut(&number).ok_or(io::ErrorKind::NotFound)?;
         file.synced = file.bytes.len();
         file.truncated.clear();
+        Ok(())
+    }
+
+    fn has_bytes(&self, number: u64, bytes: u64) -> io::Result<bool> {
+        Ok(self.state().files.get(&number).is_some_and(|file| file.bytes.len() as u64 >= bytes))
+    }
+
+    fn read_manifest(&self, copy: usize) -> io::Result<Vec<u8>> {
+        Ok(self.state().manifests[copy].clone())
+    }
+
+    fn write_manifest(&mut self, copy: usize, bytes: &[u8]) -> io::Result<()> {
+        let mut state = self.state();
+        state.fail_on(&[Fault::ReadOnly, Fault::Broken])?;
+        let rest = state.manifests[copy].get(bytes.len()..).unwrap_or_default();
+        let overwritten = [bytes, rest].concat();
+        let before = std::mem::replace(&mut state.manifests[copy], overwritten);
+        let synced = state.files.iter().map(|(number, file)| (*number, file.synced)).collect();
+        state.manifest_writes.push(ManifestWrite { copy, before, synced });
         Ok(())
     }
 

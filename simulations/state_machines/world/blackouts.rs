@@ -6,7 +6,6 @@ use std::ops::Range;
 use rand::Rng;
 
 use orbweb_ownership::quorum::Quorum;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_ownership::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
@@ -45,7 +44,7 @@ enum DiskFault {
 pub(super) struct RecoveringNode {
     pub(super) quorum: Quorum,
     since: u64,
-    recovered: RecoveredState,
+    contents: DataDirContents,
 }
 
 /// The state of the blackouts of a run.
@@ -179,8 +178,8 @@ impl World {
 
     /// A node has power again, and reads its disk.
     pub(super) fn power_on(&mut self, number: usize) -> anyhow::Result<()> {
-        let DataDirContents { on_disk: mut recovered, corrupt: damaged, .. } =
-            DataDirContents::read(self.disks.by_node.entry(number).or_default())?;
+        let mut contents = DataDirContents::read(self.disks.by_node.entry(number).or_default())?;
+        let DataDirContents { on_disk: recovered, corrupt: damaged, .. } = &mut contents;
         if self.config.majority {
             recovered.require_membership_for_votes();
         }
@@ -188,16 +187,17 @@ impl World {
         if self.disks.originals.contains_key(&number) {
             recovered.mark_runs_incomplete();
         }
-        let quorum = self.new_quorum(number, Some(&recovered));
-        self.power.waiting.insert(number, RecoveringNode { quorum, since: self.now, recovered });
+        let quorum = self.new_quorum(number, Some(recovered));
+        self.power.waiting.insert(number, RecoveringNode { quorum, since: self.now, contents });
         self.recover(number)
     }
 
     /// Starts a node that has read its disk, when the production recovery rule allows it.
     pub(super) fn recover(&mut self, number: usize) -> anyhow::Result<()> {
-        let Some(RecoveringNode { since, recovered, .. }) = self.power.waiting.get(&number) else {
+        let Some(RecoveringNode { since, contents, .. }) = self.power.waiting.get(&number) else {
             return Ok(());
         };
+        let recovered = &contents.on_disk;
         let peer = |number: usize, is_running: bool, uptime_ms: u64| PeerReport {
             name: node_id(number, 0).name,
             is_running,
@@ -206,7 +206,7 @@ impl World {
         let uptime_ms = self.power.uptime_ms(self.now);
         let is_same_side = |other: usize| self.sides.side_of(other) == self.sides.side_of(number);
         let waiting = self.power.waiting.iter().filter(|(other, _)| is_same_side(**other));
-        let waiting = waiting.map(|(n, it)| peer(*n, false, it.recovered.cluster_time_ms));
+        let waiting = waiting.map(|(n, it)| peer(*n, false, it.contents.on_disk.cluster_time_ms));
         let is_unreachable = |node: &Node| self.config.partitions && node.paused.is_some();
         let running =
             self.nodes.values().filter(|node| is_same_side(node.number) && !is_unreachable(node));
@@ -223,14 +223,15 @@ impl World {
             }
             RecoveryStep::Join(elapsed_ms) | RecoveryStep::Bootstrap(elapsed_ms) => {
                 let Some(mut waiting) = self.power.waiting.remove(&number) else { return Ok(()) };
-                waiting.recovered.add_downtime(elapsed_ms, self.config.copies.into());
+                waiting.contents.on_disk.add_downtime(elapsed_ms, self.config.copies.into());
                 if let Some(outage) = self.power.outages.last_mut() {
                     outage.end = outage.end.min(self.now);
                 }
                 self.log(format_args!("n{number} restores its disk, aged by {elapsed_ms} ms"));
-                let is_alone = peers.is_empty() && !waiting.recovered.members.all().is_empty();
+                let is_alone =
+                    peers.is_empty() && !waiting.contents.on_disk.members.all().is_empty();
                 let node =
-                    self.start_with(number, is_alone, waiting.quorum, Some(waiting.recovered))?;
+                    self.start_with(number, is_alone, waiting.quorum, Some(waiting.contents))?;
                 if let Some(before) = self.power.deadlines.remove(&number) {
                     before.check(
                         &disks::Deadlines::of(

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use rand::Rng;
 
 use orbweb_delivery::event::Event;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, Members, SegmentHeader, WriteTime};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
@@ -68,10 +67,11 @@ impl World {
         &mut self,
         node: Incarnation,
         number: usize,
-        recovered: RecoveredState,
+        contents: DataDirContents,
     ) -> anyhow::Result<()> {
         let disk = self.disks.by_node.entry(number).or_default().clone();
-        let log = DiskLog::new(disk, segment_header(number, self.config.slots), &recovered)?;
+        let log = DiskLog::new(disk, segment_header(number, self.config.slots), &contents)?;
+        let recovered = contents.on_disk;
         let Some(started) = self.nodes.get_mut(&node) else { return Ok(()) };
         let mut ownership = started.machine.disk();
         if self.config.sync_before_ack {

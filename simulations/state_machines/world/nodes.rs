@@ -10,13 +10,13 @@ use orbweb_delivery::event::{
 };
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_ownership::quorum::Quorum;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_ownership::serving::Serving;
 use orbweb_ownership::stall::StallDetector;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ValueQuery, ValueResponse, ValueSettings};
+use orbweb_wal::DataDirContents;
 
 use super::backend::event_filter;
 use super::clients::Disconnected;
@@ -67,8 +67,13 @@ impl Node {
 impl World {
     /// Starts a node. The first node bootstraps the cluster, and the others join as learners.
     pub(super) fn start(&mut self, number: usize, first: bool) -> anyhow::Result<Incarnation> {
-        let recovered = self.has_disks().then(RecoveredState::default);
-        self.start_with(number, first, self.new_quorum(number, recovered.as_ref()), recovered)
+        let recovered = self.has_disks().then(DataDirContents::default);
+        self.start_with(
+            number,
+            first,
+            self.new_quorum(number, recovered.as_ref().map(|disk| &disk.on_disk)),
+            recovered,
+        )
     }
 
     /// The same for a node with a disk, from which `recovered` was read.
@@ -77,10 +82,10 @@ impl World {
         number: usize,
         first: bool,
         quorum: Quorum,
-        recovered: Option<RecoveredState>,
+        recovered: Option<DataDirContents>,
     ) -> anyhow::Result<Incarnation> {
         self.canaries.record_fault();
-        if recovered.as_ref().is_none_or(|disk| disk.votes.is_none()) {
+        if recovered.as_ref().is_none_or(|disk| disk.on_disk.votes.is_none()) {
             self.canaries.record_empty_start();
         }
 
@@ -161,7 +166,10 @@ impl World {
         }
         for observer in self.nodes.keys().copied().collect::<Vec<_>>() {
             let delay_ms = match state {
-                State::Dead if self.config.early_reports => {
+                // A real leaving node runs until the others know that it leaves.
+                State::Dead
+                    if self.config.early_reports && self.nodes[&node].state != State::Leaving =>
+                {
                     self.rng.random_range(EARLY_DETECTION_MS)
                 }
                 State::Dead => self.rng.random_range(400..900),

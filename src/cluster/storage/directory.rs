@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufReader, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::statvfs;
@@ -28,7 +28,7 @@ pub struct DataDir {
     path: PathBuf,
     /// The file that this node has created last, and its number.
     active_file: Option<(u64, File)>,
-    /// Whether the directory entry of the open file has not been synced yet.
+    /// Whether the directory entry of a new file has not been synced yet.
     needs_dir_sync: bool,
     /// Whether the file system supports fsync on directories.
     supports_dir_sync: bool,
@@ -149,6 +149,10 @@ impl DataDir {
         Ok(files)
     }
 
+    fn manifest_path(&self, copy: usize) -> PathBuf {
+        self.path.join(format!("manifest.{copy}"))
+    }
+
     fn open_segment(&self, number: u64) -> io::Result<File> {
         open_file(File::options().read(true), &segment_path(&self.path, number))
     }
@@ -171,6 +175,14 @@ impl DataDir {
 
     fn active_file(&self) -> io::Result<&File> {
         Ok(&self.active_file.as_ref().ok_or(ErrorKind::NotFound)?.1)
+    }
+
+    fn sync_new_names(&mut self) -> io::Result<()> {
+        if self.needs_dir_sync {
+            self.sync_dir(&self.path.clone())?;
+            self.needs_dir_sync = false;
+        }
+        Ok(())
     }
 
     /// Syncs a directory, which makes new entries and deletions durable. Some file systems don't support that, such as
@@ -204,9 +216,12 @@ impl LogFiles for DataDir {
     }
 
     fn create(&mut self, number: u64) -> io::Result<()> {
-        if self.lock.is_none() {
+        // Another program may have deleted the directory, or its files.
+        if self.lock.is_none() || !self.path.join(LOCK_FILE).exists() {
+            self.create_dir()?;
             self.lock()?;
         }
+
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
         self.active_file = Some((number, options.open(segment_path(&self.path, number))?));
@@ -220,12 +235,7 @@ impl LogFiles for DataDir {
 
     fn sync(&mut self) -> io::Result<()> {
         self.active_file()?.sync_data()?;
-        if self.needs_dir_sync {
-            let dir = self.path.clone();
-            self.sync_dir(&dir)?;
-            self.needs_dir_sync = false;
-        }
-        Ok(())
+        self.sync_new_names()
     }
 
     fn truncate(&mut self, number: u64, bytes: u64) -> io::Result<()> {
@@ -246,6 +256,37 @@ impl LogFiles for DataDir {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             deleted => deleted,
         }
+    }
+
+    fn has_bytes(&self, number: u64, bytes: u64) -> io::Result<bool> {
+        let in_place = match fs::metadata(segment_path(&self.path, number)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            metadata => metadata?,
+        };
+        let is_replaced = match &self.active_file {
+            Some((active, file)) if *active == number => file.metadata()?.ino() != in_place.ino(),
+            _ => false,
+        };
+        Ok(in_place.len() >= bytes && !is_replaced)
+    }
+
+    fn read_manifest(&self, copy: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        open_file(File::options().read(true), &self.manifest_path(copy))?
+            .read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn write_manifest(&mut self, copy: usize, bytes: &[u8]) -> io::Result<()> {
+        // Without a truncation, the sync needn't wait for the journal of the file system.
+        let mut file = open_file(
+            File::options().write(true).create(true).truncate(false).mode(0o600),
+            &self.manifest_path(copy),
+        )?;
+        self.needs_dir_sync |= file.metadata()?.len() == 0;
+        file.write_all(bytes)?;
+        file.sync_data()?;
+        self.sync_new_names()
     }
 
     fn free_bytes(&self) -> u64 {

@@ -55,6 +55,18 @@ impl LogFiles for DryRunFiles {
         self.0.as_ref().map_or(Err(io::ErrorKind::NotFound.into()), |dir| dir.read(number))
     }
 
+    fn read_manifest(&self, copy: usize) -> io::Result<Vec<u8>> {
+        self.0.as_ref().map_or(Err(io::ErrorKind::NotFound.into()), |dir| dir.read_manifest(copy))
+    }
+
+    fn has_bytes(&self, _: u64, _: u64) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn write_manifest(&mut self, _: usize, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
     fn create(&mut self, _: u64) -> io::Result<()> {
         Ok(())
     }

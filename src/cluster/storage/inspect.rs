@@ -10,7 +10,7 @@ use orbweb_wal::DataDirContents;
 
 /// Describes a directory, and changes nothing in it.
 pub fn describe(dir: &Path) -> Result<String, DataDirError> {
-    let DataDirContents { mut on_disk, headers, corrupt, bytes } =
+    let DataDirContents { mut on_disk, headers, corrupt, bytes, has_lost_records, .. } =
         contents::load(&DataDir::read_only(dir), dir)?;
     on_disk.expire();
     let corrupt_lines = corrupt.iter().map(|(number, error)| {
@@ -44,7 +44,9 @@ pub fn describe(dir: &Path) -> Result<String, DataDirError> {
     line("bytes", &bytes);
     line(
         "complete",
-        &if on_disk.stopped_cleanly {
+        &if has_lost_records {
+            "no: synced records may be lost"
+        } else if on_disk.stopped_cleanly {
             "yes"
         } else {
             "no: the node was killed, or is still running"

@@ -66,7 +66,7 @@ fn open(path: &Path) -> (DiskLog<DataDir>, RecoveredState) {
     let contents = contents::load(&dir, path)
         .and_then(|contents| contents::check_cluster(contents, path, "shop", 64));
     let contents = contents.expect("it belongs to this cluster");
-    let log = DiskLog::new(dir, header("shop"), &contents.on_disk).expect("it can be listed");
+    let log = DiskLog::new(dir, header("shop"), &contents).expect("it can be listed");
     (log, contents.on_disk)
 }
 
@@ -160,17 +160,33 @@ fn only_segments_and_blank_files_are_deleted() {
 }
 
 #[test]
-fn an_old_file_that_was_deleted_externally_is_not_an_error() {
-    let temp_dir = tempdir().expect("a temporary directory");
-    let (mut log, _) = open(temp_dir.path());
-    log.write(vec![snapshot_record(1, 5)], at(1), &no_members()).expect("enough free space");
-    log.slots_to_compact(3_600_001);
-    fs::remove_file(segment_path(temp_dir.path(), 1)).expect("it was just written");
-    for number in [6, 7] {
-        log.write(vec![snapshot_record(1, number)], at(3_600_002), &no_members())
-            .expect("enough free space");
+fn a_log_whose_files_are_deleted_acknowledges_nothing_and_is_written_again() {
+    let deletions: [fn(&Path) -> io::Result<()>; 3] = [
+        |dir| fs::remove_dir_all(dir),
+        |dir| fs::remove_file(segment_path(dir, 1)),
+        |dir| fs::write(segment_path(dir, 1), ""),
+    ];
+    for delete in deletions {
+        let temp_dir = tempdir().expect("a temporary directory");
+        let path = &temp_dir.path().join("data");
+        let has_lost_records = || {
+            DataDirContents::read(&DataDir::read_only(path))
+                .expect("it can be listed")
+                .has_lost_records
+        };
+        let (mut log, _) = open(path);
+        let mut write = |slot| log.write(vec![snapshot_record(slot, 5)], at(1), &no_members());
+        write(1).expect("enough free space");
+
+        delete(path).expect("it was just written");
+        assert_eq!(write(2).expect_err("the file is gone").slots, [2, 1].map(Slot));
+
+        write(2).expect("a new file");
+        assert!(has_lost_records(), "slot 1 is still missing");
+        write(1).expect("enough free space");
+        assert!(!has_lost_records());
+        assert!(matches!(DataDir::open(path), Err(DataDirError::Locked(_))));
     }
-    assert_eq!(files(temp_dir.path()), [2]);
 }
 
 #[test]
@@ -316,6 +332,15 @@ impl LogFiles for ForbiddenFiles {
     }
     fn read(&self, _: u64) -> io::Result<Vec<u8>> {
         Err(io::ErrorKind::PermissionDenied.into())
+    }
+    fn read_manifest(&self, _: usize) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+    fn has_bytes(&self, _: u64, _: u64) -> io::Result<bool> {
+        Ok(true)
+    }
+    fn write_manifest(&mut self, _: usize, _: &[u8]) -> io::Result<()> {
+        Ok(())
     }
     fn create(&mut self, _: u64) -> io::Result<()> {
         Ok(())

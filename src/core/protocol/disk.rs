@@ -11,7 +11,8 @@
 //! **Corruption.** A power loss can truncate a file anywhere, and a disk can flip bits. Reading a segment stops at the
 //! first unreadable frame, and the records before it are used. So each record must leave its slot in a state that the
 //! slot once had. Changes after the corruption are ignored until the next full snapshot of their slot: a stream with a
-//! hole could make other nodes believe that it has evicted publications because of its limits.
+//! hole could make other nodes believe that it has evicted publications because of its limits. A manifest
+//! beside the segments tells lost records from an interrupted write: see `orbweb_wal`.
 mod segment;
 
 use std::collections::BTreeSet;
@@ -215,6 +216,9 @@ pub enum SegmentError {
     /// The segment has no header.
     #[error("not an Orbweb data file: the header is missing")]
     MissingHeader,
+    /// Nothing proves that this is the last segment, and that it has its whole length.
+    #[error("the manifest, which lists its length, is missing or damaged")]
+    MissingManifest,
     /// An I/O error occurred.
     #[error("the file can't be read: {0}")]
     Io(String),

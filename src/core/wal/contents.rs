@@ -1,13 +1,13 @@
-//! Reads the files of an earlier run (incarnation) of the node. Corruption loses the rest of the affected file, but
-//! never prevents a start.
+//! Reads the files of an earlier run (incarnation) of the node, and decides whether they are complete. Corruption loses
+//! the rest of the affected file, but never prevents a start.
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 
 use super::LogFiles;
+use super::manifest::Manifest;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{Record, SegmentError, SegmentHeader, SegmentReader};
-
-/// A shorter file without a header has no other record either: a power loss has cut it off.
-const HEADER_BYTES_MAX: usize = 256;
 
 /// The contents of a data directory, and its corrupt files.
 #[derive(Debug, Default)]
@@ -18,49 +18,110 @@ pub struct DataDirContents {
     pub headers: Vec<SegmentHeader>,
     /// The numbers of the corrupt files, each with its error. They are used up to the point of corruption.
     pub corrupt: Vec<(u64, SegmentError)>,
+    /// Whether synced records may be missing. A write that a power loss has interrupted doesn't count.
+    pub has_lost_records: bool,
     /// The total size of all files.
     pub bytes: u64,
+    /// How far each file could be read, with the sequence number of the manifest on the disk.
+    pub(crate) readable: Manifest,
+    /// The last files with a complete write of this version, and of a release that keeps no manifest.
+    last_new_file: Option<u64>,
+    last_old_file: Option<u64>,
 }
 
 impl DataDirContents {
     /// Reads all files, and changes nothing. Fails if permission to read a file is denied: that file may be valid.
     pub fn read(files: &impl LogFiles) -> io::Result<Self> {
+        let manifest = Manifest::read(files)?;
+        let Manifest { sequence, lengths: synced } = manifest.clone().unwrap_or_default();
+        let existing: BTreeSet<u64> = files.list()?.into_iter().collect();
+
         let mut contents = Self::default();
-        for number in files.list()? {
-            let bytes = files.read(number);
-            if let Err(error) = &bytes
-                && error.kind() == ErrorKind::PermissionDenied
-            {
-                return Err(io::Error::new(error.kind(), format!("file {number}: {error}")));
-            }
-            let is_blank = bytes.as_ref().is_ok_and(|bytes| bytes.len() < HEADER_BYTES_MAX);
-            if let Err(error) = contents.read_segment(number, bytes) {
-                let is_cut_off = matches!(error, SegmentError::Truncated(_))
-                    || error == SegmentError::MissingHeader && is_blank;
-                if !is_cut_off {
-                    contents.on_disk.mark_records_lost();
+        contents.readable.sequence = sequence;
+        for number in &existing | &synced.keys().copied().collect() {
+            let result = match files.read(number) {
+                Ok(bytes) => contents.read_segment(number, &bytes, synced.get(&number).copied()),
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Err(io::Error::new(error.kind(), format!("file {number}: {error}")));
                 }
+                Err(error) => Err(SegmentError::Io(error.to_string())),
+            };
+            if let Err(error) = result {
                 contents.on_disk.mark_corrupt(number);
                 contents.corrupt.push((number, error));
             }
         }
+
+        // After a rollback, an older release has written and deleted files without updating the manifest.
+        let is_outdated = contents.last_old_file > synced.keys().next_back().copied();
+        if is_outdated {
+            contents.corrupt.retain(|(number, _)| existing.contains(number));
+        }
+        contents.check_completeness((manifest.is_some() && !is_outdated).then_some(&synced));
         Ok(contents)
     }
 
     fn read_segment(
         &mut self,
         number: u64,
-        bytes: io::Result<Vec<u8>>,
+        bytes: &[u8],
+        synced: Option<u64>,
     ) -> Result<(), SegmentError> {
-        let bytes = bytes.map_err(|cause| SegmentError::Io(cause.to_string()))?;
         self.bytes += bytes.len() as u64;
         self.on_disk.start_file(number, bytes.len() as u64);
-        let segment = SegmentReader::open(&bytes)?;
+        let mut segment = SegmentReader::open(bytes)?;
         self.headers.push(segment.header.clone());
         self.on_disk.add(Record::Header(segment.header.clone()));
-        for record in segment {
-            self.on_disk.add(record?);
+
+        loop {
+            self.readable.lengths.insert(number, segment.offset());
+            let Some(record) = segment.next().transpose()? else { break };
+            match record {
+                Record::WallClock { .. } => self.last_new_file = Some(number),
+                Record::ClusterTime { .. } if self.last_new_file != Some(number) => {
+                    self.last_old_file = Some(number)
+                }
+                _ => {}
+            }
+            self.on_disk.add(record);
         }
-        Ok(())
+
+        // The file may have been cut between two records.
+        if synced > Some(segment.offset()) {
+            Err(SegmentError::Truncated(segment.offset()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Takes from the node what it can't prove. `synced` are the lengths in a current manifest.
+    fn check_completeness(&mut self, synced: Option<&BTreeMap<u64, u64>>) {
+        let last_lost = match synced {
+            _ if is_disabled(Rule::ManifestProvesLength) => None,
+            Some(synced) => synced
+                .keys()
+                .copied()
+                .rfind(|number| self.readable.lengths.get(number) < synced.get(number)),
+            // The manifest itself is lost, and so may any later file be.
+            None if self.last_new_file > self.last_old_file => {
+                self.corrupt.extend(
+                    self.last_new_file.map(|number| (number, SegmentError::MissingManifest)),
+                );
+                self.last_new_file
+            }
+            None => self.corrupt.last().map(|(number, _)| *number),
+        };
+        if last_lost.is_none() {
+            return;
+        }
+
+        // As a complete replica, the node would let a new owner grant a lock that only the lost records have.
+        self.has_lost_records = true;
+        self.on_disk.mark_runs_incomplete();
+
+        // With outdated votes, it would give a replaced owner a majority. Each later file repeats them.
+        if last_lost >= self.last_new_file.max(self.last_old_file) {
+            self.on_disk.drop_votes();
+        }
     }
 }

@@ -1,13 +1,14 @@
 //! The append-only write-ahead log of a node's data, as a sequence of segment files. It decides what is written to
 //! which file, and which files can be deleted. It never changes bytes that were synced, so a power loss at any point
 //! leaves a readable log.
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
-use super::LogFiles;
 use super::compaction::{SegmentFile, SegmentIndex, Written};
+use super::manifest::Manifest;
+use super::{DataDirContents, LogFiles};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{
     FORMAT, FORMAT_MAX, Members, Record, SegmentHeader, WriteTime, append,
 };
@@ -36,6 +37,9 @@ pub struct DiskLog<F> {
     /// The last votes that were written. Each new file repeats them.
     votes: Option<Arc<Votes>>,
     index: SegmentIndex,
+    manifest: Manifest,
+    /// The second on the wall clock in which all files were last seen.
+    checked_at_s: u64,
     /// Whether the last file can be appended to.
     appendable: bool,
     /// The last file of an earlier run, which may have been killed before it synced that file.
@@ -45,9 +49,10 @@ pub struct DiskLog<F> {
 }
 
 impl<F: LogFiles> DiskLog<F> {
-    /// Continues the log after the existing files, from which `on_disk` was read. Their slots must be rewritten: see
+    /// Continues the log after the existing files, which have these `contents`. Their slots must be rewritten: see
     /// [`DiskLog::slots`].
-    pub fn new(files: F, header: SegmentHeader, on_disk: &RecoveredState) -> io::Result<Self> {
+    pub fn new(files: F, header: SegmentHeader, contents: &DataDirContents) -> io::Result<Self> {
+        let on_disk = &contents.on_disk;
         let existing = files.list()?;
         let next_number = existing.last().map_or(1, |last| last + 1);
         let index = SegmentIndex::new(&existing, next_number, on_disk);
@@ -61,6 +66,8 @@ impl<F: LogFiles> DiskLog<F> {
             members,
             votes,
             index,
+            manifest: contents.readable.clone(),
+            checked_at_s: 0,
             appendable,
             unsynced,
             next_number,
@@ -110,21 +117,21 @@ impl<F: LogFiles> DiskLog<F> {
         if self.unsynced.take().is_some_and(|last| self.files.sync_file(last).is_err()) {
             self.index.retain_all();
         }
-        let unneeded = self.index.take_unneeded();
-        if !unneeded.is_empty() {
-            // The members and the cluster time must outlive these files. A full disk has space for them only after the
-            // files are deleted.
-            match self.write_or_roll_back(vec![], time, members) {
-                Err(WriteError { cause, .. }) if !is_disk_full(&cause) => {
-                    self.index.unneeded = unneeded
-                }
-                _ => {
-                    for file in unneeded {
-                        self.delete(file);
-                    }
-                }
+
+        // The members and the time must outlive the files that no slot needs. A full disk has space for them only after
+        // these are deleted.
+        if !self.index.unneeded.is_empty()
+            && let Err(error) = self.write_or_roll_back(vec![], time, members)
+        {
+            if !is_disk_full(&error.cause) || !error.slots.is_empty() {
+                let slots = records.iter().filter_map(slot_of).map(|(slot, _)| slot);
+                return Err(WriteError { slots: slots.chain(error.slots).collect(), ..error });
+            }
+            for file in self.index.take_unneeded() {
+                self.delete(file);
             }
         }
+
         self.write_or_roll_back(records, time, members)
     }
 
@@ -140,8 +147,8 @@ impl<F: LogFiles> DiskLog<F> {
             // Another program has a file with the next number. The next start reads that as a corrupt segment.
             let is_taken = cause.kind() == ErrorKind::AlreadyExists;
             self.next_number += u64::from(is_taken);
-            if self.abandon_file().is_err() || is_taken {
-                // Start a new run, because nothing may continue a file that is possibly corrupt.
+            if self.abandon_file().is_err() || is_taken || cause.kind() == ErrorKind::NotFound {
+                // Start a new run, because nothing may continue a file that is possibly corrupt, or gone.
                 self.header.first_file_of_run = self.next_number;
                 slots.extend(self.slots());
             }
@@ -231,24 +238,63 @@ impl<F: LogFiles> DiskLog<F> {
         self.files.append(&bytes)?;
         self.files.sync()?;
         length += bytes.len() as u64;
+        self.check_files(length, time)?;
+
         self.votes = votes;
-        self.record_sync(length, written_slots, members);
+        self.record_sync(length, written_slots, members)
+    }
+
+    /// Fails if another program has deleted or cut a file of this run. The last one has just got `appended` bytes. The
+    /// others are checked once a second.
+    fn check_files(&mut self, appended: u64, time: WriteTime) -> io::Result<()> {
+        let last = self.next_number - 1;
+        let second = time.unix_ms / 1_000;
+        let first = match std::mem::replace(&mut self.checked_at_s, second) == second {
+            true => last,
+            false => self.header.first_file_of_run,
+        };
+
+        for (&number, segment) in self.index.segments.range(first..) {
+            let bytes = segment.bytes + if number == last { appended } else { 0 };
+            if !self.files.has_bytes(number, bytes)? && !is_disabled(Rule::NoticeLostFiles) {
+                let cause =
+                    format!("file {number} was deleted or cut, so all data is written again");
+                return Err(io::Error::new(ErrorKind::NotFound, cause));
+            }
+        }
         Ok(())
     }
 
     /// Records what was synced, and deletes obsolete files.
-    fn record_sync(&mut self, length: u64, written_slots: Vec<(Slot, Written)>, members: &Members) {
+    fn record_sync(
+        &mut self,
+        length: u64,
+        written_slots: Vec<(Slot, Written)>,
+        members: &Members,
+    ) -> io::Result<()> {
         self.members = Some(members.clone());
         self.written_bytes += length;
-        let Some((&last, segment)) = self.index.segments.iter_mut().next_back() else { return };
+        let (&last, segment) =
+            self.index.segments.iter_mut().next_back().expect("a file was just written");
         segment.bytes += length;
+        self.manifest.lengths.insert(last, segment.bytes);
         for (slot, written) in written_slots {
             self.index.record_slot(slot, last, written);
         }
-        for file in self.index.obsolete() {
+
+        // A file that is deleted while the manifest lists it would count as lost.
+        let obsolete: BTreeSet<u64> =
+            self.index.obsolete().into_iter().chain(self.index.take_unneeded()).collect();
+        self.manifest
+            .lengths
+            .retain(|file, _| self.index.segments.contains_key(file) && !obsolete.contains(file));
+        self.manifest.write(&mut self.files)?;
+
+        for file in obsolete {
             self.delete(file);
         }
         self.index.free_bytes = self.files.free_bytes();
+        Ok(())
     }
 
     fn delete(&mut self, file: u64) {

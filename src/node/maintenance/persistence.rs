@@ -109,7 +109,7 @@ impl Persistence {
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
-        let contents = contents::check_cluster(
+        let mut contents = contents::check_cluster(
             contents::load(&files, path)?,
             path,
             &config.cluster,
@@ -121,7 +121,9 @@ impl Persistence {
             path,
             &SecretFingerprints::new(secrets.map(|secret| secret.expose())),
         )?;
-        let DataDirContents { mut on_disk, headers, corrupt: damaged, .. } = contents;
+
+        let DataDirContents { on_disk, headers, corrupt: damaged, has_lost_records, .. } =
+            &mut contents;
         let former_name =
             headers.last().map(|header| header.node.clone()).filter(|it| *it != config.name);
         if former_name.is_some() {
@@ -136,7 +138,7 @@ impl Persistence {
             on_disk.require_membership_for_votes();
         }
         for (number, damage) in damaged {
-            tracing::warn!(file = %segment_path(path, number).display(), %damage, "data.damaged");
+            tracing::warn!(file = %segment_path(path, *number).display(), %damage, records_lost = *has_lost_records, "data.damaged");
         }
         let (cluster, node) = (config.cluster.clone(), config.name.clone());
         let header = SegmentHeader {
@@ -147,8 +149,10 @@ impl Persistence {
             cluster_time_ms: 0,
             first_file_of_run: 1,
         };
-        let log = DiskLog::new(files, header, &on_disk)
+        let log = DiskLog::new(files, header, &contents)
             .map_err(|cause| DataDirError::Io { path: path.clone(), cause })?;
+
+        let on_disk = contents.on_disk;
         let persistence = Self {
             health: Arc::new(DiskHealth::new(cluster_clock, config.data_sync, former_name.clone())),
             path: path.clone(),

@@ -30,8 +30,6 @@ pub struct RecoveredState {
     awaits_membership: bool,
     /// The same for the votes.
     awaits_votes: bool,
-    /// Whether records are missing that had been synced.
-    has_lost_records: bool,
     /// Whether the previous record also listed the members.
     previous_was_members: bool,
     /// Whether the node shut down cleanly, and so wrote everything.
@@ -214,12 +212,7 @@ impl RecoveredState {
                 (self.members.membership, self.members.addresses) = (membership, addresses);
                 self.awaits_membership = false;
             }
-            Record::Votes(mut votes) => {
-                if self.has_lost_records {
-                    for run in &mut Arc::make_mut(&mut votes).runs {
-                        run.is_complete = false;
-                    }
-                }
+            Record::Votes(votes) => {
                 (self.votes, self.awaits_votes) = (Some(votes), false);
             }
             Record::Members { names } => {
@@ -286,12 +279,13 @@ impl RecoveredState {
         self.mark_all_incomplete();
     }
 
-    /// Records that the unreadable records had been synced, unlike those that a power loss cuts off. The node may then
-    /// have acknowledged more than it remembers.
-    pub fn mark_records_lost(&mut self) {
-        (self.members.membership, self.votes) = (Membership::default(), None);
-        self.has_lost_records = true;
-        if self.members.all().len() == 1 {
+    /// Records that the node may have confirmed more than it remembers. It still waits for the members that it knows.
+    pub fn drop_votes(&mut self) {
+        self.votes = None;
+        let names = self.members.name_hashes();
+        if names.len() > 1 {
+            self.members.membership = Membership::local(names);
+        } else {
             // Other nodes may have joined since.
             self.members = Members::default();
         }

@@ -71,6 +71,11 @@ impl<'a> SegmentReader<'a> {
             _ => Err(SegmentError::MissingHeader),
         }
     }
+
+    /// Where the next record starts.
+    pub fn offset(&self) -> u64 {
+        self.offset as u64
+    }
 }
 
 impl Iterator for SegmentReader<'_> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
 use crate::log::DiskLog;
-use crate::{DataDirContents, LogFiles};
+use crate::{DataDirContents, LogFiles, MANIFEST_COPIES};
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, WriteTime};
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::message::OperationId;
@@ -17,13 +17,13 @@ const TEST_SEGMENT_BYTES: u64 = 16 << 10;
 /// Bytes of slot snapshots in one write.
 const BATCH_BYTES: usize = 4 << 10;
 
-/// In-memory files, and the capacity of their volume.
+/// In-memory files, the capacity of their volume, and the manifest.
 #[derive(Clone)]
-struct Volume(Arc<Mutex<BTreeMap<u64, Vec<u8>>>>, u64);
+struct Volume(Arc<Mutex<BTreeMap<u64, Vec<u8>>>>, u64, Arc<Mutex<[Vec<u8>; MANIFEST_COPIES]>>);
 
 impl Volume {
     fn new(bytes: u64) -> Self {
-        Self(Arc::default(), bytes)
+        Self(Arc::default(), bytes, Arc::default())
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<u8>>> {
@@ -40,7 +40,7 @@ impl LogFiles for Volume {
         Ok(self.files().keys().copied().collect())
     }
     fn read(&self, number: u64) -> io::Result<Vec<u8>> {
-        Ok(self.files()[&number].clone())
+        Ok(self.files().get(&number).ok_or(ErrorKind::NotFound)?.clone())
     }
     fn create(&mut self, number: u64) -> io::Result<()> {
         self.files().insert(number, vec![]);
@@ -64,6 +64,16 @@ impl LogFiles for Volume {
     }
     fn delete(&mut self, number: u64) -> io::Result<()> {
         self.files().remove(&number);
+        Ok(())
+    }
+    fn has_bytes(&self, number: u64, bytes: u64) -> io::Result<bool> {
+        Ok(self.files()[&number].len() as u64 >= bytes)
+    }
+    fn read_manifest(&self, copy: usize) -> io::Result<Vec<u8>> {
+        Ok(self.2.lock().expect("the lock is not poisoned")[copy].clone())
+    }
+    fn write_manifest(&mut self, copy: usize, bytes: &[u8]) -> io::Result<()> {
+        self.2.lock().expect("the lock is not poisoned")[copy] = bytes.to_vec();
         Ok(())
     }
     fn free_bytes(&self) -> u64 {
@@ -91,9 +101,8 @@ impl Node {
             cluster_time_ms: 0,
             first_file_of_run: 1,
         };
-        let DataDirContents { on_disk, .. } =
-            DataDirContents::read(volume).expect("it is in memory");
-        let log = DiskLog::new(volume.clone(), header, &on_disk).expect("it is in memory");
+        let contents = DataDirContents::read(volume).expect("it is in memory");
+        let log = DiskLog::new(volume.clone(), header, &contents).expect("it is in memory");
         let log = log.with_segment_bytes(TEST_SEGMENT_BYTES);
         let to_rewrite = log.slots().into_iter().chain((0..SLOTS).map(Slot)).collect();
         Self { log, to_rewrite, slot_bytes, writes: 0 }
