@@ -89,6 +89,8 @@ pub(crate) enum Scenario {
     Strangers,
     /// Whole nodes: nodes with an incompatible configuration try to join.
     Misfits,
+    /// Whole nodes: a copied disk starts, and another cluster reuses a member's address.
+    Lookalikes,
     /// Whole nodes: a rolling upgrade to another version.
     Upgrade,
     /// Whole nodes: a rolling restart with another replication factor.
@@ -105,7 +107,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 42] = [
+    pub(crate) const WHOLE_NODE: [Self; 43] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -143,6 +145,7 @@ impl Scenario {
         Self::Clocks,
         Self::Strangers,
         Self::Misfits,
+        Self::Lookalikes,
         Self::Upgrade,
         Self::OtherCopies,
         Self::Outage,

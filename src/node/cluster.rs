@@ -29,6 +29,7 @@ use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_ownership::view::{Member, View};
 use orbweb_ownership::zones::Zones;
+use orbweb_protocol::identity::Provenance;
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::link::PROTOCOL_MAX;
 use orbweb_transport::{DirectLinkConfig, GossipQueues, PeerEvent, Peers, PeersConfig};
@@ -72,7 +73,14 @@ pub(super) fn join(
     let (events, events_rx) = mpsc::channel(PEER_EVENTS_LEN);
     let Some(mesh) = mesh else { return Ok((None, events_rx)) };
     let SharedHandles { config, id, client_url, .. } = shared;
+    let stored = local_member.stored.as_ref();
+    let provenance = Provenance {
+        identity: stored.map(|stored| stored.members.identity).unwrap_or_default(),
+        is_renamed: stored.is_some_and(|stored| stored.former_name.is_some()),
+        is_unattached: config.join.is_empty(),
+    };
     let peers_config = PeersConfig {
+        provenance,
         node: id.clone(),
         cluster: config.cluster.clone(),
         slots: config.slots,

@@ -78,6 +78,11 @@ impl Disks {
         }
     }
 
+    /// Gives a machine a copy of the disk of another.
+    pub(super) fn copy(&mut self, from: usize, to: usize) {
+        self.by_machine.insert(to, self.by_machine[&from].snapshot());
+    }
+
     /// Makes a backup of all disks.
     pub(super) fn back_up(&mut self) {
         self.backups =

@@ -47,7 +47,14 @@ impl Cluster {
 
     /// Starts a node of the other cluster.
     pub(crate) async fn start_foreign_node(&mut self, machine: usize) -> anyhow::Result<()> {
-        let config = self.setup.foreign_config(machine);
+        self.start_foreign_node_with(machine, self.setup.foreign_config(machine)).await
+    }
+
+    pub(crate) async fn start_foreign_node_with(
+        &mut self,
+        machine: usize,
+        config: Config,
+    ) -> anyhow::Result<()> {
         let (node, dialer) = self.launch(machine, config).await?;
         self.trace.log(format_args!("foreign node on machine {machine} started"));
         self.foreign_nodes.insert(machine, ForeignNode { node, _dialer: dialer });

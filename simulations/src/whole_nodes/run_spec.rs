@@ -46,6 +46,7 @@ impl RunSpec {
                 generated.with_redis_port()
             }
             Scenario::Clocks => generated.with_clock_skew(),
+            Scenario::Lookalikes => generated.with_disks(),
             Scenario::Strangers => generated.with_foreign_cluster(),
             Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {
                 generated.with_disks()

@@ -19,6 +19,7 @@ mod kill_leaving;
 mod kill_owner;
 mod late_moves;
 mod late_resume;
+mod lookalikes;
 mod loss;
 mod misfits;
 mod narrow_links;
@@ -116,6 +117,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::LateMoves => late_moves::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,
+        Scenario::Lookalikes => lookalikes::run(cluster).await,
         Scenario::Misfits => misfits::run(cluster).await,
         Scenario::Upgrade => upgrade::run(cluster).await,
         Scenario::OtherCopies => other_copies::run(cluster).await,

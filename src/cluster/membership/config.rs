@@ -13,6 +13,7 @@ use orbweb_config::ZONE_BYTES_MAX;
 use orbweb_ownership::quorum::{Quorum, QuorumState};
 use orbweb_ownership::serving::Policy;
 use orbweb_protocol::disk::Members;
+use orbweb_protocol::identity::Identity;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::membership::MemberAddress;
 use orbweb_runtime::memory::Headroom;
@@ -153,6 +154,10 @@ impl MembershipConfig {
         self.stored.as_ref().map_or(&[], |stored| &stored.members.addresses)
     }
 
+    pub(super) fn stored_identity(&self) -> Identity {
+        self.stored.as_ref().map(|stored| stored.members.identity).unwrap_or_default()
+    }
+
     /// Whether this node knows that it isn't the whole cluster, whatever its seeds are.
     pub(super) fn expects_peers(&self) -> bool {
         self.policy.needs_majority && self.policy.bootstrap_expect > Some(1)
@@ -182,6 +187,7 @@ impl MembershipConfig {
             member_digest: None,
             distrusted: Vec::new(),
             quorum: QuorumState::default(),
+            cluster: self.stored_identity().cluster,
             layout: None,
             protocol: self.protocol,
             copies: self.copies,

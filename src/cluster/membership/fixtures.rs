@@ -30,6 +30,7 @@ pub fn live_member(name: &str, incarnation: u128) -> LiveMember {
             member_digest: None,
             distrusted: Vec::new(),
             quorum: QuorumState::default(),
+            cluster: None,
             layout: None,
             protocol: 1,
             copies: 2,
@@ -66,6 +67,7 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
         absent: BTreeMap::new(),
         missing_seeds: Vec::new(),
         healthy: true,
+        identity: Default::default(),
         replaced_by: None,
         members,
     }

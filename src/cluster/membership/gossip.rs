@@ -293,7 +293,6 @@ impl GossipTask {
                 state.set(metadata::UNLINKED, metadata.encode_unlinked());
                 state.set(metadata::MEMBER_DIGEST, metadata.encode_member_digest());
                 state.set(metadata::DISTRUSTED, metadata.encode_distrusted());
-                state.set(metadata::STATE, metadata.encode_state());
                 if metadata.impairment != announced.impairment {
                     state.set(metadata::IMPAIRMENT, metadata.encode_impairment());
                 }
@@ -301,9 +300,14 @@ impl GossipTask {
                     let quorum = metadata::quorum::encode(&metadata.quorum);
                     state.set(metadata::quorum::MEMBERSHIP, quorum);
                 }
+                if let Some(cluster) = metadata.cluster {
+                    state.set(metadata::CLUSTER, cluster);
+                }
                 if let Some(layout) = &metadata.layout {
                     state.set(metadata::LAYOUT, layout);
                 }
+                // It comes last: a joining node takes its members from the quorum of a peer that is `up`.
+                state.set(metadata::STATE, metadata.encode_state());
             })
             .await;
         if metadata.state == MemberState::Leaving && announced.state != MemberState::Leaving {

@@ -22,6 +22,7 @@ use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::stall::StallDetector;
 use orbweb_ownership::view::{Candidate, NameHash, View};
 use orbweb_protocol::headroom::Headroom;
+use orbweb_protocol::identity::{ClusterId, DiskId, Identity};
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
 use orbweb_protocol::time::Millis;
@@ -80,6 +81,7 @@ pub struct MemberTracker {
     view_tracker: ViewTracker,
     versions: VersionTracker,
     quorum: Quorum,
+    disk: Option<DiskId>,
     /// The layout that this node gossips.
     layout: Option<String>,
     /// Whether only the seeds indicate the size of a new cluster.
@@ -118,6 +120,7 @@ impl MemberTracker {
             counts_seeds: config.policy.needs_majority && config.policy.bootstrap_expect.is_none(),
             layout: None,
             quorum: config.quorum(),
+            disk: config.stored_identity().disk,
             absent: AbsentMembers::new(config.stored_addresses()),
             address_lookup: config.address_lookup.clone(),
             last_snapshot_at: Millis(0),
@@ -216,6 +219,7 @@ impl MemberTracker {
         let quorum = self.count_members(now, observation);
         self.absent.observe(now, &members, |name| quorum.counts(name));
         let lost = self.lost_addresses();
+        self.update_cluster_id(&members, &quorum);
 
         // A relay would bypass the handshake, which refuses a member that is too old.
         let mut relays = relays(&self.me.id, &members, inputs.linked);
@@ -227,6 +231,7 @@ impl MemberTracker {
             view,
             lowest_version,
             quorum,
+            identity: Identity { cluster: self.me.metadata.cluster, disk: self.disk },
             membership_to_save: self.quorum.to_save(),
             absent: self.absent.by_name.clone(),
             missing_seeds,
@@ -257,6 +262,16 @@ impl MemberTracker {
             self.view_tracker.end_delays(now);
         }
         verdict
+    }
+
+    /// Adopts the oldest identity that a member has. If there is none, a node that serves creates one.
+    fn update_cluster_id(&mut self, members: &[Arc<LiveMember>], verdict: &Verdict) {
+        let new = || ClusterId::new(self.generation, self.me.id.incarnation.0 as u64);
+        let oldest = members.iter().filter_map(|member| member.metadata.cluster).min();
+        let cluster = oldest.or_else(|| verdict.serving.is_allowed().then(new));
+        if self.me.metadata.cluster != cluster {
+            Arc::make_mut(&mut self.me).metadata.cluster = cluster;
+        }
     }
 
     /// Records that gossip restarts after being down for `outage_ms`. At first it reports no live nodes, although none

@@ -11,6 +11,7 @@ use super::standby::Impairment;
 use orbweb_config::ZONE_BYTES_MAX;
 use orbweb_ownership::quorum::QuorumState;
 use orbweb_ownership::view::{IncarnationHash, Links, NameHash};
+use orbweb_protocol::identity::ClusterId;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::Headroom;
 
@@ -81,6 +82,8 @@ pub struct MemberMetadata {
     pub distrusted: Vec<IncarnationHash>,
     /// The membership on which it bases its quorum.
     pub quorum: QuorumState,
+    /// The identity of its cluster, once it knows one. Release 0.5 doesn't gossip this.
+    pub cluster: Option<ClusterId>,
     /// The layout of the cluster's keys, once it knows one. Membership doesn't interpret the text.
     pub layout: Option<String>,
     /// The newest peer protocol version that it supports.
@@ -164,6 +167,8 @@ const WEIGHT: &str = "weight";
 const ZONE: &str = "zone";
 /// Gossip key of the impairment.
 pub(super) const IMPAIRMENT: &str = "impaired";
+/// Gossip key of the cluster's identity.
+pub(super) const CLUSTER: &str = "cluster";
 /// Gossip key of the layout.
 pub(super) const LAYOUT: &str = "layout";
 /// Gossip key of the headroom.
@@ -192,6 +197,9 @@ impl MemberMetadata {
         if let Some(zone) = &self.zone {
             // Gossip delivers keys in this order, so no peer sees the member without its zone.
             pairs.insert(0, (ZONE, zone.to_string()));
+        }
+        if let Some(cluster) = self.cluster {
+            pairs.insert(0, (CLUSTER, cluster.to_string()));
         }
         if let Some(layout) = &self.layout {
             pairs.push((LAYOUT, layout.clone()));
@@ -299,6 +307,7 @@ impl MemberMetadata {
                 IncarnationHash,
             )?,
             quorum: quorum::parse(&value_of)?,
+            cluster: value_of(CLUSTER).and_then(|text| text.parse().ok()),
             layout: value_of(LAYOUT).map(str::to_owned),
             protocol: parse_number(PROTOCOL, required(PROTOCOL)?)?,
             copies,

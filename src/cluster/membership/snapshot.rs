@@ -10,6 +10,7 @@ use orbweb_ownership::quorum::Verdict;
 use orbweb_ownership::view::{Member, NameHash, View};
 use orbweb_ownership::zones::Zones;
 use orbweb_protocol::disk::Members;
+use orbweb_protocol::identity::{Admission, Identity};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::membership::{MemberAddress, Membership};
 use orbweb_protocol::reachability::DialTarget;
@@ -72,6 +73,8 @@ impl KnownMembers {
 pub struct Snapshot {
     /// The node that made this snapshot.
     pub me: NodeId,
+    /// The identities of its cluster and its disk.
+    pub identity: Identity,
     /// All live members, including this node, sorted by name. There is one incarnation per name.
     pub members: Vec<Arc<LiveMember>>,
     /// The members to which the ring assigns slots.
@@ -153,9 +156,27 @@ impl Snapshot {
                 .cloned()
                 .collect(),
             membership: self.membership_to_save.clone(),
+            identity: self.identity,
             addresses: others
                 .map(|(&name, &address)| MemberAddress { name: name.clone(), address })
                 .collect(),
+        }
+    }
+
+    /// The nodes with which this one links when it dials.
+    pub fn admission(&self) -> Admission {
+        let live = self.members.iter().map(|member| member.id.incarnation);
+        let lost = self
+            .absent
+            .iter()
+            .map(|(name, absent)| MemberAddress { name: name.clone(), address: absent.address });
+        Admission {
+            cluster: self.identity.cluster,
+            seeds: self.seeds.clone(),
+            members: live
+                .chain(self.absent.values().filter_map(|absent| absent.incarnation))
+                .collect(),
+            lost: lost.collect(),
         }
     }
 

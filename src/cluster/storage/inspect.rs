@@ -34,6 +34,9 @@ pub fn describe(dir: &Path) -> Result<String, DataDirError> {
     };
     line("format", &header.format);
     line("cluster", &header.cluster);
+    if let Some(cluster) = on_disk.members.identity.cluster {
+        line("cluster id", &cluster);
+    }
     line("node", &header.node);
     line("members", &members.join(", "));
     line("lived", &cluster_time);

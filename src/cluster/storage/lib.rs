@@ -11,12 +11,14 @@
 //! - [`dry_run`]: storage for a dry run, which changes nothing.
 //! - [`health`]: the status and metrics of disk writes.
 //! - [`inspect`]: a human-readable summary of a directory.
+//! - [`detach`]: makes a copied directory a part of a new cluster.
 //! - [`cluster_clock`]: the cluster time, by which data ages while a node is down.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod cluster_clock;
 pub mod contents;
+pub mod detach;
 mod directory;
 pub mod dry_run;
 pub mod health;

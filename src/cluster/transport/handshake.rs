@@ -55,9 +55,19 @@ struct Handshake<'a> {
 
 impl Handshake<'_> {
     async fn run(&self, peer: &mut Option<Box<Hello>>) -> Result<Arc<Link>, HandshakeError> {
-        let mut link_stream = self.exchange_hellos(peer).await?;
+        let own = self.own_hello()?;
+        let mut link_stream = self.exchange_hellos(&own, peer).await?;
         let Some(hello) = peer.as_deref() else { return Err(HandshakeError::TimedOut) };
+
         let version = self.validate_hello(hello)?;
+        self.mesh.check_disk(&own, hello).await?;
+        if self.role == Role::Dialler {
+            // A dual-stack socket reports an IPv4 address in its IPv6 form.
+            let mut address = self.connection.remote_address();
+            address.set_ip(address.ip().to_canonical());
+            self.mesh.check_cluster(address, hello)?;
+        }
+
         let accept = LinkFrame::Accept(Accept { version });
         let dialled = self.role == Role::Dialler;
         let link = Link::new(hello, version, dialled, self.connection.clone());
@@ -79,14 +89,18 @@ impl Handshake<'_> {
         Ok(link)
     }
 
+    fn own_hello(&self) -> Result<Hello, HandshakeError> {
+        Ok(self.mesh.hello(self.export_keying_material(self.role)?))
+    }
+
     /// Sends this node's hello and waits for the peer's.
     async fn exchange_hellos(
         &self,
+        own: &Hello,
         peer: &mut Option<Box<Hello>>,
     ) -> Result<LinkStream, HandshakeError> {
         let mut send = lanes::open(self.connection, LINK_STREAM).await.map_err(other_error)?;
-        let hello = self.mesh.hello(self.export_keying_material(self.role)?);
-        write_frame(&mut send, &LinkFrame::Hello(Box::new(hello))).await?;
+        write_frame(&mut send, &LinkFrame::Hello(Box::new(own.clone()))).await?;
         let mut stream = self.connection.accept_uni().await?;
         if lanes::first_byte(&mut stream).await.map_err(other_error)? != LINK_STREAM {
             return Err(HandshakeError::Other(
@@ -250,7 +264,7 @@ pub(super) async fn accept_with(
     version: u16,
 ) -> Result<LinkStream, HandshakeError> {
     let handshake = Handshake { mesh, connection, role: Role::Dialler };
-    let mut link_stream = handshake.exchange_hellos(&mut None).await?;
+    let mut link_stream = handshake.exchange_hellos(&handshake.own_hello()?, &mut None).await?;
     write_frame(&mut link_stream.send, &LinkFrame::Accept(Accept { version })).await?;
     Ok(link_stream)
 }

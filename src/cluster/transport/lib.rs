@@ -17,6 +17,7 @@ mod lanes;
 mod limiter;
 mod link;
 pub mod liveness;
+mod provenance;
 mod refusal;
 mod registry;
 mod relay;
@@ -32,8 +33,8 @@ mod udp_probe;
 
 use std::net::{SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quinn::{AsyncUdpSocket, Endpoint, Runtime, VarInt};
@@ -56,6 +57,7 @@ pub use stats::LinkStatus;
 pub use tls::{SERVER_NAME, TlsError};
 pub use transport::{SOCKET_BUFFER_BYTES, udp};
 
+use orbweb_protocol::identity::{Admission, Provenance};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::{CloseCode, Hello, Refusal};
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -74,6 +76,8 @@ pub struct PeersConfig {
     pub node: NodeId,
     /// The cluster's name.
     pub cluster: String,
+    /// The identities with which this node starts. It starts unattached if it has no seeds.
+    pub provenance: Provenance,
     /// The number of slots in the cluster.
     pub slots: u16,
     /// This node's configured replication factor.
@@ -167,6 +171,7 @@ struct Mesh {
     /// Each direct link holds a clone, so the reference count gives their number.
     direct_link_refs: Arc<()>,
     dials: dial::Dials,
+    admission: Mutex<Admission>,
     address_cache: address_cache::AddressCache,
     limiter: Arc<limiter::HandshakeLimiter>,
     refusal_log: limiter::LoggedRefusals,
@@ -211,6 +216,7 @@ impl Peers {
             liveness: liveness::LivenessRegistry::default(),
             direct_link_refs: Arc::default(),
             dials: dial::Dials::default(),
+            admission: Mutex::default(),
             address_cache: address_cache::AddressCache::default(),
             limiter: Arc::default(),
             refusal_log: limiter::LoggedRefusals::default(),
@@ -249,6 +255,11 @@ impl Peers {
     /// any more, but their links stay open until they fail.
     pub fn set_targets(&self, targets: Vec<DialTarget>) {
         self.mesh.set_targets(targets);
+    }
+
+    /// Sets which nodes a dial may link with. Call this before their addresses become targets.
+    pub fn set_admission(&self, admission: Admission) {
+        *tasks::lock(&self.mesh.admission) = admission;
     }
 
     /// Maintains a liveness connection to each linked node, and the requested direct links. `listener` must be bound to
@@ -377,6 +388,7 @@ impl Mesh {
             age_ms: self.age_ms(),
             links: self.registry.count() as u32,
             proofs: self.proof_keys.prove(&keying_material, &config.node),
+            provenance: Some(self.provenance()),
         }
     }
 

@@ -16,6 +16,7 @@ use super::backlog::{BacklogFull, BacklogLimits, Queued};
 use super::frames::{FrameError, WireFrame};
 use super::stats::{LinkCounters, LinkStatus};
 use super::stream_writer::StreamWriter;
+use orbweb_protocol::identity::Provenance;
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::link::{CloseCode, Hello, LinkFrame};
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -103,6 +104,8 @@ pub(super) struct Link {
     /// The address that the node advertises.
     pub(super) address: SocketAddr,
     pub(super) url: Option<String>,
+    /// As it was at the handshake.
+    pub(super) provenance: Provenance,
     /// The uptime of the peer's process when the link was established.
     peer_uptime_ms: u64,
     /// The negotiated peer protocol version.
@@ -137,6 +140,7 @@ impl Link {
             id: hello.node.clone(),
             address: hello.advertise,
             url: hello.url.clone(),
+            provenance: hello.provenance.unwrap_or_default(),
             peer_uptime_ms: hello.age_ms,
             version,
             dialled,

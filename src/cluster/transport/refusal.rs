@@ -165,13 +165,14 @@ fn is_duplicate_name(reason: &Refusal) -> bool {
 }
 
 impl Mesh {
-    /// Whether a refusal means that this node can never join. Either another node has priority for its name, or this
+    /// Whether a refusal means that this node can never join. Either another node has priority for its name or disk, or this
     /// node dialled a cluster with a different configuration before it ever had a link.
     pub(super) fn is_fatal(&self, role: Role, refusal: &Refusal) -> bool {
         match refusal {
             Refusal::DuplicateName { holder, age_ms, links, .. } => {
                 holder.name == self.config.node.name && self.yields_name(holder, *age_ms, *links)
             }
+            Refusal::CopiedDisk { copy, .. } => *copy == self.config.node,
             Refusal::Version { .. }
             | Refusal::Cluster { .. }
             | Refusal::Slots { .. }

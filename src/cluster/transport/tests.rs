@@ -55,6 +55,7 @@ impl NodeBuilder {
     fn at(name: &str, secret: &Secret, address: SocketAddr) -> Self {
         let socket = UdpSocket::bind(address).expect("a free port");
         let config = PeersConfig {
+            provenance: Default::default(),
             node: NodeId { name: name.parse().expect("a valid name"), incarnation: incarnation() },
             cluster: "test".into(),
             slots: 16384,

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::identity::Identity;
 use crate::ids::{Epoch, NodeName, Slot};
 use crate::membership::{MemberAddress, Membership, NameHash, Names, Votes};
 use crate::peer::{Change, SlotSnapshot};
@@ -111,6 +112,8 @@ pub enum Record {
         /// Milliseconds since the Unix epoch.
         origin_ms: i64,
     },
+    /// The identities of the cluster and of this disk. It follows each `Membership`.
+    Identity(Identity),
 
     // Format 3.
     /// Like `Slot`, for a large slot: other records lie between the parts. The snapshot has the state at its first part,
@@ -157,6 +160,8 @@ pub struct Members {
     pub membership: Membership,
     /// Where the other nodes were last seen.
     pub addresses: Vec<MemberAddress>,
+    /// Which cluster they are, and which disk this is.
+    pub identity: Identity,
 }
 
 impl Members {
@@ -173,12 +178,13 @@ impl Members {
     }
 
     /// The records that store these lists.
-    pub fn records(&self) -> [Record; 3] {
-        let Self { last_known, stable, membership, addresses } = self.clone();
+    pub fn records(&self) -> [Record; 4] {
+        let Self { last_known, stable, membership, addresses, identity } = self.clone();
         [
             Record::Members { names: stable },
             Record::Members { names: last_known },
             Record::Membership { membership, addresses },
+            Record::Identity(identity),
         ]
     }
 }

@@ -23,6 +23,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::channel::{Channel, ChannelOptions};
 use super::codes::ErrorCode;
+use super::identity::{ClusterId, DiskId, Identity, Provenance};
 use super::ids::{ClientId, Epoch, Incarnation, NodeId, Position, Slot, StreamEpoch};
 use super::link::{Accept, Hello, LinkFrame, Refusal, Refuse};
 use super::message::{ClientInfo, HistoryQuery, Message, OperationId, Publication, Recover};

@@ -15,6 +15,7 @@ pub mod disk;
 mod golden;
 pub mod headroom;
 pub mod histogram;
+pub mod identity;
 pub mod ids;
 pub mod lazy_free;
 pub mod link;

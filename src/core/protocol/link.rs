@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::identity::{ClusterId, Provenance};
 use super::ids::{Incarnation, NodeId};
 use super::msgpack;
 
@@ -111,6 +112,9 @@ pub struct Hello {
     pub links: u32,
     /// Proofs that the node knows the cluster's secret: one for each secret that it accepts.
     pub proofs: Vec<Bytes>,
+    /// Release 0.5 sends none, and is admitted without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<Provenance>,
 }
 
 impl Hello {
@@ -174,6 +178,24 @@ pub enum Refusal {
         yours: String,
         /// The refusing node's cluster.
         ours: String,
+    },
+    /// The nodes belong to two clusters with the same name and secret.
+    #[error(
+        "your cluster has the identity {yours}, ours {ours}: they merge only if a `join` names the other one"
+    )]
+    OtherCluster {
+        /// The refused node's cluster.
+        yours: ClusterId,
+        /// The refusing node's cluster.
+        ours: ClusterId,
+    },
+    /// Two running nodes have the same disk.
+    #[error("the `data_dir` of {} is a copy of that of the running node {}: empty it to add a node, or run `orbweb data detach` to start a separate cluster", .copy.name, .original.name)]
+    CopiedDisk {
+        /// The node that must exit.
+        copy: NodeId,
+        /// The node that keeps running.
+        original: NodeId,
     },
     /// The clusters have different numbers of slots.
     #[error("your cluster has slots = {yours}, ours has slots = {ours}")]
@@ -261,6 +283,7 @@ impl Refusal {
             Self::Version { yours, ours } => Self::Version { yours: ours, ours: yours },
             Self::Accepted { yours, ours } => Self::Accepted { yours: ours, ours: yours },
             Self::Cluster { yours, ours } => Self::Cluster { yours: ours, ours: yours },
+            Self::OtherCluster { yours, ours } => Self::OtherCluster { yours: ours, ours: yours },
             Self::Slots { yours, ours } => Self::Slots { yours: ours, ours: yours },
             Self::Copies { yours, ours } => Self::Copies { yours: ours, ours: yours },
             other => other,
@@ -325,6 +348,7 @@ mod tests {
 
     fn hello() -> Hello {
         Hello {
+            provenance: None,
             version_min: 1,
             version_max: 3,
             node: NodeId { name: "a".parse().unwrap(), incarnation: Incarnation(7) },

@@ -35,6 +35,10 @@ rules! {
     MergesAreVersioned = "merges-are-versioned",
     /// A member isn't resurrected if a table doesn't have it although the table's history includes the member's change.
     HistoryImpliesRemovals = "history-implies-removals",
+    /// A node links with another cluster only at an address in its `join`.
+    ClusterIdentity = "cluster-identity",
+    /// A node with a copy of a running node's disk is refused.
+    DiskIdentity = "disk-identity",
 }
 
 static DISABLED: OnceLock<Option<String>> = OnceLock::new();

@@ -357,6 +357,7 @@ fn slot_of(record: &Record) -> Option<(Slot, Written)> {
         | Record::Votes(_)
         | Record::ClusterTime { .. }
         | Record::WallClock { .. }
+        | Record::Identity(_)
         | Record::CleanShutdown => None,
     }
 }

@@ -61,6 +61,7 @@ fn start() -> Fixture {
     let (config, dir) = config_with_files(&self_signed_pem(2100));
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let peers_config = PeersConfig {
+        provenance: Default::default(),
         node: NodeId { name: config.name.clone(), incarnation: Incarnation(1) },
         cluster: config.cluster.clone(),
         slots: config.slots,

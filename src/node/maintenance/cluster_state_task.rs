@@ -156,6 +156,7 @@ impl ClusterStateTask {
             self.peers.close_dead_link(node);
         }
         self.dead.clone_from(&snapshot.dead);
+        self.peers.set_admission(snapshot.admission());
         self.peers.set_targets(snapshot.dial_targets.clone());
         self.peers.set_relays(snapshot.relays.clone());
     }

@@ -19,6 +19,7 @@ use orbweb_engine::EngineHandle;
 use orbweb_membership::{Command, MemberState, Snapshot, StoredMembers};
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{FORMAT, Members, Record, SegmentHeader, WriteTime};
+use orbweb_protocol::identity::DiskId;
 use orbweb_protocol::ids::{NodeName, Slot};
 use orbweb_protocol::time::WallClock;
 use orbweb_runtime::tasks::lock;
@@ -130,6 +131,7 @@ impl Persistence {
             // The disk may be a copy, whose original has acknowledged more since.
             on_disk.mark_runs_incomplete();
         }
+        on_disk.members.identity.disk.get_or_insert_with(|| DiskId(rand::random()));
         if config.mesh_address().is_none() {
             // The node is standalone, so its previous peers can't connect.
             (on_disk.members, on_disk.votes) = (Members::default(), None);

@@ -17,6 +17,7 @@ fn sample_metadata() -> MemberMetadata {
         member_digest: None,
         distrusted: vec![IncarnationHash(7)],
         quorum: QuorumState::default(),
+        cluster: None,
         layout: None,
         protocol: 1,
         copies: 2,

@@ -52,6 +52,7 @@ fn start(name: &str, secret: &Secret, files: Option<&OperatorPem>) -> Node {
     let address = socket.local_addr().expect("a bound socket");
     let id = NodeId { name: name.parse().unwrap(), incarnation: crate::tests::incarnation() };
     let config = PeersConfig {
+        provenance: Default::default(),
         node: id.clone(),
         cluster: "test".into(),
         slots: 16,

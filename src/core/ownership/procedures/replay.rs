@@ -243,6 +243,7 @@ impl RecoveredState {
             Record::WallClock { origin_ms } => {
                 self.wall_origins.insert(self.first_file_of_run, Some(origin_ms));
             }
+            Record::Identity(identity) => self.members.identity = identity,
             Record::CleanShutdown => {}
         }
     }
@@ -287,7 +288,7 @@ impl RecoveredState {
             self.members.membership = Membership::local(names);
         } else {
             // Other nodes may have joined since.
-            self.members = Members::default();
+            self.members = Members { identity: self.members.identity, ..Members::default() };
         }
     }
 

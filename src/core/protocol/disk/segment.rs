@@ -26,7 +26,7 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     bytes.extend_from_slice(&[0; LENGTH_BYTES + CHECKSUM_BYTES]);
     let prefixes = match record {
         Record::Membership { .. } | Record::Votes(_) => 1,
-        Record::WallClock { .. } => 2,
+        Record::WallClock { .. } | Record::Identity(_) => 2,
         _ => 0,
     };
     for _ in 0..prefixes {

@@ -303,8 +303,12 @@ pub(super) fn link_frames() -> Vec<LinkFrame> {
         age_ms: 5,
         links: 1,
         proofs: vec![Bytes::from_static(&[1; 32])],
+        provenance: None,
     };
+    let identity = Identity { cluster: Some(ClusterId::new(1, 2)), disk: Some(DiskId(3)) };
+    let provenance = Some(Provenance { identity, is_renamed: true, is_unattached: false });
     vec![
+        LinkFrame::Hello(Box::new(Hello { provenance, ..hello.clone() })),
         LinkFrame::Hello(Box::new(hello)),
         LinkFrame::Accept(Accept { version: 1 }),
         LinkFrame::Ping { number: 300 },
@@ -320,6 +324,11 @@ pub(super) fn refusals() -> Vec<Refusal> {
         ["10.0.0.1:7400", "10.0.0.2:7400"].map(|address| address.parse().expect("an address"));
     vec![
         Refusal::Secret,
+        Refusal::OtherCluster { yours: ClusterId::new(1, 2), ours: ClusterId::new(3, 4) },
+        Refusal::CopiedDisk {
+            copy: NodeId { name: "n2".parse().expect("a name"), ..holder },
+            original: holder.clone(),
+        },
         Refusal::Identity { hello: "n1".into(), certificate: "n2".into() },
         Refusal::DuplicateName { holder, yours, theirs, age_ms: 300, links: 2 },
         Refusal::Version { yours: (1, 1), ours: (2, 3) },

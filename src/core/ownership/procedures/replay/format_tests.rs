@@ -116,7 +116,7 @@ fn earlier_versions_and_this_one_read_the_same_recent_members() {
         }
         on_disk.members
     };
-    let [_, last, _] = members.records();
+    let [_, last, ..] = members.records();
     assert_eq!(
         last,
         Record::Members { names: names(&["n1"]) },

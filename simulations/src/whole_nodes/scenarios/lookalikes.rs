@@ -1,0 +1,55 @@
+//! I26: nodes with the cluster's secret don't become members by accident. One starts from a copy of a running node's
+//! disk. Another starts its own cluster at the address of a dead member.
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use orbweb_config::{Config, Partition};
+use rand::Rng as _;
+use tokio::time::sleep;
+
+use super::kill_owner::check_positions_recovered;
+use crate::whole_nodes::Cluster;
+use crate::whole_nodes::disks::DiskDamage;
+
+/// Each node has dialed a lost member's address again within this time.
+const REDIAL_TIME: Duration = Duration::from_secs(12);
+
+pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    // No node has this machine as a seed.
+    let machine = cluster.setup.nodes;
+    cluster.sleep_random_ms(1_500..=3_000).await;
+    start_copy(cluster, machine).await?;
+    reuse_address(cluster, machine).await?;
+
+    cluster.quiesce().await?;
+    check_positions_recovered(cluster)
+}
+
+async fn start_copy(cluster: &mut Cluster, machine: usize) -> anyhow::Result<()> {
+    let original = cluster.random_owner().await?;
+    cluster.disks.borrow_mut().copy(original, machine);
+
+    let config = cluster.setup.config(machine, cluster.rng.random());
+    let reason =
+        cluster.expect_rejection(machine, config).await.context("I26: a copied disk has joined")?;
+    ensure!(reason.contains("is a copy"), "I26: a copied disk exits with {reason:?}");
+    cluster.damage_disk(machine, DiskDamage::Lost);
+    Ok(())
+}
+
+async fn reuse_address(cluster: &mut Cluster, machine: usize) -> anyhow::Result<()> {
+    cluster.start_node(machine, true).await?;
+    cluster.wait_until_ready().await?;
+    cluster.kill(machine)?;
+    cluster.damage_disk(machine, DiskDamage::Lost);
+
+    let config = Config {
+        name: "other".parse()?,
+        partition: Partition::Serve,
+        ..cluster.setup.config(machine, false)
+    };
+    cluster.start_foreign_node_with(machine, config).await?;
+    sleep(REDIAL_TIME).await;
+    cluster.wait_for_separate_clusters().await.context("I26: two clusters have merged")?;
+    cluster.kill_foreign_node(machine)
+}
