@@ -13,14 +13,17 @@ use orbweb_protocol::peer::Query;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
-    Transaction, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueResponse, ValueStep,
+    KeySpace, Transaction, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueResponse,
+    ValueStep,
 };
 
 use super::World;
-use super::clients::PendingRequest;
+use super::clients::{PendingRequest, ValueOp};
 use super::history_recorder::key;
 use super::value_workload::to_request_kind;
 
+/// A declared cache. Requests for it make a slot resume in part, which must not expose its canaries.
+pub(super) const CACHE_DATABASE: u8 = 1;
 /// The canaries of a history are numbered from here, above its own keys.
 const FIRST_KEY: usize = 100;
 /// No fault begins and ends within this time.
@@ -79,6 +82,22 @@ impl World {
         let kind = to_request_kind(ValueRequest::Run(transaction));
         let pending = PendingRequest::Canary { key: keys[0].clone(), sent_at: self.now };
         self.send_request(node, Channel::anonymous(), kind, Some(pending))
+    }
+
+    /// Writes a random key of the cache.
+    pub(super) fn write_cache(&mut self, node: Incarnation) -> anyhow::Result<()> {
+        let key = ValueKey::new(
+            KeySpace::Database(CACHE_DATABASE),
+            &[self.rng.random_range(b'a'..=b'z')],
+        )?;
+        let step = ValueStep::new(key, ValueEdit::Set("1".into(), Ttl::Infinite));
+        let pending = PendingRequest::Value(ValueOp::Unchecked);
+        self.send_request(
+            node,
+            Channel::anonymous(),
+            to_request_kind(ValueRequest::Run(step.into())),
+            Some(pending),
+        )
     }
 
     /// Reads a random canary.

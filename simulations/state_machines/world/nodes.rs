@@ -15,10 +15,11 @@ use orbweb_ownership::stall::StallDetector;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ValueQuery, ValueResponse, ValueSettings};
+use orbweb_protocol::value::{CacheRule, ValueQuery, ValueResponse, ValueSettings};
 use orbweb_wal::DataDirContents;
 
 use super::backend::event_filter;
+use super::canaries::CACHE_DATABASE;
 use super::clients::Disconnected;
 use super::faults::PAUSE_MS_MAX;
 use super::membership::{MemberInfo, State, cluster_state, node_id};
@@ -99,6 +100,7 @@ impl World {
         let large_slot_bytes = self.config.large_slot_bytes;
         machine.set_value_settings(ValueSettings {
             large_slot_bytes,
+            caches: vec![CacheRule { database: CACHE_DATABASE, prefix: "".into() }],
             replica_wait_ms: self.config.replica_wait_ms,
             ..ValueSettings::default()
         });

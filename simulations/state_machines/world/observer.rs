@@ -285,7 +285,8 @@ impl World {
 
     /// The nodes that have all acknowledged values of a slot.
     pub(super) fn up_to_date_nodes(&self, slot: Slot) -> BTreeSet<usize> {
-        self.observer.slots.get(&slot).map(|slot| slot.up_to_date.clone()).unwrap_or_default()
+        let observation = self.observer.slots.get(&slot).filter(|it| !it.was_lost());
+        observation.map(|it| it.up_to_date.clone()).unwrap_or_default()
     }
 
     /// Records that a node has lost a part of its disk. The rest is a stale replica.

@@ -21,6 +21,7 @@ impl World {
         match self.rng.random_range(0..4) {
             0 => self.write_canary(node, history)?,
             1 => self.read_canary(node)?,
+            2 if history < HISTORIES / 8 => self.write_cache(node)?,
             _ => {}
         }
 

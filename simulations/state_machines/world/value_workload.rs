@@ -8,6 +8,7 @@ use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{OperationBody, Query};
+use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     Condition, JOB_LEASE_MS, KeySpace, QueueName, StepStatus, StoredValue, Transaction, Ttl,
     ValueEdit, ValueGuard, ValueKey, ValueQuery, ValueReply, ValueRequest, ValueResponse,
@@ -250,6 +251,9 @@ impl World {
                     .entry(counter)
                     .or_default()
                     .check_increment(number, min, strict)?;
+                if strict {
+                    self.check_local_reads(counter, number)?;
+                }
             }
             (
                 ValueOp::ReadCounter { counter, min, then_increment },
@@ -325,13 +329,30 @@ impl World {
         Ok(())
     }
 
+    /// Checks that a client of any node would now read at least this number. A replaced owner answers without asking
+    /// anyone, for as long as it has a lease.
+    fn check_local_reads(&self, counter: usize, min: i64) -> anyhow::Result<()> {
+        for (id, node) in &self.nodes {
+            let Some(state) = node.machine.try_read_value(&key("c", counter), Millis(self.now))
+            else {
+                continue;
+            };
+            let number = decode_number(state.value.as_ref())? as i64;
+            anyhow::ensure!(
+                number >= min,
+                "I18: {id:?} serves the stale value {number} of a counter that is at {min}"
+            );
+        }
+        Ok(())
+    }
+
     /// Checks at the end that the owners have all acknowledged values, and that workers received all jobs.
     pub(super) fn check_values(&mut self) -> anyhow::Result<()> {
         // In `chaos`, a node may die as the last replica of some data.
         if self.config.scenario == Scenario::Chaos {
             return Ok(());
         }
-        let now = orbweb_protocol::time::Millis(self.now);
+        let now = Millis(self.now);
         let value = |key: ValueKey| -> anyhow::Result<Option<StoredValue>> {
             let slot = key.slot(self.config.slots);
             let mut nodes = self.nodes.values().map(|node| node.machine.ownership());

@@ -5,6 +5,9 @@ use super::*;
 use orbweb_ownership::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::peer::{AckedOrphan, Operation};
 use orbweb_protocol::status::MissingValues;
+use orbweb_protocol::value::{
+    CacheRule, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueSettings, ValueStep,
+};
 
 /// Five nodes that store a lock held by "a", in the preference order of its slot.
 fn five_nodes_with_lock() -> (Mesh, [Incarnation; 5]) {
@@ -43,6 +46,13 @@ pub(super) fn run_without(mesh: &mut Mesh, partitioned: &[Incarnation], ms: u64)
         mesh.machines.keys().copied().filter(|node| !partitioned.contains(node)).collect();
     mesh.set_view(&rest);
     mesh.run(ms);
+}
+
+/// Partitions some nodes away for longer than `values.replica_wait`.
+fn resume_without(mesh: &mut Mesh, partitioned: &[Incarnation]) {
+    run_without(mesh, partitioned, 6_000);
+    mesh.now += ValueSettings::default().replica_wait_ms;
+    mesh.run(1_000);
 }
 
 /// Replaces a node with a new process that has the same name and no state.
@@ -125,7 +135,7 @@ fn an_operator_can_abandon_the_values_of_missing_replicas() {
 #[test]
 fn a_late_duplicate_of_a_refused_operation_does_not_run() {
     let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
-    run_without(&mut mesh, &[owner, follower], 2_000);
+    run_without(&mut mesh, &[owner, follower], 3_000);
     let slot = key().slot(SLOTS);
     let owns = |node: &Incarnation| mesh.machines[node].ownership().owns(slot);
     let successor = rest.into_iter().find(owns).expect("an owner");
@@ -158,10 +168,15 @@ fn a_late_duplicate_of_a_refused_operation_does_not_run() {
 }
 
 #[test]
-fn by_default_a_slot_continues_without_its_replicas_and_reports_it() {
+fn by_default_a_slot_continues_without_its_replicas_after_five_minutes_and_reports_it() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
     mesh.stable_membership = None;
     run_without(&mut mesh, &[owner, follower], 6_000);
+    mesh.now += 290_000;
+    mesh.run(1_000);
+    assert_eq!(mesh.request(third, read()), Reply::Failed(ErrorCode::NoReplica));
+
+    mesh.run(4_000);
     assert_eq!(lock_holder(mesh.request(third, read())), None);
     assert!(matches!(missing_values(&mesh), MissingValues { waiting: 0, abandoned: 1.., .. }));
     heal(&mut mesh);
@@ -174,10 +189,63 @@ fn by_default_a_slot_continues_without_its_replicas_and_reports_it() {
 }
 
 #[test]
+fn a_request_waits_for_replicas_that_are_back_soon() {
+    let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner, follower], 500);
+    let number = mesh.start_request(third, alice(), read());
+    mesh.run(1_000);
+    heal(&mut mesh);
+    assert_eq!(mesh.replies.remove(&number).and_then(lock_holder), Some("a".into()));
+}
+
+#[test]
+fn a_cache_resumes_while_the_other_keys_of_its_slot_wait() {
+    let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes_with_lock();
+    mesh.stable_membership = None;
+    let caches = vec![CacheRule { database: 0, prefix: "page:".into() }];
+    for machine in mesh.machines.values_mut() {
+        machine.set_value_settings(ValueSettings {
+            caches: caches.clone(),
+            ..ValueSettings::default()
+        });
+    }
+    let pages = (0..).flat_map(|n| ValueKey::new(key().space(), format!("page:{n}").as_bytes()));
+    let pages: Vec<_> =
+        pages.filter(|page| page.slot(SLOTS) == key().slot(SLOTS)).take(2).collect();
+    let edit = |page: usize, edit| {
+        RequestKind::Operation(OperationBody::Values(
+            ValueRequest::Run(ValueStep::new(pages[page].clone(), edit).into()).into(),
+        ))
+    };
+    let set = |page| edit(page, ValueEdit::Set("html".into(), Ttl::Infinite));
+    let get = |page: usize| RequestKind::Read(Query::Values(ValueQuery::Read(pages[page].clone())));
+    assert_eq!(is_granted(mesh.request(owner, set(0))), Ok(true));
+
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(lock_holder(mesh.request(third, get(0))), None);
+    assert_eq!(is_granted(mesh.request(third, edit(0, ValueEdit::Delete))), Ok(false));
+    assert_eq!(is_granted(mesh.request(third, set(1))), Ok(true));
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Err(ErrorCode::NoReplica));
+
+    mesh.kill(third);
+    run_without(&mut mesh, &[owner, follower], 30_000);
+    assert_eq!(lock_holder(mesh.request(fourth, get(1))), Some("html".into()));
+    assert_eq!(
+        mesh.request(fourth, read()),
+        Reply::Failed(ErrorCode::NoReplica),
+        "the next owner waits, too"
+    );
+
+    heal(&mut mesh);
+    let values = [read(), get(0), get(1)].map(|request| lock_holder(mesh.request(fourth, request)));
+    assert_eq!(values, [Some("a".into()), None, Some("html".into())]);
+}
+
+#[test]
 fn a_key_that_is_deleted_while_all_replicas_are_missing_stays_deleted() {
     let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes_with_lock();
     mesh.stable_membership = None;
-    run_without(&mut mesh, &[owner, follower], 6_000);
+    resume_without(&mut mesh, &[owner, follower]);
     assert_eq!(is_granted(mesh.request(third, unlock())), Ok(false));
     mesh.kill(third);
     run_without(&mut mesh, &[owner, follower], 6_000);
@@ -193,7 +261,7 @@ fn by_default_nodes_that_have_all_restarted_report_their_slots_and_remember_dele
     let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
     let rest = rest.map(|node| restart(&mut mesh, node));
     (mesh.stable_membership, mesh.seeds) = (None, vec![owner, follower]);
-    run_without(&mut mesh, &[owner, follower], 6_000);
+    resume_without(&mut mesh, &[owner, follower]);
     assert_eq!(is_granted(mesh.request(rest[0], unlock())), Ok(false));
     assert_eq!(missing_values(&mesh).nodes.len(), 2);
     heal(&mut mesh);

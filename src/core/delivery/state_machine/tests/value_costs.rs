@@ -72,6 +72,7 @@ impl Mesh {
         let caches = cache_prefix.map(|prefix| CacheRule { database: 0, prefix: prefix.into() });
         let settings = ValueSettings {
             large_slot_bytes: None,
+            replica_wait_ms: 5_000,
             bytes_max: Some(bytes),
             caches: caches.into_iter().collect(),
             reports_expiry: false,
