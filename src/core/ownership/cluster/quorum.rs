@@ -184,6 +184,8 @@ pub struct Quorum {
     /// The nodes that were joining at the last observation.
     joining: Names,
     had_peer: bool,
+    /// Whether this node has seen running nodes while it was starting.
+    has_found_cluster: bool,
     /// The last view that was allowed to serve, the latest set, and since when both have been unchanged.
     unchanged: Option<(Names, MemberSet, Millis)>,
     /// From when this node may serve with fewer replicas, while the decision is `Degraded`.

@@ -52,11 +52,15 @@ impl Quorum {
         let in_view = || {
             observation.live.iter().filter(|peer| observation.view.contains(peer.id.incarnation))
         };
+
+        // The disk may name nodes that have left since. Later views only add: they shrink if this node is being cut off.
+        let is_joining = observation.joins_running_cluster();
         let mut names =
-            if observation.joins_running_cluster() { Names::new() } else { self.names() };
+            if is_joining && !self.has_found_cluster { Names::new() } else { self.names() };
+        self.has_found_cluster |= is_joining;
 
         // Without the members that its peers miss, a node that starts in a minority would take that for the cluster.
-        if names.is_empty() || is_first_contact {
+        if names.is_empty() || is_first_contact || is_joining {
             let others = in_view().filter(|peer| peer.id.incarnation != observation.me);
             names.extend(others.flat_map(|peer| &peer.state.missing));
         }

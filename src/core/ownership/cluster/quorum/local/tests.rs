@@ -160,6 +160,17 @@ fn a_node_that_joins_counts_the_members_of_its_peers_in_place_of_those_on_its_di
 }
 
 #[test]
+fn a_node_that_is_cut_off_while_it_joins_counts_all_that_it_has_seen() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.joining = "a";
+    harness.sees("bcd");
+    harness.sees("b");
+
+    assert_eq!(harness.is_left_alone(), Serving::No);
+    assert_eq!(harness.stable(), "abcd");
+}
+
+#[test]
 fn an_empty_view_serves_nothing() {
     let mut harness = new_harness(1, DegradedPolicy::Accept);
     harness.has_seeds = false;
