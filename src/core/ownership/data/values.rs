@@ -55,8 +55,8 @@ pub(crate) struct StepInput {
     pub(crate) value: StoredValue,
     /// The size of the value, even if its bytes are omitted.
     pub(crate) size: usize,
-    /// Whether a multi-key transaction wrote it.
-    pub(crate) in_transaction: bool,
+    /// Its stamp, if a multi-key transaction wrote it.
+    pub(crate) transaction: Option<Stamp>,
 }
 
 /// The values and jobs of one slot, with the cached replies that depend on them.
@@ -238,7 +238,7 @@ impl ValueTable {
             false => StoredValue::string(Bytes::new(), ttl_ms),
         };
         let size = last.collection().map_or_else(|| last.content_bytes(), |it| it.bytes());
-        Some(StepInput { value, size, in_transaction: last.in_transaction })
+        Some(StepInput { value, size, transaction: last.in_transaction.then_some(last.stamp) })
     }
 
     /// The current state of a key, if it is known to be committed.

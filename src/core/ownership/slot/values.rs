@@ -27,6 +27,7 @@ use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
+use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
     SCRIPT_CHANGE_BYTES_MAX, TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest,
 };
@@ -185,6 +186,10 @@ impl OwnedValues<'_, '_> {
             is_partial: cx.node.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
+            set_chosen_at: Stamp {
+                epoch: self.0.epoch,
+                index: self.0.state.values.chosen_at_index,
+            },
         };
         Execution::new(self.table(), mode, self.0.next_stamp(), cx.now)
     }

@@ -6,7 +6,8 @@ use orbweb_ownership::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::peer::{AckedOrphan, Operation};
 use orbweb_protocol::status::MissingValues;
 use orbweb_protocol::value::{
-    CacheRule, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueSettings, ValueStep,
+    CacheRule, Transaction, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueSettings,
+    ValueStep,
 };
 
 /// Five nodes that store a lock held by "a", in the preference order of its slot.
@@ -416,4 +417,35 @@ fn a_known_replica_set_does_not_wait_for_a_seed_that_is_no_member() {
     }
     heal(&mut mesh);
     assert_eq!(lock_holder(mesh.request(follower, read())), Some("a".into()));
+}
+
+#[test]
+fn a_merge_keeps_changes_that_build_on_a_transaction_from_before_the_split() {
+    let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
+    mesh.stable_membership = None;
+    let tagged =
+        |suffix: &[u8]| ValueKey::new(key().space(), &[b"{", key().name(), b"}", suffix].concat());
+    let [both, one] =
+        [b"both".as_slice(), b"one"].map(|suffix| tagged(suffix).expect("a short name"));
+    let append = |keys: &[&ValueKey]| {
+        let steps = keys
+            .iter()
+            .map(|&key| ValueStep::new(key.clone(), ValueEdit::Append("x".into())))
+            .collect();
+        let request = ValueRequest::Run(Transaction { guards: Vec::new(), steps });
+        RequestKind::Operation(OperationBody::Values(request.into()))
+    };
+    assert!(matches!(mesh.request(owner, append(&[&both, &one])), Reply::Values(_)));
+
+    run_without(&mut mesh, &[owner, third], 0);
+    mesh.set_view(&[owner, third]);
+    mesh.run(8_000);
+    for (node, key) in [(owner, &both), (owner, &one), (follower, &both)] {
+        assert_eq!(is_granted(mesh.request(node, append(&[key]))), Ok(true));
+    }
+
+    heal(&mut mesh);
+    mesh.run(8_000);
+    let get = RequestKind::Read(Query::Values(ValueQuery::Read(one)));
+    assert_eq!(lock_holder(mesh.request(owner, get)), Some("xx".into()));
 }

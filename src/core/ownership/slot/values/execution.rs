@@ -40,6 +40,8 @@ pub(super) struct WriteMode {
     pub(super) needs_tombstones: bool,
     /// Whether the node is notified of expired keys.
     pub(super) reports_expiry: bool,
+    /// The first change of the current replica set. After a split, a side that has only some replicas chooses a new one.
+    pub(super) set_chosen_at: Stamp,
 }
 
 /// The execution of one request.
@@ -169,7 +171,9 @@ impl<'a> Execution<'a> {
             return run(draft);
         }
         let value = self.table.step_input(&step.key, !step.is_blind_write(), self.now);
-        let in_transaction = value.as_ref().is_some_and(|it| it.in_transaction);
+        // A transaction from before a split is never rolled back, so neither are the changes that build on it.
+        let in_transaction =
+            value.as_ref().and_then(|it| it.transaction) >= Some(self.mode.set_chosen_at);
         if value.is_none() {
             self.remove_if_expired(&step.key);
         }
