@@ -31,21 +31,32 @@ impl OwnedValues<'_, '_> {
             || cx.now.since(self.0.state.won_at) >= PARK_MS
     }
 
+    /// Whether a query only reads a layout that the slot has. A node that has just started needs one before it can use a
+    /// cache, and owners refuse one that is outdated.
+    pub(super) fn reads_stored_layout(&self, keys: &[ValueKey], cx: &SlotContext<'_>) -> bool {
+        matches!(keys, [key] if key.is_layout() && self.table().value(key, cx.now).is_some())
+            && self.may_serve_caches(cx)
+    }
+
+    /// With `majority`, a cache is linearizable like any other value.
+    fn may_serve_caches(&self, cx: &SlotContext<'_>) -> bool {
+        cx.node.cluster.memberships.is_none()
+            && !cx.node.memory.value_settings.caches.is_empty()
+            && cx.now.since(self.0.state.won_at) >= REJOIN_WINDOW_MS
+    }
+
     /// Resumes the slot's caches without their values, if a request for these keys needs that.
     pub(super) fn resume_caches<'a>(
         &mut self,
         keys: impl IntoIterator<Item = &'a ValueKey>,
         cx: &SlotContext<'_>,
     ) {
-        let state = &mut *self.0.state;
-        // With `majority`, a cache is linearizable like any other value.
-        if state.values.source == ValueSource::Missing
-            && cx.node.cluster.memberships.is_none()
-            && cx.now.since(state.won_at) >= REJOIN_WINDOW_MS
+        if self.0.state.values.source == ValueSource::Missing
+            && self.may_serve_caches(cx)
             && cx.node.memory.value_settings.are_cached(keys)
         {
-            state.values.source = ValueSource::CachesOnly;
-            state.values.is_unclean = true;
+            self.0.state.values.source = ValueSource::CachesOnly;
+            self.0.state.values.is_unclean = true;
         }
     }
 }

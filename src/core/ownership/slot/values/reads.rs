@@ -104,7 +104,9 @@ impl OwnedValues<'_, '_> {
             ValueQuery::AwaitMembers(key, kind) => {
                 return self.reserve(&Awaited::Members(key.clone(), *kind), to, number, cx);
             }
-            _ if self.lacks(&*scope(query), cx) => (Response::Failed(ErrorCode::NoReplica), true),
+            _ if self.lacks(&*scope(query), cx) && !self.reads_stored_layout(query.keys(), cx) => {
+                (Response::Failed(ErrorCode::NoReplica), true)
+            }
             ValueQuery::Read(key) => {
                 let state = ValueResponse::State(table.state(key, cx.now).without_many_members());
                 (Response::Value(state), table.is_committed(key))
