@@ -183,6 +183,8 @@ pub struct Quorum {
     forgotten: BTreeSet<NameHash>,
     /// The nodes that were joining at the last observation.
     joining: Names,
+    /// The members that have vanished while they joined.
+    failed_joiners: Names,
     had_peer: bool,
     /// Whether this node has seen running nodes while it was starting.
     has_found_cluster: bool,

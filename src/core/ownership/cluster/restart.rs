@@ -43,10 +43,13 @@ pub fn next_step(
 
     // A side that would refuse while it runs must not serve stale data after a restart.
     let unseen = verdict.unseen.iter().filter(|name| peers.iter().all(|peer| peer.name != **name));
-    let unseen = unseen.filter(|name| verdict.is_blocked || awaited.contains(name));
     // A silent node may be running, and know by how much this node's data has aged.
     let silent = peers.iter().filter(|peer| peer.cluster_time_ms.is_none()).map(|peer| &peer.name);
-    let missing: Vec<NodeName> = unseen.chain(silent).cloned().collect();
+    let missing: Vec<NodeName> = unseen
+        .chain(silent)
+        .filter(|name| verdict.is_blocked || awaited.contains(name))
+        .cloned()
+        .collect();
     if (verdict.is_blocked || !missing.is_empty()) && !is_disabled(Rule::WaitForOthers) {
         return RecoveryStep::Wait(missing);
     }
@@ -78,7 +81,8 @@ mod tests {
         let b = || starting("b", Some(1_500));
         assert_eq!(step("bc", false, &[b()]), RecoveryStep::Wait(names("c")));
         assert_eq!(step("", false, &[b()]), RecoveryStep::Bootstrap(500));
-        assert_eq!(step("", false, &[b(), starting("c", None)]), RecoveryStep::Wait(names("c")));
+        assert_eq!(step("c", false, &[b(), starting("c", None)]), RecoveryStep::Wait(names("c")));
+        assert_eq!(step("", false, &[b(), starting("c", None)]), RecoveryStep::Bootstrap(500));
         assert_eq!(
             step("bc", false, &[b(), starting("c", Some(900))]),
             RecoveryStep::Bootstrap(500)

@@ -26,8 +26,11 @@ impl Quorum {
         let decision = decide(&members, &present, self.policy, observation.copies);
 
         // Only a side with half of the members may take the others for dead. A smaller one would become a cluster of
-        // its own, and give up the values of the rest.
-        if decision == Decision::Serve && present.has_half(&members) && !observation.stalled {
+        // its own, and give up the values of the rest. Nodes that never got to join have no values, and may be many.
+        let established =
+            self.names().into_iter().filter(|name| !contains(&self.failed_joiners, name));
+        let has_half = present.has_half(&member_sets(&Membership::local(established.collect())));
+        if decision == Decision::Serve && has_half && !observation.stalled {
             self.remove_missing(now, observation);
         } else {
             self.unchanged = None;
@@ -69,9 +72,16 @@ impl Quorum {
         let joining = names_of(observation, |peer| peer.phase == Phase::Joining);
         let was_joining = std::mem::replace(&mut self.joining, joining);
         if !is_disabled(Rule::JoiningNodesCount) {
-            names.extend(was_joining.into_iter().filter(|name| !contains(&self.joining, name)));
+            let new = was_joining
+                .into_iter()
+                .filter(|name| !contains(&self.joining, name) && !names.contains(name));
+            let new: Names = new.collect();
+            self.failed_joiners = sorted(self.failed_joiners.iter().chain(&new).copied());
+            names.extend(new);
         }
         names.extend(in_view().map(Peer::name));
+        self.failed_joiners
+            .retain(|name| names.contains(name) && in_view().all(|peer| peer.name() != *name));
 
         let live = names_of(observation, |_| true);
         let leaving = names_of(observation, |peer| peer.is_leaving());

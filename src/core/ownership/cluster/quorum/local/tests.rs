@@ -389,6 +389,18 @@ fn a_joining_node_counts_until_the_view_is_stable_without_it() {
 }
 
 #[test]
+fn nodes_that_fail_to_join_do_not_make_a_cluster_a_minority() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.stabilizes_with("ab");
+    harness.joining = "xyz";
+    harness.after(100);
+
+    harness.joining = "";
+    harness.stabilizes_with("ab");
+    assert_eq!(harness.is_left_alone(), Serving::Degraded);
+}
+
+#[test]
 fn a_degraded_node_keeps_serving_while_another_one_joins() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
     harness.stabilizes_with("ab");
