@@ -128,9 +128,11 @@ impl Disk {
         }
 
         // The power fails before some writes of the manifest. The syncs before the last one that has begun are complete.
+        // Files that were created after a failed write never existed.
         let begun = rng.random_range(0..=manifest_writes.len());
         for write in manifest_writes.drain(begun..).rev() {
             manifests[write.copy] = write.before;
+            files.retain(|number, _| Some(number) <= write.synced.keys().next_back());
         }
         if let Some(write) = std::mem::take(manifest_writes).pop() {
             for (number, file) in files.iter_mut() {
@@ -140,6 +142,7 @@ impl Disk {
             }
             if rng.random_bool(0.5) {
                 manifests[write.copy].truncate(rng.random_range(0..32));
+                files.retain(|number, _| Some(number) <= write.synced.keys().next_back());
             }
         }
 

@@ -148,6 +148,35 @@ fn the_manifest_does_not_apply_to_the_files_of_a_rolled_back_node() {
 }
 
 #[test]
+fn a_power_loss_in_the_first_write_after_an_upgrade_leaves_the_disk_complete() {
+    let mut bytes = Vec::new();
+    for record in
+        [Record::Header(header(1)), votes(), Record::ClusterTime { ms: 1 }, slot_record(1)]
+    {
+        append(&mut bytes, &record).expect("it can be encoded");
+    }
+
+    for seed in 0..50 {
+        let disk = Disk::default();
+        disk.state().files =
+            [(1, File { bytes: bytes.clone(), synced_before: bytes.len(), ..File::default() })]
+                .into();
+        open(&disk)
+            .write(vec![slot_record(2)], WriteTime::default(), &Members::default())
+            .expect("the write succeeds");
+        disk.lose_power(&mut StdRng::seed_from_u64(seed));
+        assert!(is_complete(&disk), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_file_that_compaction_has_replaced_is_not_read() {
+    let (disk, _) = written_disk();
+    disk.state().files.insert(0, File { bytes: vec![1; 100], ..File::default() });
+    assert!(is_complete(&disk) && read(&disk).corrupt.is_empty());
+}
+
+#[test]
 fn data_synced_after_a_failed_sync_survives_a_power_loss() {
     for seed in 0..50 {
         let disk = Disk::default();

@@ -35,10 +35,17 @@ impl DataDirContents {
         let manifest = Manifest::read(files)?;
         let Manifest { sequence, lengths: synced } = manifest.clone().unwrap_or_default();
         let existing: BTreeSet<u64> = files.list()?.into_iter().collect();
+        let last_listed = synced.keys().rfind(|number| existing.contains(number));
 
         let mut contents = Self::default();
         contents.readable.sequence = sequence;
         for number in &existing | &synced.keys().copied().collect() {
+            // Compaction has replaced this file, but failed to delete it.
+            if !synced.contains_key(&number) && Some(&number) < last_listed {
+                continue;
+            }
+
+            contents.readable.lengths.insert(number, 0);
             let result = match files.read(number) {
                 Ok(bytes) => contents.read_segment(number, &bytes, synced.get(&number).copied()),
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {

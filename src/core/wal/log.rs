@@ -44,6 +44,8 @@ pub struct DiskLog<F> {
     appendable: bool,
     /// The last file of an earlier run, which may have been killed before it synced that file.
     unsynced: Option<u64>,
+    /// Whether the files of earlier runs have all that was synced.
+    was_complete: bool,
     next_number: u64,
     written_bytes: u64,
 }
@@ -70,6 +72,7 @@ impl<F: LogFiles> DiskLog<F> {
             checked_at_s: 0,
             appendable,
             unsynced,
+            was_complete: !contents.has_lost_records,
             next_number,
             written_bytes,
         })
@@ -114,8 +117,8 @@ impl<F: LogFiles> DiskLog<F> {
         time: WriteTime,
         members: &Members,
     ) -> Result<(), WriteError> {
-        if self.unsynced.take().is_some_and(|last| self.files.sync_file(last).is_err()) {
-            self.index.retain_all();
+        if let Some(last) = self.unsynced.take() {
+            self.adopt_earlier_files(last);
         }
 
         // The members and the time must outlive the files that no slot needs. A full disk has space for them only after
@@ -133,6 +136,17 @@ impl<F: LogFiles> DiskLog<F> {
         }
 
         self.write_or_roll_back(records, time, members)
+    }
+
+    /// Syncs the `last` file of the earlier runs, and lists them all in the manifest. Release 0.5 keeps none, so an
+    /// interrupted first write would count as a loss. A real loss must stay visible until a segment records it.
+    fn adopt_earlier_files(&mut self, last: u64) {
+        if self.files.sync_file(last).is_err() {
+            self.index.retain_all();
+        } else if self.was_complete {
+            self.manifest.lengths.retain(|file, _| self.index.segments.contains_key(file));
+            let _repeated_by_next_write = self.manifest.write(&mut self.files);
+        }
     }
 
     fn write_or_roll_back(
