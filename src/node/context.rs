@@ -31,6 +31,7 @@ use orbweb_membership::{MemberState, Snapshot};
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::time::WallClock;
 use orbweb_runtime::memory::{Headroom, MemoryBudget};
 use orbweb_runtime::metrics::{ProcessMetrics, register};
 use orbweb_runtime::pending_calls::PendingCalls;
@@ -65,6 +66,7 @@ pub(super) struct LocalNodeContext {
     drain_state: DrainState,
     /// The cluster time: the total uptime of the cluster.
     cluster_clock: Arc<ClusterClock>,
+    wall_clock: WallClock,
     /// The health of the disk, if this node has a data directory.
     disk_health: Option<Arc<DiskHealth>>,
     self_check: Arc<SelfCheck>,
@@ -104,6 +106,7 @@ impl LocalNodeContext {
             was_ready: AtomicBool::new(false),
             drain_state: DrainState::default(),
             cluster_clock: shared.cluster_clock.clone(),
+            wall_clock: shared.clocks.wall,
             disk_health: disk,
             self_check,
             conditions: shared.conditions.clone(),
@@ -380,6 +383,7 @@ impl NodeContext for LocalNodeContext {
             channels: Some(status.channels),
             uptime_s: self.started_at.elapsed().as_secs(),
             lived_ms: Some(self.cluster_clock.now_ms()),
+            time_ms: Some((self.wall_clock)().as_millis() as u64),
             data_behind_s: self.disk_health.as_ref().map(|disk| disk.excess_lag_s()),
             former_name: self.disk_health.as_ref().and_then(|disk| disk.former_name.clone()),
             memory_bytes: query_handler.map(|it| it.memory_bytes()),

@@ -15,7 +15,7 @@ from harness.cluster import Cluster
 from harness.cluster_crash import WRITE_LAG_S_MAX, rounds
 from harness.cluster_crash import with_disks as disks_of_all
 from harness.feed import Feed, resumed
-from harness.node import orbweb
+from harness.node import Node, orbweb
 
 # Wrapper commands for a node. The first limits files to 64 KiB. The second makes the data directory read-only.
 SMALL_FILES = ["bash", "-c", 'trap "" XFSZ && ulimit -f 64 && exec "$@"', "small-files"]
@@ -266,3 +266,34 @@ def test_a_purge_of_the_package_leaves_no_messages() -> None:
     purge = ["unshare", "--mount", "sh", "-ec", PURGE, __file__]
     left = subprocess.run(purge, cwd=root, capture_output=True, text=True, check=True)
     assert left.stdout.split() == ["other"]
+
+
+async def start_an_hour_ahead(*nodes: Node) -> None:
+    library = await asyncio.to_thread(subprocess.check_output, ["faketime", "now", "printenv", "LD_PRELOAD"], text=True)
+    for node in nodes:
+        node.prefix = ["env", f"LD_PRELOAD={library.strip()}", "FAKETIME=+1h", "DONT_FAKE_MONOTONIC=1"]
+    await asyncio.gather(*(node.start() for node in nodes))
+
+
+async def test_values_expire_in_an_outage_but_not_by_the_wrong_clock_of_one_node() -> None:
+    keys = [f"code:{number}" for number in range(30)]
+
+    async def found(node: Node) -> list[bool]:
+        return [bool((await node.call("value_get", key=key)).get("found")) for key in keys]
+
+    async with with_disks(2) as c:
+        for key in keys:
+            await c[0].call("value_set", key=key, value="1", ttl_ms=600_000)
+        await stop_all(c)
+        await start_an_hour_ahead(*c)
+        assert not any(await eventually(lambda: found(c[0])))
+
+    async with with_disks(2) as c:
+        for key in keys:
+            await c[0].call("value_set", key=key, value="1", ttl_ms=600_000)
+        for node in c:
+            node.terminate()
+            assert await node.exit_code() == 0
+            if node is c[0]:
+                await start_an_hour_ahead(node)
+        assert all(await eventually(lambda: found(c[0])))

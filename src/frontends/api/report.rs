@@ -71,6 +71,8 @@ object! {
     // The cluster time. It excludes the periods in which all nodes were down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lived_ms: Option<u64> = optional(Unsigned, "The age of the cluster, in milliseconds.");
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        time_ms: Option<u64> = optional(Unsigned, "Its wall clock, as Unix time in milliseconds.");
     // Only nodes with `data_dir` report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     data_behind_s: Option<u64> =
@@ -141,6 +143,7 @@ impl NodeReport {
             channels: None,
             uptime_s: 0,
             lived_ms: None,
+            time_ms: None,
             data_behind_s: None,
             former_name: None,
             memory_bytes: None,

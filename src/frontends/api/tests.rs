@@ -85,6 +85,7 @@ fn report() -> NodeReport {
         channels: None,
         uptime_s: 60,
         lived_ms: None,
+        time_ms: None,
         data_behind_s: None,
         former_name: None,
         memory_bytes: Some(5),

@@ -130,6 +130,8 @@ impl Persistence {
         if former_name.is_some() {
             // The disk may be a copy, whose original has acknowledged more since.
             on_disk.mark_runs_incomplete();
+            // Its former peers would take it in while the original is down, so it dials only its seeds.
+            on_disk.members.addresses.clear();
         }
         on_disk.members.identity.disk.get_or_insert_with(|| DiskId(rand::random()));
         if config.mesh_address().is_none() {
@@ -183,7 +185,7 @@ impl Persistence {
         let LoadedData { on_disk, log, .. } = loaded;
         let verdict =
             || snapshots.as_ref().map(|it| it.borrow().quorum.clone()).unwrap_or_default();
-        let Recovered { mut on_disk, state } = recover(
+        let Recovered { mut on_disk, state, peer_unix_ms } = recover(
             on_disk,
             context,
             &self.health,
@@ -192,14 +194,16 @@ impl Persistence {
             verdict,
         )
         .await;
+        let ahead_ms = peer_unix_ms.map_or(0, |peer| self.now().unix_ms.saturating_sub(peer));
         self.health.record_sync(on_disk.cluster_time_ms, 0);
+
         if let Some(votes) = on_disk.votes.take() {
             self.engine.call(move |machine, now| machine.disk().restore_votes(&votes, now)).await;
         }
         for (slot, on_disk) in on_disk.into_slots() {
             let mut rest = Some(on_disk);
             while let Some(on_disk) = rest {
-                let unix_ms = self.now().unix_ms;
+                let unix_ms = self.now().unix_ms.saturating_sub(ahead_ms);
                 let restore = move |machine: &mut StateMachine, now| {
                     machine.disk().restore_step(slot, on_disk, now, unix_ms)
                 };

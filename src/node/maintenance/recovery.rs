@@ -28,8 +28,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// waiting for others.
 pub async fn max_cluster_time(context: &dyn NodeContext) -> Option<u64> {
     let reports = context.cluster().await;
-    let is_running =
-        |report: &NodeReport| matches!(report.state, NodeState::Up | NodeState::Leaving);
     let cluster_times = reports.iter().filter_map(|report| report.lived_ms);
     reports.iter().any(is_running).then(|| cluster_times.max().unwrap_or(0))
 }
@@ -59,6 +57,9 @@ pub struct Recovered {
     pub on_disk: RecoveredState,
     /// The next state of the node.
     pub state: MemberState,
+    /// The earliest wall clock of the running nodes. If this node has booted with a clock that is ahead, it must not let
+    /// their locks expire. `None` if no node runs.
+    pub peer_unix_ms: Option<u64>,
 }
 
 /// Waits up to `wait_timeout` for the nodes whose data may be newer, and then until the live nodes may serve, or an
@@ -78,9 +79,11 @@ pub async fn recover(
     health.record_sync(on_disk.cluster_time_ms, 0);
     let me = context.report().name;
 
+    let mut reports;
     let (elapsed_ms, state, knows_cluster) = loop {
         let verdict = verdict();
-        let peers = peer_reports(&me, &context.cluster().await);
+        reports = context.cluster().await;
+        let peers = peer_reports(&me, &reports);
         let may_wait = started_at.elapsed() < wait_timeout;
         let awaited = if may_wait { &on_disk.members.last_known[..] } else { &[] };
         match next_step(on_disk.cluster_time_ms, awaited, &verdict, &peers) {
@@ -114,13 +117,21 @@ pub async fn recover(
     }
     let older = Duration::from_millis(elapsed_ms);
     tracing::info!(slots = on_disk.slot_data().count(), ?older, "data.recovered");
-    Recovered { on_disk, state }
+
+    // Release 0.5 reports no clock, and its values don't age by one.
+    let running = reports.iter().filter(|report| is_running(report) && report.lived_ms.is_some());
+    let peer_unix_ms = running.map(|report| report.time_ms.unwrap_or(0)).min();
+    Recovered { on_disk, state, peer_unix_ms }
+}
+
+fn is_running(report: &NodeReport) -> bool {
+    matches!(report.state, NodeState::Up | NodeState::Leaving)
 }
 
 fn peer_reports(me: &NodeName, reports: &[NodeReport]) -> Vec<PeerReport> {
     let peer = |report: &NodeReport| PeerReport {
         name: report.name.clone(),
-        is_running: matches!(report.state, NodeState::Up | NodeState::Leaving),
+        is_running: is_running(report),
         cluster_time_ms: report.lived_ms,
     };
     reports.iter().filter(|report| report.name != *me).map(peer).collect()

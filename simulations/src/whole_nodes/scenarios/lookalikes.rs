@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use orbweb_config::{Config, Partition};
-use rand::Rng as _;
 use tokio::time::sleep;
 
 use super::kill_owner::check_positions_recovered;
@@ -29,7 +28,7 @@ async fn start_copy(cluster: &mut Cluster, machine: usize) -> anyhow::Result<()>
     let original = cluster.random_owner().await?;
     cluster.disks.borrow_mut().copy(original, machine);
 
-    let config = cluster.setup.config(machine, cluster.rng.random());
+    let config = cluster.setup.config(machine, true);
     let reason =
         cluster.expect_rejection(machine, config).await.context("I26: a copied disk has joined")?;
     ensure!(reason.contains("is a copy"), "I26: a copied disk exits with {reason:?}");
