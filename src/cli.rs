@@ -74,7 +74,7 @@ enum CliCommand {
     /// Create, import, check or show the configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Inspect a node's data directory
+    /// Inspect a node's data directory, or detach a copy of it
     #[command(subcommand)]
     Data(data::DataCommand),
     /// Show the nodes of a cluster; exit code 0 = the queried node is ready

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 import pytest
 from harness import Cluster, Node, cluster, eventually
 from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
-from harness.node import BINARY
+from harness.node import BINARY, orbweb
 
 PAGE = (pathlib.Path(__file__).parents[2] / "docs/recipes/recover.md").read_text()
 KEYS = [f"key:{number}" for number in range(60)]
@@ -137,7 +137,7 @@ async def test_a_new_cluster_has_too_few_nodes(remedy: str) -> None:
     ("settings", "symptom"),
     [
         (("partition=majority", "bootstrap_expect=5"), "are unavailable and waiting for"),
-        ((), "resumed without the latest values"),
+        (("values.replica_wait=5s",), "resumed without the latest values"),
     ],
     ids=["majority", "serve"],
 )
@@ -229,3 +229,61 @@ async def test_a_majority_survives_an_upgrade_and_a_rollback(released: str) -> N
             await start(*c)
             assert await kept(c[0]) == len(KEYS)
             assert not any("data.damaged" in node.log for node in c)
+
+
+async def test_copied_disks_are_refused_until_they_are_detached() -> None:
+    async with with_values(3, *MAJORITY, disks=True) as c:
+        originals = list(c)
+        await stop(*originals)
+        directories = [shutil.copytree(c.directory / node.name, c.directory / f"copy-{node.name}") for node in c]
+        await start(*originals)
+
+        copies: list[Node] = []
+        for directory in directories:
+            copies.append(c.node(directory.name, join=copies[:1], args=[*c[0].args, *setting(f"data_dir={directory}")]))
+        copies[0].join = list(c[1].join)
+        copies[0].launch()
+        assert await copies[0].exit_code() != 0
+        assert "is a copy of that of the running node n1" in copies[0].log
+
+        copies[0].join = []
+        for directory in directories:
+            orbweb("data", "detach", str(directory))
+        await start(*copies)
+        assert await kept(copies[0]) == len(KEYS)
+        await copies[0].call("value_delete", key=KEYS[0])
+        assert await kept(c[0]) == len(KEYS)
+        assert sorted(await c[0].members()) == ["n1", "n2", "n3"]
+
+
+async def test_status_counts_the_keys_in_conflict_after_a_recovery() -> None:
+    async with with_values(3, *MAJORITY, "data_sync=0s", "copies=3", disks=True) as c:
+        await ends_healthy(c[0])
+        c[0].kill()
+        for key in KEYS[:2]:
+            await eventually(lambda key=key: c[1].call("value_set", key=key, value=key))
+        for node in c.nodes[1:]:
+            node.kill()
+
+        c[0].launch()
+        await follow(c[0], "there is no quorum without")
+        await eventually(lambda: c[0].call("value_set", key=KEYS[0], value=KEYS[0]))
+        await start(c[1], c[2])
+
+        async def has_counted() -> bool:
+            return "keys in conflict: 1" in (await run(c[0], "status"))[1]
+
+        await eventually(has_counted)
+        assert await kept(c[0]) == len(KEYS)
+
+
+async def test_a_cache_resumes_on_the_one_node_that_returns_after_a_power_loss() -> None:
+    async with with_values(2, 'values.caches=["0:page:"]', disks=True) as c:
+        await stop(*c)
+        await start(*c)
+        assert await kept(c[0]) == len(KEYS)
+        for node in c:
+            node.kill()
+
+        c[0].launch()
+        await eventually(lambda: c[0].call("value_set", key="page:1", value="html"))

@@ -172,6 +172,9 @@ impl Snapshot {
             .map(|(name, absent)| MemberAddress { name: name.clone(), address: absent.address });
         Admission {
             cluster: self.identity.cluster,
+            is_name_accepted: self
+                .member(self.me.incarnation)
+                .is_some_and(|me| me.has_joined() && me.metadata.quorum.former_name.is_none()),
             seeds: self.seeds.clone(),
             members: live
                 .chain(self.absent.values().filter_map(|absent| absent.incarnation))

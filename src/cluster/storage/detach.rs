@@ -1,6 +1,9 @@
 //! Makes the copy of a data directory a part of a new cluster.
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+
+use rustix::process::geteuid;
 
 use super::{DataDir, DataDirError, LogFiles as _, contents};
 use orbweb_protocol::disk::{Members, WriteTime};
@@ -14,6 +17,14 @@ pub fn detach(dir: &Path, identity: Identity, unix_ms: u64) -> Result<(), DataDi
     let no_data = || io_error(io::Error::new(ErrorKind::NotFound, "it contains no readable data"));
     if DataDir::read_only(dir).list().map_err(io_error)?.is_empty() {
         return Err(no_data());
+    }
+
+    // The node couldn't read a file that another user has written.
+    let owner = dir.metadata().map_err(io_error)?.uid();
+    if owner != geteuid().as_raw() && geteuid().is_root() {
+        let advice =
+            format!("it belongs to another user: run this command with `sudo -u '#{owner}'`");
+        return Err(io_error(io::Error::other(advice)));
     }
 
     let files = DataDir::open(dir)?;

@@ -26,7 +26,8 @@ impl Mesh {
         Provenance {
             identity: Identity { cluster, ..stored.identity },
             is_unattached: is_new && has_tried_seeds,
-            ..stored
+            // A node that has moved must not give way when its old machine boots again.
+            is_renamed: stored.is_renamed && !admission.is_name_accepted,
         }
     }
 

@@ -57,7 +57,7 @@ pub struct Identity {
 pub struct Provenance {
     /// Its cluster and its disk.
     pub identity: Identity,
-    /// Whether its disk was last written under another name.
+    /// Whether its disk was last written under another name, which its cluster has yet to replace.
     pub is_renamed: bool,
     /// Whether it has started empty, and its seeds haven't led it to a cluster.
     pub is_unattached: bool,
@@ -69,6 +69,8 @@ pub struct Provenance {
 pub struct Admission {
     /// The identity of this node's cluster.
     pub cluster: Option<ClusterId>,
+    /// Whether the cluster counts this node under its current name.
+    pub is_name_accepted: bool,
     /// The addresses in `join`. Whichever cluster answers there, the operator wants to merge with it.
     pub seeds: Vec<SocketAddr>,
     /// The processes that gossip has reported as members. They may not have adopted the identity yet.
@@ -98,8 +100,7 @@ impl Admission {
             (Some(ours), other) => {
                 other == Some(ours) || theirs.is_unattached && self.has_lost(&peer.name, address)
             }
-            // The disk is from release 0.5. If it is a copy, nobody could tell.
-            (None, _) if own.is_renamed => false,
+            // The disk is from release 0.5.
             (None, Some(_)) => self.has_lost(&peer.name, address),
             (None, None) => true,
         }
@@ -163,8 +164,12 @@ mod tests {
     fn a_remembered_address_leads_only_to_the_same_cluster_and_a_seed_to_any() {
         let [seed, address] = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 7400)));
         let lost = vec![MemberAddress { name: node("b", 0).name, address }];
-        let admission =
-            Admission { cluster: None, seeds: vec![seed], members: vec![Incarnation(7)], lost };
+        let admission = Admission {
+            seeds: vec![seed],
+            members: vec![Incarnation(7)],
+            lost,
+            ..Admission::default()
+        };
         let [ours, other, none] = [Some(1), Some(2), None].map(of_cluster);
         let admits = |peer, theirs| admission.admits(ours, address, &peer, theirs);
 
@@ -179,12 +184,6 @@ mod tests {
             admission.admits(none, address, &node("b", 1), ours),
             "an upgraded node finds its peers"
         );
-        assert!(!admission.admits(
-            Provenance { is_renamed: true, ..none },
-            address,
-            &node("b", 1),
-            ours
-        ));
     }
 
     #[test]

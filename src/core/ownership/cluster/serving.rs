@@ -166,10 +166,10 @@ impl Side {
             return true;
         }
 
-        // They count if no member is missing, unless the originals of the renamed ones could be a majority that has
-        // lost the rest. Nodes that all have new names take no node from such a cluster.
+        // They count if no member is missing, and a majority has its own names: two halves could each have copies of the
+        // other. Nodes that all have new names take no node from the cluster of their originals.
         let with_own_name = count_in(&self.names, set);
-        self.count_disks(set) == set.len() && (2 * with_own_name >= set.len() || with_own_name == 0)
+        self.count_disks(set) == set.len() && (2 * with_own_name > set.len() || with_own_name == 0)
     }
 
     /// Whether nodes that remember nothing are a new cluster. Without `bootstrap_expect`, only the seeds indicate its
