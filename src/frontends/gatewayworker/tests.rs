@@ -338,6 +338,25 @@ fn a_kicked_client_gets_the_last_message() {
 }
 
 #[test]
+fn a_client_is_not_silent_while_its_worker_is_too_busy_to_hear_it() {
+    let fixture = fixture(|_, listener| {
+        listener.pings =
+            Pings { interval: Duration::from_secs(1), message: "ping".into(), unanswered_max: 3 };
+    });
+    let mut worker = PhpProcess::worker(&fixture);
+    let (mut browser, client) = connect_client(&fixture, &mut worker);
+    browser
+        .send(Message::text("x".repeat(frame::FRAME_BYTES_MAX - frame::HEADER_BYTES)))
+        .expect("sent");
+
+    for _ in 0..5 {
+        assert_eq!(read_text(&mut browser), "ping");
+        browser.send(Message::text("pong")).expect("sent");
+    }
+    assert_eq!(PhpProcess::caller(&fixture).query(11, client, ""), "i:1;");
+}
+
+#[test]
 fn abrupt_disconnects_do_not_affect_other_clients() {
     let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);

@@ -44,18 +44,22 @@ impl EventLoop {
             return;
         }
         let mut ping = Outgoing::new(listener.pings.message.as_bytes());
-        let mut actions = Vec::new();
-        for client in self
+        let clients = self
             .clients
             .by_id
-            .values_mut()
-            .filter(|it| it.is_open() && Rc::ptr_eq(&it.listener, listener))
-        {
+            .values()
+            .filter(|it| it.is_open() && Rc::ptr_eq(&it.listener, listener));
+        for id in clients.map(|client| client.id).collect::<Vec<_>>() {
+            let is_read = !self.has_backpressure(id);
+            let Some(client) = self.clients.by_id.get_mut(&id) else { continue };
+
+            // A client's heartbeats wait in its socket while its worker is behind. It still gets pings, which it may expect.
             client.idle_checks = client.idle_checks.saturating_add(1);
-            actions.push((client.id, listener.pings.action(client.idle_checks)));
-        }
-        for (id, action) in actions {
-            match action {
+            if !is_read && listener.pings.action(client.idle_checks) == IdleAction::Close {
+                client.idle_checks -= 2;
+            }
+
+            match listener.pings.action(client.idle_checks) {
                 IdleAction::Wait => {}
                 IdleAction::Ping => self.clients.send(id, &mut ping, &mut self.writes),
                 IdleAction::Close => {
