@@ -357,6 +357,32 @@ fn a_client_is_not_silent_while_its_worker_is_too_busy_to_hear_it() {
 }
 
 #[test]
+fn a_destroyed_client_gets_the_message_before_it() {
+    let fixture = fixture(|_, _| {});
+    let mut worker = PhpProcess::worker(&fixture);
+    let (mut browser, client) = connect_client(&fixture, &mut worker);
+
+    let commands = [php_frame(5, client, 1, b"", b"bye"), php_frame(8, client, 1, b"", b"")];
+    worker.0.write_all(&commands.concat()).expect("written");
+    assert_eq!(read_text(&mut browser), "bye");
+    assert_eq!(worker.next_event().0, 4);
+}
+
+#[test]
+fn a_kicked_client_may_be_slow_to_read_its_last_message() {
+    let fixture = fixture(|_, _| {});
+    let mut worker = PhpProcess::worker(&fixture);
+    let (mut browser, client) = connect_client(&fixture, &mut worker);
+
+    let firmware = "x".repeat(900_000);
+    worker.send(7, client, "", &firmware);
+    // The pause is the fault: it outlasts the timeout of other closes.
+    std::thread::sleep(Duration::from_secs(7));
+    browser.send(Message::text("heartbeat")).expect("sent");
+    assert!(read_text(&mut browser) == firmware);
+}
+
+#[test]
 fn abrupt_disconnects_do_not_affect_other_clients() {
     let fixture = fixture(|_, _| {});
     let mut worker = PhpProcess::worker(&fixture);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::net::TcpStream;
 
 use super::client_input::read_loop;
-use super::clients::{ClientState, GRACEFUL_CLOSE_TIMEOUT};
+use super::clients::ClientState;
 use super::{Endpoint, EventLoop, EventLoopRef, configure_socket, run_turn};
 use crate::frame::{BodyFormat, ON_CLOSE, ON_CONNECT};
 use crate::framing::Outgoing;
@@ -172,7 +172,7 @@ impl EventLoop {
             return self.drop_client(id);
         }
         client.state = ClientState::Closing;
-        client.output.socket.set_user_timeout(GRACEFUL_CLOSE_TIMEOUT);
+        client.output.socket.set_user_timeout(client.close_timeout());
         self.flush(Endpoint::Client(id));
     }
 

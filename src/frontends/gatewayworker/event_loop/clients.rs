@@ -39,6 +39,9 @@ const PARTIAL_BYTES_ALLOWED: usize = 64 * 1024;
 /// How long a closing client may take to read its remaining output.
 pub(super) const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The same if PHP has closed it: a device on a bad link must still get its last message.
+const PHP_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// All client connections of this frontend.
 #[derive(Default)]
 pub(super) struct Clients {
@@ -65,6 +68,8 @@ pub(super) struct Client {
     pub(super) state: ClientState,
     /// Whether a worker has got `onConnect` for it, and no `onClose`.
     pub(super) connect_event_sent: bool,
+    /// Whether PHP has closed it.
+    pub(super) is_closed_by_php: bool,
     /// Whether it counts in the metrics.
     is_admitted: bool,
     /// How many idle checks have run since this client's last message; see [`super::pings`].
@@ -94,6 +99,10 @@ impl Client {
 
     pub(super) fn is_closing(&self) -> bool {
         self.state == ClientState::Closing
+    }
+
+    pub(super) fn close_timeout(&self) -> Duration {
+        if self.is_closed_by_php { PHP_CLOSE_TIMEOUT } else { GRACEFUL_CLOSE_TIMEOUT }
     }
 
     pub(super) fn origin(&self, settings: &GatewayWorkerSettings) -> ClientOrigin {
@@ -153,6 +162,7 @@ impl Clients {
             worker: Assignment::default(),
             state: ClientState::Handshaking,
             connect_event_sent: false,
+            is_closed_by_php: false,
             is_admitted: false,
             idle_checks: 0,
             partial_bytes: 0,
@@ -219,6 +229,7 @@ impl Clients {
         {
             _ = tasks::local::spawn_isolated(close_gracefully(
                 client.output.socket.clone(),
+                client.close_timeout(),
                 std::mem::take(&mut client.permit),
                 rejected,
             ));
@@ -231,7 +242,12 @@ impl Clients {
 
 /// Lets a client read the last output. Closing a socket with unread input would reset the connection and discard that
 /// output.
-async fn close_gracefully(socket: Rc<Stream>, permit: AdmissionPermit, rejected: Option<Rc<()>>) {
+async fn close_gracefully(
+    socket: Rc<Stream>,
+    limit: Duration,
+    permit: AdmissionPermit,
+    rejected: Option<Rc<()>>,
+) {
     socket.shutdown_write();
     let read = async {
         let mut discarded = [0; 1024];
@@ -244,6 +260,6 @@ async fn close_gracefully(socket: Rc<Stream>, permit: AdmissionPermit, rejected:
             }
         }
     };
-    let _timed_out = timeout(GRACEFUL_CLOSE_TIMEOUT, read).await;
+    let _timed_out = timeout(limit, read).await;
     drop((permit, rejected));
 }

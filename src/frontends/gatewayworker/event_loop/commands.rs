@@ -230,9 +230,13 @@ impl EventLoop {
                 if let Some(message) = last_message {
                     self.send_to_clients(&[*client], *message);
                 }
-                self.close_client(*client);
+                self.kick(*client);
             }
-            PhpRequest::Destroy(client) => self.drop_client(*client),
+            PhpRequest::Destroy(client) => {
+                // A PHP gateway has written earlier messages at once, so it discards only what the socket didn't accept.
+                self.kick(*client);
+                self.drop_client(*client);
+            }
             PhpRequest::Change(client, change) => match self.directory.change(*client, *change) {
                 Err(error) => {
                     self.php_connections
@@ -254,6 +258,13 @@ impl EventLoop {
             | PhpRequest::GatewayClientHello(_)
             | PhpRequest::Query(_) => {}
         }
+    }
+
+    fn kick(&mut self, id: u32) {
+        if let Some(client) = self.clients.by_id.get_mut(&id) {
+            client.is_closed_by_php = true;
+        }
+        self.close_client(id);
     }
 
     /// Queues a message from PHP for local clients.
