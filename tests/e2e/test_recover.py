@@ -256,12 +256,12 @@ async def test_copied_disks_are_refused_until_they_are_detached() -> None:
         assert sorted(await c[0].members()) == ["n1", "n2", "n3"]
 
 
-async def test_status_counts_the_keys_in_conflict_after_a_recovery() -> None:
+async def test_a_merge_after_a_recovery_keeps_the_writes_of_both_sides_and_counts_conflicts() -> None:
     async with with_values(3, *MAJORITY, "data_sync=0s", "copies=3", disks=True) as c:
         await ends_healthy(c[0])
         c[0].kill()
-        for key in KEYS[:2]:
-            await eventually(lambda key=key: c[1].call("value_set", key=key, value=key))
+        for key in KEYS:
+            await eventually(lambda key=key: c[1].call("value_set", key=key, value="later"))
         for node in c.nodes[1:]:
             node.kill()
 
@@ -274,7 +274,8 @@ async def test_status_counts_the_keys_in_conflict_after_a_recovery() -> None:
             return "keys in conflict: 1" in (await run(c[0], "status"))[1]
 
         await eventually(has_counted)
-        assert await kept(c[0]) == len(KEYS)
+        await ends_healthy(c[0])
+        assert {(await c[0].call("value_get", key=key))["value"] for key in KEYS[1:]} == {"later"}
 
 
 async def test_a_cache_resumes_on_the_one_node_that_returns_after_a_power_loss() -> None:

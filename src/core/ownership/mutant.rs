@@ -177,7 +177,7 @@ orbweb_protocol::rules! {
     CompleteDisk = "complete-disk",
     /// After an unclean failover, the changes of the missing replicas are merged, even if they seem uncommitted.
     MarkUncleanFailover = "mark-unclean-failover",
-    /// Without `partition = "majority"`, a new replica set commits an empty change before its first write.
+    /// A new replica set commits an empty change before its first write.
     ConfirmNewSet = "confirm-new-set",
     /// A node without a stable membership takes over from a leaving one.
     SucceedLeavingNode = "succeed-leaving-node",

@@ -63,7 +63,7 @@ impl OwnedSlot<'_> {
                 }
             }
             cx.node.uncommitted_queues.reclaim(&mut ready);
-            if self.state.values.takeover_index > 0 && !self.state.values.is_confirmed(cx.node) {
+            if self.state.values.takeover_index > 0 && !self.state.values.is_confirmed() {
                 OwnedValues(self).continue_confirmation(committable, cx);
             } else if inherited_committed || was_full {
                 self.serve_parked(cx);
@@ -128,8 +128,7 @@ impl OwnedSlot<'_> {
             }
             _ => Outcome::Changed { replicas },
         };
-        let must_wait =
-            matches!(outcome, Outcome::Values(_)) && !self.state.values.is_confirmed(cx.node);
+        let must_wait = matches!(outcome, Outcome::Values(_)) && !self.state.values.is_confirmed();
         for OperationId { requester, number } in operations {
             let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
             match must_wait {

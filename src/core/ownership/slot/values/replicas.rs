@@ -4,7 +4,7 @@
 //! 2. The owner takes them over under its epoch.
 //! 3. It chooses a replica set among the followers that are full replicas, and registers it with a majority. The set
 //!    spans two zones, if the view has two.
-//! 4. Without `partition = "majority"`, the set commits an empty change before it acknowledges anything. The next owner
+//! 4. The set commits an empty change before it acknowledges anything. After a split brain or a recovery, the next owner
 //!    may never hear of this set, and continue from an earlier one. A table that has an acknowledged write of this set
 //!    then also knows of a commit that the next owner lacks, even after a restart, so the two are merged.
 //!
@@ -86,9 +86,8 @@ pub(crate) struct OwnerValueState {
 
 impl OwnerValueState {
     /// Whether the set may acknowledge writes.
-    pub(crate) fn is_confirmed(&self, node: &NodeState) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         matches!(self.confirmation, Confirmation::Done | Confirmation::Exempt)
-            || node.cluster.memberships.is_some()
             || is_disabled(Rule::ConfirmNewSet)
     }
 }
@@ -223,7 +222,7 @@ impl OwnedValues<'_, '_> {
     /// Whether the registered set may commit writes. If not, proposes the empty change that it must commit first. That
     /// change tells followers and disks that the changes from before the set are committed, so it waits for them.
     pub(super) fn is_set_confirmed(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        if self.0.state.values.is_confirmed(cx.node) {
+        if self.0.state.values.is_confirmed() {
             return true;
         }
         let uncommitted = self.0.log_mut().and_then(|log| log.first_value_change(0));
