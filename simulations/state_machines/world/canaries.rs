@@ -102,6 +102,14 @@ impl World {
 
     /// Reads a random canary.
     pub(super) fn read_canary(&mut self, node: Incarnation) -> anyhow::Result<()> {
+        if self
+            .nodes
+            .get(&node)
+            .is_some_and(|it| it.machine.ownership().missing_values().abandoned > 0)
+        {
+            self.outcome.mark("unclean failover", 1);
+        }
+
         let index = self.rng.random_range(0..self.canaries.acknowledged.len().max(1));
         let Some((key, _)) = self.canaries.acknowledged.get(index).cloned() else { return Ok(()) };
 
@@ -143,7 +151,7 @@ impl World {
     }
 
     /// Checks that a node was allowed to answer that a canary doesn't exist.
-    fn check_absence(&mut self, node: Incarnation, key: &ValueKey) -> anyhow::Result<()> {
+    fn check_absence(&self, node: Incarnation, key: &ValueKey) -> anyhow::Result<()> {
         // Nodes that remember nothing can't know that they aren't a new cluster.
         let may_be_new_cluster =
             !self.config.majority && self.canaries.empty_starts >= self.config.copies;
@@ -164,7 +172,6 @@ impl World {
             "I25: {node:?} answers that {key:?} is absent, with {side} of {} nodes",
             self.nodes.len()
         );
-        self.outcome.mark("unclean failover", 1);
         Ok(())
     }
 

@@ -49,11 +49,18 @@ impl World {
             self.network.set_side(*node, self.sides.side_of(*number));
         }
         self.observe_partition();
+
+        // Behind a firewall that rejects inbound packets, nodes seem dead at once, and notice nothing themselves.
+        let is_rejecting = self.config.early_reports && self.rng.random_bool(0.7);
         for (observer, one) in &all {
             for (peer, other) in &all {
                 let was_partitioned = before.side_of(*one) != before.side_of(*other);
+                let is_early = match is_rejecting {
+                    true => self.sides.side_of(*one) == 0,
+                    false => self.config.early_reports && self.rng.random_bool(0.5),
+                };
                 match (was_partitioned, self.network.are_partitioned(*observer, *peer)) {
-                    (false, true) if self.config.early_reports && self.rng.random_bool(0.5) => {
+                    (false, true) if is_early => {
                         self.outcome.mark("live node reported dead", 1);
                         self.schedule_detection(*observer, *peer, EARLY_DETECTION_MS);
                     }
