@@ -14,6 +14,7 @@ use super::settings::serving_policy;
 use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use crate::node::maintenance::cluster_state_task::{ClusterStateTask, log_serving};
+use crate::node::maintenance::evacuation::evacuate_while_cut_off;
 use crate::node::maintenance::join::go_up;
 use crate::node::maintenance::local_health;
 use crate::node::maintenance::persistence::LoadedData;
@@ -179,6 +180,8 @@ pub(super) async fn start_serving<L: Listener>(
     let layouts = layout_gossip::run(conditions, membership.snapshots(), commands);
     node.tasks.spawn_background("layout", layouts);
     let (stats, client_rebalancer) = (node.gateway.stats(), node.gateway.rebalancer());
+    let evacuation = evacuate_while_cut_off(membership.snapshots(), client_rebalancer.clone());
+    node.tasks.spawn_critical("evacuation", evacuation);
     let rebalancer =
         RebalanceTask::new(node_context.clone(), stats, client_rebalancer, membership.snapshots());
     node.tasks.spawn_critical("rebalancer", rebalancer.run());

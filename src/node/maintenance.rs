@@ -2,6 +2,7 @@
 //! links, memory and the disk. The node starts them.
 pub mod cluster_state_task;
 pub(crate) mod engine_load;
+pub(crate) mod evacuation;
 pub mod event_log;
 pub mod join;
 pub(super) mod layout_gossip;

@@ -371,3 +371,29 @@ async def test_the_python_client_library_connects() -> None:
         finally:
             # Without a timeout, `disconnect` blocks until the library's next poll.
             client.disconnect(timeout=0.1)
+
+
+async def test_a_node_that_stays_cut_off_lets_its_clients_go(sdk: str) -> None:
+    async with (
+        cluster(3, more=CONFIG) as c,
+        page(c[0], "ann") as ann,
+        await connect(sdk, c[0], token=token("bo")) as bo,
+    ):
+
+        async def cut() -> None:
+            async def refuses() -> bool:
+                return await c[0].get_status_code("/readyz") == 503
+
+            for node in c.nodes[1:]:
+                node.pause()
+            await eventually(refuses)
+
+        await cut()
+        for node in c.nodes[1:]:
+            node.resume()
+        await c.wait_healthy()
+        assert await c[0].counter("orbweb_gateway_moved_total") == 0, "a short cut closes nobody"
+
+        await cut()
+        await bo.events.next("connecting", code=3011)
+        await ann.events.next("refused", code=4200)

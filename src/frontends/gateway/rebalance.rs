@@ -10,11 +10,12 @@ const MOVE_RATE_DIVISOR: usize = 100;
 pub struct Rebalancer {
     enabled: AtomicBool,
     pending: AtomicU64,
+    is_evacuating: AtomicBool,
 }
 
 impl Rebalancer {
     pub(super) fn new(enabled: bool) -> Self {
-        Self { enabled: enabled.into(), pending: AtomicU64::new(0) }
+        Self { enabled: enabled.into(), pending: AtomicU64::new(0), is_evacuating: false.into() }
     }
 
     /// Whether rebalancing is enabled.
@@ -29,6 +30,15 @@ impl Rebalancer {
     /// Sets the number of clients to move, replacing the previous number.
     pub fn set_pending(&self, clients: u64) {
         self.pending.store(clients, Ordering::Relaxed);
+    }
+
+    /// Starts or stops moving all clients, even if rebalancing is disabled.
+    pub fn set_evacuating(&self, is_evacuating: bool) {
+        self.is_evacuating.store(is_evacuating, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_evacuating(&self) -> bool {
+        self.is_evacuating.load(Ordering::Relaxed)
     }
 
     /// Takes as many pending moves as a shard with this many clients may make in one second.

@@ -24,6 +24,8 @@ const _: () = assert!(
 );
 /// A client that sent a command within this many ticks isn't migrated, because its next command may be in flight.
 const IDLE_TICKS: u64 = TICKS_PER_SECOND;
+/// An evacuation is spread over this many seconds.
+const EVACUATION_SECONDS: usize = 10;
 
 /// The progress of draining and of rebalancing in one shard. A connection is migrated by closing it, so that its client
 /// reconnects to another node.
@@ -34,11 +36,13 @@ pub(super) struct Drainer {
     rebalancer: Arc<Rebalancer>,
     /// The slab index of the connection that was migrated last.
     last_migrated: usize,
+    /// During an evacuation: how many connections are closed per second. Otherwise 0.
+    evacuation_rate: usize,
 }
 
 impl Drainer {
     pub(super) fn new(rebalancer: Arc<Rebalancer>) -> Self {
-        Self { drain_per_tick: None, rebalancer, last_migrated: 0 }
+        Self { drain_per_tick: None, rebalancer, last_migrated: 0, evacuation_rate: 0 }
     }
 
     /// Starts draining this many connections, spread evenly over `duration`.
@@ -83,17 +87,25 @@ impl Drainer {
         if !now.is_multiple_of(TICKS_PER_SECOND) || self.drain_per_tick.is_some() {
             return Vec::new();
         }
-        let count = self.rebalancer.take(connections.slab.len());
+
+        let is_evacuating = self.rebalancer.is_evacuating();
+        self.evacuation_rate = match is_evacuating {
+            true => self.evacuation_rate.max(connections.slab.len().div_ceil(EVACUATION_SECONDS)),
+            false => 0,
+        };
+        let count = self.evacuation_rate.max(self.rebalancer.take(connections.slab.len()));
         if count == 0 {
             return Vec::new();
         }
+
         // Round-robin, so that no client is migrated twice before the others have been.
-        let idle = connections.keys(|it| {
-            it.is_inactive_since(now.saturating_sub(IDLE_TICKS))
-                && (rules.rebalance_all || it.can_recover(rules))
+        let movable = connections.keys(|it| {
+            is_evacuating && !it.closing
+                || it.is_inactive_since(now.saturating_sub(IDLE_TICKS))
+                    && (rules.rebalance_all || it.can_recover(rules))
         });
         let (wrapped, mut selected): (Vec<_>, Vec<_>) =
-            idle.into_iter().partition(|key| key.index <= self.last_migrated);
+            movable.into_iter().partition(|key| key.index <= self.last_migrated);
         selected.extend(wrapped);
         selected.truncate(count);
         self.last_migrated = selected.last().map_or(self.last_migrated, |key| key.index);
