@@ -20,6 +20,8 @@ const SEEDS: &[u64] = &[
     1_075_486_725,
     // A script never finishes, and the queries of workers are parked behind it.
     3_456_857_631,
+    // Two members return with an old claim, whose promises then are a majority of the new members.
+    3_210_364_477,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 4;

@@ -1,6 +1,6 @@
 //! This node's knowledge of the cluster: its members, recent departures, and the placement of slots.
 pub(crate) mod departures;
-mod names;
+pub(crate) mod names;
 pub mod placement;
 pub mod quorum;
 pub(crate) mod ranges;

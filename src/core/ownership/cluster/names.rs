@@ -1,7 +1,7 @@
 //! Set operations on sorted names.
 pub(super) use orbweb_protocol::membership::{NameHash, Names};
 
-pub(super) fn sorted(names: impl Iterator<Item = NameHash>) -> Names {
+pub(crate) fn sorted(names: impl Iterator<Item = NameHash>) -> Names {
     let mut names: Names = names.collect();
     names.sort_unstable();
     names.dedup();
@@ -17,6 +17,6 @@ pub(super) fn count_in(names: &Names, set: &Names) -> usize {
     set.iter().filter(|name| contains(names, name)).count()
 }
 
-pub(super) fn is_majority(voters: &Names, set: &Names) -> bool {
+pub(crate) fn is_majority(voters: &Names, set: &Names) -> bool {
     2 * count_in(voters, set) > set.len()
 }

@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 
 use super::Claim;
 use crate::cluster::departures::REJOIN_WINDOW_MS;
+use crate::cluster::names::{is_majority, sorted};
 use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
@@ -20,7 +21,7 @@ use crate::slot::registry::{ReplicaSetRegistry, are_still_missing};
 use crate::slot::state::SlotState;
 use crate::slot::values::{OwnedValues, ValueSource};
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
-use orbweb_protocol::membership::Predecessor;
+use orbweb_protocol::membership::{NameHash, Names, Predecessor};
 use orbweb_protocol::peer::{KnownReplicaSet, ReplicaSet};
 use orbweb_protocol::status::MissingValues;
 use orbweb_protocol::time::Millis;
@@ -41,6 +42,8 @@ pub(super) struct ValueRecovery {
     lease_deadlines: BTreeMap<Incarnation, Millis>,
     /// For earlier runs of nodes: the node that has restored the disk, and whether that was complete.
     successors: BTreeMap<Incarnation, (Incarnation, bool)>,
+    /// The member sets that have counted during the claim, and of which no majority has responded yet.
+    unheard_sets: BTreeSet<Names>,
 }
 
 impl ValueRecovery {
@@ -68,6 +71,19 @@ impl ValueRecovery {
     /// Records the earlier runs whose disk a node has restored.
     pub(super) fn record_predecessors(&mut self, from: Incarnation, runs: &[Predecessor]) {
         self.successors.extend(runs.iter().map(|run| (run.incarnation, (from, run.is_complete))));
+    }
+
+    /// Records the member sets that count now, and drops those of which a majority has responded.
+    fn record_members(&mut self, cluster: &ClusterState) {
+        let Some(sets) = &cluster.memberships else { return };
+        if cluster.serving.is_allowed() {
+            self.unheard_sets.extend(sets.iter().cloned());
+        }
+
+        let responders = sorted(
+            self.responded.iter().filter_map(|node| cluster.names.get(node)).map(NameHash::of),
+        );
+        self.unheard_sets.retain(|set| !is_majority(&responders, set));
     }
 
     /// Whether the node that has restored a replica's disk has responded, and if so, whether that disk was complete.
@@ -127,7 +143,11 @@ impl ValueRecovery {
                 || all_responded() && cluster.is_unanimous(is_responder)
         };
 
-        has_replica && is_latest()
+        // When several members return, they and a former minority are a majority of the new members. None of them need
+        // know the set that the former majority has registered.
+        let spans_changes = || self.unheard_sets.is_empty() || cluster.is_unanimous(is_responder);
+
+        has_replica && is_latest() && spans_changes()
     }
 
     /// Until when the owner that chose a set may still serve reads of values.
@@ -189,14 +209,18 @@ impl Ownership {
     /// Lets the slots of a won claim serve their values, as far as the responses allow. `force`: all of them serve,
     /// even if that is an unclean failover.
     pub(super) fn decide_values(&mut self, number: u64, force: bool, now: Millis) {
-        let Some(Claim { values, acceptors, won_at: Some(won_at), .. }) =
-            self.claims.open.get_mut(&number)
+        let Some(Claim { values, acceptors, won_at, .. }) = self.claims.open.get_mut(&number)
         else {
             return;
         };
-        values
-            .responded
-            .extend(acceptors.iter().filter(|(_, it)| it.is_done()).map(|(node, _)| *node));
+        if won_at.is_some() {
+            values
+                .responded
+                .extend(acceptors.iter().filter(|(_, it)| it.is_done()).map(|(node, _)| *node));
+        }
+        values.record_members(&self.node.cluster);
+
+        let Some(won_at) = won_at else { return };
         let has_waited = self.node.has_waited_for_replicas(*won_at, now);
         let NodeState { cluster, registry, pending, abandoned, parked, .. } = &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
