@@ -81,8 +81,13 @@ pub(crate) enum ValueOp {
 /// A request of the collection workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CollectionCall {
-    Push(u64),
-    Pop,
+    Push {
+        job: u64,
+        sent_at: u64,
+    },
+    Pop {
+        sent_at: u64,
+    },
     Reserve,
     AddUser(u64),
     RemoveUser(u64),

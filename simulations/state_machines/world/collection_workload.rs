@@ -22,6 +22,7 @@ use orbweb_protocol::value::{
 };
 
 use super::clients::{CollectionCall, CollectionChecks, PendingRequest};
+use super::partitions::REDISCOVERY_MS;
 use super::script_run::{Script, ScriptRun};
 use super::value_workload::to_request_kind;
 use super::{SimEvent, World};
@@ -107,10 +108,13 @@ impl World {
             to_request_kind(ValueRequest::Run(ValueStep::new(key(group, name), op.into()).into()))
         };
         let (call, kind) = match self.rng.random_range(0..10) {
-            0..3 => (CollectionCall::Push(number), write("waiting", push(text(number)))),
+            0..3 => (
+                CollectionCall::Push { job: number, sent_at: self.now },
+                write("waiting", push(text(number))),
+            ),
             3 | 4 => {
                 checks.jobs.begin_pop();
-                (CollectionCall::Pop, write("waiting", pop()))
+                (CollectionCall::Pop { sent_at: self.now }, write("waiting", pop()))
             }
             5 => {
                 let request = Script::Reserve { queue: group }.to_request(key(group, "waiting"));
@@ -163,15 +167,33 @@ impl World {
         let strict = self.is_strict(slot) || self.config.majority && self.has_stayed_strict(slot);
         let CollectionChecks { jobs, users, online } =
             self.clients.collections.entry(group).or_default();
+
+        // A request that is in flight when a split brain ends goes to the owners of both sides.
+        let may_run_twice =
+            |sent_at| !strict && sent_at <= self.observer.partitioned_at + REDISCOVERY_MS.end;
+        match call {
+            CollectionCall::Push { job, sent_at } if may_run_twice(sent_at) => {
+                jobs.allow_duplicate(job)
+            }
+            CollectionCall::Pop { sent_at }
+                if may_run_twice(sent_at) && matches!(reply, Reply::Values(_)) =>
+            {
+                jobs.begin_pop()
+            }
+            _ => {}
+        }
+
         match (call, reply) {
             (_, Reply::Failed(code)) => {
                 ensure!(code.is_temporary(), "I18: {call:?} got {code:?}");
-                if matches!(call, CollectionCall::Pop) && code != ErrorCode::Internal {
+                if matches!(call, CollectionCall::Pop { .. }) && code != ErrorCode::Internal {
                     jobs.end_pop();
                 }
             }
-            (CollectionCall::Push(job), Reply::Values(_)) => jobs.acknowledge_addition(job, now),
-            (CollectionCall::Pop, Reply::Values(ValueReply::Executed(outcomes))) => {
+            (CollectionCall::Push { job, .. }, Reply::Values(_)) => {
+                jobs.acknowledge_addition(job, now)
+            }
+            (CollectionCall::Pop { .. }, Reply::Values(ValueReply::Executed(outcomes))) => {
                 jobs.end_pop();
                 for job in returned_numbers(&outcomes[0], Parts::Values)? {
                     jobs.check_popped(job, now, strict)?;

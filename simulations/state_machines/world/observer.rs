@@ -56,7 +56,7 @@ impl SlotObservation {
 pub(super) struct Observer {
     pub(super) slots: BTreeMap<Slot, SlotObservation>,
     /// When the partition last changed.
-    partitioned_at: u64,
+    pub(super) partitioned_at: u64,
     /// The first side that responded after all nodes had time to detect that change.
     serving_side: Option<usize>,
     /// Isolated nodes that saw at least two others before the partition.

@@ -14,7 +14,7 @@ pub(super) const DETECTION_MS: Range<u64> = 500..800;
 /// A TCP reset makes a node seem dead this early. It comes from the kernel after a kill, or from a firewall.
 pub(super) const EARLY_DETECTION_MS: Range<u64> = 20..80;
 /// Nodes rediscover each other this long after the network has healed.
-const REDISCOVERY_MS: Range<u64> = 20..300;
+pub(super) const REDISCOVERY_MS: Range<u64> = 20..300;
 
 /// The side of each node, by node number. Nodes that are not listed are on side 0.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
