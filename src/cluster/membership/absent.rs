@@ -16,10 +16,10 @@ const UNCOUNTED_MAX: usize = 64;
 /// How long the address of a member is dialed, unless a quorum counts it.
 pub const DIAL_TTL_MS: u64 = 3_600_000;
 
-/// What a node expects of a member that isn't `up`.
+/// The status of a member that isn't `up`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It was `up`, and disappeared without a drain. Operators are told.
+    /// It was `up`, and disappeared without a drain. The status reports it.
     Missing,
     /// It may return, but the cluster is complete without it: a new node has replaced it, or this node never saw it
     /// `up`.

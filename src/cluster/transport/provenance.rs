@@ -11,13 +11,13 @@ use orbweb_runtime::tasks::lock;
 const SEED_TIMEOUT_MS: u64 = 2_000;
 
 impl Mesh {
-    /// What this node says about itself in a hello.
+    /// Returns the identity fields of this node's hello.
     pub(super) fn provenance(&self) -> Provenance {
         let stored = self.config.provenance;
         let links = self.registry.links();
         let admission = lock(&self.admission);
 
-        // Gossip takes some rounds to tell this node which cluster it has joined.
+        // The cluster's identity arrives by gossip only some rounds after the first link.
         let linked = links.iter().map(|link| link.provenance.identity.cluster);
         let cluster = linked.chain([admission.cluster, stored.identity.cluster]).flatten().min();
 

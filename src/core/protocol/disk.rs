@@ -12,7 +12,7 @@
 //! first unreadable frame, and the records before it are used. So each record must leave its slot in a state that the
 //! slot once had. Changes after the corruption are ignored until the next full snapshot of their slot: a stream with a
 //! hole could make other nodes believe that it has evicted publications because of its limits. A manifest
-//! beside the segments tells lost records from an interrupted write: see `orbweb_wal`.
+//! beside the segments distinguishes lost records from an interrupted write: see `orbweb_wal`.
 mod segment;
 
 use std::collections::BTreeSet;

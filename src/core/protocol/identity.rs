@@ -43,7 +43,7 @@ impl FromStr for ClusterId {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiskId(pub u64);
 
-/// What a node stores about its identity.
+/// The identities that a node stores on its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Identity {
     /// `None` until the node has founded or joined a cluster, and on disks up to release 0.5.
@@ -52,7 +52,7 @@ pub struct Identity {
     pub disk: Option<DiskId>,
 }
 
-/// What a node says about its identity in a hello.
+/// The identity fields of a hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Provenance {
     /// Its cluster and its disk.

@@ -138,7 +138,7 @@ pub struct Verdict {
     pub members: MemberSets,
     /// The decision for the nodes that are in the view or leaving it.
     pub decision: Decision,
-    /// What this node does now. It follows the decision, except during a stall and for the first seconds of `Degraded`.
+    /// This node's current mode. It follows the decision, except during a stall and for the first seconds of `Degraded`.
     pub serving: Serving,
     /// Whether those nodes are less than half of the members.
     pub is_minority: bool,

@@ -115,7 +115,7 @@ impl ValueRecovery {
     ) -> bool {
         let is_responder = |node: Incarnation| self.responded.contains(&node);
         let Some(set) = registry.get(slot).map(|known| &*known.set) else {
-            // The slot is new, or all nodes that have responded have lost its set. Only the missing ones can tell.
+            // The slot is new, or all nodes that have responded have lost its set. Only the missing ones may have it.
             let is_new = match cluster.memberships {
                 Some(_) => cluster.absent.is_empty() && cluster.is_unanimous(is_responder),
                 None if cluster.is_minority && registry.is_active() => false,
