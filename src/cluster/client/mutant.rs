@@ -3,10 +3,6 @@
 orbweb_protocol::rules! {
     /// A key is copied to its new slot only if no other node has copied one since it was read.
     GuardMoves = "guard-moves",
-    /// A reliable channel between two nodes delivers a message only once, however often it arrives.
-    ChannelDeliversOnce = "channel-delivers-once",
-    /// A reliable channel delivers a message only after all earlier ones have arrived.
-    ChannelDeliversInOrder = "channel-delivers-in-order",
     /// The bus, which carries messages between backend processes, retransmits messages that another node hasn't
     /// acknowledged.
     BusRetransmits = "bus-retransmits",

@@ -1,6 +1,7 @@
 //! The types that all other crates share: identifiers, messages, the frames between nodes, and the formats of disks and
 //! backups. It also has the logic that needs nothing but these types: the collections with their B-tree, the steps on
-//! values, the version vector, channel patterns, and a few containers. Nothing here does I/O or knows a node's state.
+//! values, the version vector, channel patterns, the reliable channel, and a few containers.
+//! Nothing here does I/O or knows a node's state.
 #![forbid(unsafe_code)]
 
 pub mod backend;
@@ -29,6 +30,7 @@ pub mod payload;
 pub mod peer;
 pub mod queue_pool;
 pub mod reachability;
+pub mod reliable_channel;
 pub mod slot_set;
 pub mod small_map;
 pub mod status;

@@ -39,6 +39,10 @@ rules! {
     ClusterIdentity = "cluster-identity",
     /// A node with a copy of a running node's disk is refused.
     DiskIdentity = "disk-identity",
+    /// A reliable channel between two nodes delivers a message only once, however often it arrives.
+    ChannelDeliversOnce = "channel-delivers-once",
+    /// A reliable channel delivers a message only after all earlier ones have arrived.
+    ChannelDeliversInOrder = "channel-delivers-in-order",
 }
 
 static DISABLED: OnceLock<Option<String>> = OnceLock::new();

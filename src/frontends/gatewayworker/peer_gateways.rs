@@ -19,8 +19,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::directory::{Directory, NameChange};
 use super::request::{ClientChange, PhpRequest};
 use super::roster::{Roster, Standing};
-use orbweb_client::reliable_channel::{ChannelEvent, Packet, RETRANSMIT_TIMEOUT, ReliableChannel};
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::reliable_channel::{
+    ChannelEvent, Packet, RETRANSMIT_TIMEOUT, ReliableChannel,
+};
 
 mod client_ids;
 mod message;
@@ -84,7 +86,7 @@ pub(super) struct PeerGateways {
 
 #[derive(Debug)]
 struct PeerGateway {
-    channel: ReliableChannel<PeerMessage>,
+    channel: ReliableChannel<PeerMessage, Instant>,
     standing: Standing,
     /// See [`Roster::has_exited`].
     has_exited: bool,

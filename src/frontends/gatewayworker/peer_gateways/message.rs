@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NameHash;
 use crate::directory::PhpResponse;
-use orbweb_client::reliable_channel::ChannelMessage;
+use orbweb_protocol::reliable_channel::ChannelMessage;
 
 /// A message to a peer gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use super::subscriptions::SubscriptionTable;
 use super::wire::{BusPacket, LossReport, PeerMessage};
 use crate::bus::BusSpace;
 use crate::mutant::{Rule, is_disabled};
-use crate::reliable_channel::{ChannelMessage, RETRANSMIT_TIMEOUT, ReliableChannel};
+use orbweb_protocol::reliable_channel::{ChannelMessage, RETRANSMIT_TIMEOUT, ReliableChannel};
 
 /// How long a peer may take to acknowledge a sync round or any message. After that, nothing waits for it. Socket.IO
 /// times out after 5 s.
@@ -34,7 +34,7 @@ pub(super) enum SnapshotState {
 /// The state of one peer.
 #[derive(Debug)]
 pub(super) struct BusPeer {
-    pub(super) channel: ReliableChannel<PeerMessage>,
+    pub(super) channel: ReliableChannel<PeerMessage, Instant>,
     /// Whether this node has opened the channel by sending its snapshot. Nodes with unused buses exchange no packets.
     pub(super) is_open: bool,
     /// Since when the peer has not been a member.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::bus::{BusMessage, BusSpace, TopicKind};
-use crate::reliable_channel::{ChannelMessage, Packet};
 use orbweb_protocol::msgpack;
+use orbweb_protocol::reliable_channel::{ChannelMessage, Packet};
 
 /// A message on the reliable channel between two buses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::reliable_channel::ReliableChannel;
+    use orbweb_protocol::reliable_channel::ReliableChannel;
     use orbweb_runtime::memory::MemoryBudget;
 
     #[test]

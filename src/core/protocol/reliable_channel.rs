@@ -2,10 +2,10 @@
 //! message is delivered once and in order, as long as both nodes know each other. It does no I/O: the caller supplies
 //! the messages and the time, and sends the packets.
 use std::collections::VecDeque;
+use std::ops::Sub;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::mutant::{Rule, is_disabled};
 
@@ -46,9 +46,9 @@ pub struct Packet<W> {
     end_seq: u64,
 }
 
-/// One endpoint of a reliable, ordered channel.
+/// One endpoint of a reliable, ordered channel. `T` is a time of the caller's clock.
 #[derive(Debug)]
-pub struct ReliableChannel<W> {
+pub struct ReliableChannel<W, T> {
     generation: u64,
     /// The messages that the peer hasn't acknowledged.
     unacked: VecDeque<W>,
@@ -59,7 +59,7 @@ pub struct ReliableChannel<W> {
     in_flight: usize,
     in_flight_bytes: usize,
     /// When the oldest message in flight was sent, or a message was last acknowledged.
-    last_progress: Option<Instant>,
+    last_progress: Option<T>,
     packets_sent: u64,
     /// The generation of the peer's channel, and how many of its messages have arrived.
     received: (u64, u64),
@@ -72,7 +72,7 @@ pub struct ReliableChannel<W> {
     /// `(n, count)`: once `n` messages of the peer have arrived, it is known to have processed `count` of ours.
     pending_processed: Option<(u64, u64)>,
     /// The ack that is still to be sent: since when it is pending, and for how many bytes.
-    pending_ack: Option<(Instant, usize)>,
+    pending_ack: Option<(T, usize)>,
 }
 
 /// The result of handling a received packet.
@@ -86,7 +86,7 @@ pub struct ChannelEvent<W> {
     pub peer_lost_state: bool,
 }
 
-impl<W: ChannelMessage> ReliableChannel<W> {
+impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> {
     /// `generation` must be higher than that of every earlier channel.
     pub fn new(generation: u64) -> Self {
         Self {
@@ -156,13 +156,13 @@ impl<W: ChannelMessage> ReliableChannel<W> {
     }
 
     /// Whether messages are in flight and the peer has acknowledged none for `timeout`.
-    pub fn is_stalled(&self, now: Instant, timeout: Duration) -> bool {
+    pub fn is_stalled(&self, now: T, timeout: Duration) -> bool {
         self.in_flight > 0
             && self.last_progress.is_some_and(|last_progress| now - last_progress >= timeout)
     }
 
     /// Whether the oldest packet in flight is unacknowledged `timeout` after it would have crossed the slowest link.
-    pub fn is_lost(&self, now: Instant, timeout: Duration) -> bool {
+    pub fn is_lost(&self, now: T, timeout: Duration) -> bool {
         if !self.is_stalled(now, timeout) {
             return false;
         }
@@ -182,7 +182,7 @@ impl<W: ChannelMessage> ReliableChannel<W> {
     }
 
     /// Returns the next packet to send, or `None` if nothing is due.
-    pub fn next_packet(&mut self, now: Instant) -> Option<Packet<W>> {
+    pub fn next_packet(&mut self, now: T) -> Option<Packet<W>> {
         let first_seq = self.acked + self.in_flight as u64;
         let (mut messages, mut bytes) = (Vec::new(), 0);
         while bytes < PACKET_BYTES
@@ -197,9 +197,8 @@ impl<W: ChannelMessage> ReliableChannel<W> {
             self.in_flight += 1;
             messages.push(message.clone());
         }
-        let is_ack_due = |(since, bytes): (Instant, usize)| {
-            bytes >= ACK_THRESHOLD_BYTES || now - since >= ACK_DELAY
-        };
+        let is_ack_due =
+            |(since, bytes): (T, usize)| bytes >= ACK_THRESHOLD_BYTES || now - since >= ACK_DELAY;
         if messages.is_empty() && !self.pending_ack.is_some_and(is_ack_due) {
             return None;
         }
@@ -211,7 +210,7 @@ impl<W: ChannelMessage> ReliableChannel<W> {
     }
 
     /// Handles a packet from the peer.
-    pub fn handle_packet(&mut self, packet: Packet<W>, now: Instant) -> ChannelEvent<W> {
+    pub fn handle_packet(&mut self, packet: Packet<W>, now: T) -> ChannelEvent<W> {
         let Packet { generation, number, first_seq, messages, ack, end_seq } = packet;
         let mut event =
             ChannelEvent { messages: Vec::new(), peer_reset: false, peer_lost_state: false };
@@ -263,7 +262,7 @@ impl<W: ChannelMessage> ReliableChannel<W> {
         event
     }
 
-    fn handle_ack(&mut self, count: u64, now: Instant) {
+    fn handle_ack(&mut self, count: u64, now: T) {
         while self.acked < count
             && let Some(message) = self.unacked.pop_front()
         {
@@ -301,7 +300,7 @@ mod tests {
         frame.into()
     }
 
-    fn retransmit_if_stalled(channel: &mut ReliableChannel<Message>, now: Instant) {
+    fn retransmit_if_stalled(channel: &mut ReliableChannel<Message, Duration>, now: Duration) {
         if channel.is_stalled(now, RETRANSMIT_TIMEOUT) {
             channel.retransmit();
         }
@@ -311,11 +310,11 @@ mod tests {
         /// Two nodes exchange messages while packets are lost, delayed and duplicated.
         #[test]
         fn messages_are_delivered_once_and_in_order(steps in vec((0..2_usize, 0..7_u8, any::<prop::sample::Index>()), 0..200)) {
-            let mut now = Instant::now();
+            let mut now = Duration::ZERO;
             let mut channels = [ReliableChannel::new(1), ReliableChannel::new(1)];
             let (mut sent, mut received) = ([0, 0], [vec![], vec![]]);
             let mut in_transit: [Vec<Packet<Message>>; 2] = Default::default();
-            let deliver = |channels: &mut [ReliableChannel<Message>; 2], received: &mut [Vec<Message>; 2], to: usize, packet, now| {
+            let deliver = |channels: &mut [ReliableChannel<Message, Duration>; 2], received: &mut [Vec<Message>; 2], to: usize, packet, now| {
                 let event = channels[to].handle_packet(packet, now);
                 assert!(!event.peer_reset && !event.peer_lost_state);
                 received[to].extend(event.messages);
@@ -360,7 +359,7 @@ mod tests {
 
     #[test]
     fn the_response_to_a_message_may_arrive_after_its_ack() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let (mut local, mut remote) = (ReliableChannel::new(1), ReliableChannel::new(1));
         local.push(message(1));
         remote.push(message(31));
@@ -374,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_large_message_is_not_lost_while_a_slow_link_may_still_carry_it() {
-        let (mut channel, now) = (ReliableChannel::new(1), Instant::now());
+        let (mut channel, now) = (ReliableChannel::new(1), Duration::ZERO);
         channel.push(Message::from(vec![0; 4_000_000]));
         channel.push(Message::from(vec![0; 4_000_000]));
         while channel.next_packet(now).is_some() {}
@@ -384,7 +383,7 @@ mod tests {
 
     #[test]
     fn a_node_learns_that_its_peer_lost_its_state() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let (mut local, mut remote) = (ReliableChannel::new(1), ReliableChannel::new(1));
         local.push(message(1));
         let packet = local.next_packet(now).expect("a packet");
