@@ -95,6 +95,9 @@ impl Metrics for NodeMetrics {
             /// Duplicate operations that were applied only once. Some are normal after a node failure; steady growth:
             /// links are failing
             "orbweb_operation_repeated" => counter(counters.duplicate_operations),
+            /// Acknowledged publications without history that may have missed a node's subscribers. Above 0: a node was
+            /// stalled or cut off for too long, or is overloaded
+            "orbweb_publication_dropped" => counter(status.publications_dropped),
             /// Channels whose history this node stores, as owner or replica. Steady growth: an application creates
             /// channels without limit
             "orbweb_stream_held" => gauge(status.streams),

@@ -66,7 +66,7 @@ impl PublicationCounter {
         self.count(channel);
     }
 
-    fn count(&mut self, channel: &Channel) {
+    pub(super) fn count(&mut self, channel: &Channel) {
         if let Some(count) = self.0.get_mut(channel) {
             *count += 1;
         } else if self.0.len() < COUNTED_CHANNELS_MAX {

@@ -346,6 +346,8 @@ pub struct StateMachineStatus {
     pub values_max_bytes: u64,
     /// The largest whole database here that has no cache, and its share of that limit in percent.
     pub largest_database: Option<(u8, u64)>,
+    /// How many publications without history may have missed a node, because they exceeded a limit.
+    pub publications_dropped: u64,
     /// Counters since the node started.
     pub counters: SlotCounters,
 }

@@ -15,6 +15,7 @@ use orbweb_protocol::ids::{ClientId, Position, Slot};
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::{ChannelInterest, ChannelSummary};
 use orbweb_protocol::small_map::SmallMap;
+use orbweb_protocol::time::Millis;
 
 /// The maximum number of channels in a search result for the server API.
 pub const SEARCH_RESULTS_MAX: usize = 10_000;
@@ -47,6 +48,8 @@ pub struct PendingSubscriber {
 pub struct Interest {
     /// This node's configuration of the channel, which it reports to the owner.
     pub options: ChannelOptions,
+    /// When the first of its clients began to subscribe.
+    pub created_at: Millis,
     /// The clients that receive its deliveries.
     pub subscribers: SmallMap<ClientId, Subscriber>,
     /// The clients whose subscriptions the owner hasn't confirmed yet.

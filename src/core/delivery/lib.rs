@@ -6,6 +6,7 @@
 
 pub mod channel_stats;
 pub mod event;
+mod fanout;
 pub mod interest;
 mod member_list;
 pub mod mesh;

@@ -11,4 +11,14 @@ orbweb_protocol::rules! {
     ContinuesPosition = "continues-position",
     /// A requester compares its member lists with the owners', and announces the joins and leaves that it has missed.
     RepairMemberLists = "repair-member-lists",
+    /// A publication without history is sent again if its owner changes before it is confirmed.
+    ResendToNewOwner = "resend-to-new-owner",
+    /// An owner confirms a publication without history only when all recipients have acknowledged it.
+    ConfirmAfterAcks = "confirm-after-acks",
+    /// A publication without history is delivered once, even if two owners relay it.
+    DeliverOnce = "deliver-once",
+    /// A publication that is sent again doesn't reach subscriptions that began after it.
+    SkipBeforeSubscription = "skip-before-subscription",
+    /// A node whose publications wait asks the preferred owner whether it has missed a claim.
+    ComparePromises = "compare-promises",
 }

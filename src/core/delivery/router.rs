@@ -18,8 +18,8 @@ mod users;
 
 use bytes::Bytes;
 
-use super::event::{DeliveryBody, RemoteRequestId, Request, RequestKind};
-use super::interest::Interests;
+use super::event::{Action, Delivery, DeliveryBody, RemoteRequestId, Request, RequestKind};
+use super::interest::{Interest, Interests};
 use super::operations::{Destination, Operations, OperationsToSend};
 use await_applied::ApplyWaits;
 pub use context::Context;
@@ -27,7 +27,9 @@ use control::ControlCommands;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::peer::{ControlCommand, ControlResult, Lane, PeerFrame, Query, RangeTerm};
+use orbweb_protocol::peer::{
+    ControlCommand, ControlResult, Lane, NumberedPublication, PeerFrame, Query, RangeTerm,
+};
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
@@ -94,7 +96,7 @@ impl Router {
             }
             RequestKind::Read(query) => self.reads.read(Some(id), to, query, queries, context),
             RequestKind::Fanout(message) => {
-                // The owner responds once it has accepted the publication. The router resends it only if an owner has
+                // It skips its channel's history, or a member has release 0.5. The router resends it only if an owner has
                 // reported that it didn't accept it.
                 queries.submit_or_fail(id, to, Query::Fanout(message), Purpose::Reply(id), context);
             }
@@ -223,6 +225,25 @@ impl Router {
             other => return Some(other),
         }
         None
+    }
+
+    /// Delivers a publication without history to the channel's local subscribers.
+    pub(super) fn deliver_ephemeral(
+        &self,
+        publication: NumberedPublication,
+        actions: &mut Vec<Action>,
+    ) {
+        let NumberedPublication { slot, channel, message, .. } = publication;
+        let shards = self.interests().get(slot, &channel).map(Interest::shards).unwrap_or_default();
+        if !shards.is_empty() {
+            let delivery = Delivery { channel, body: DeliveryBody::ephemeral(message) };
+            actions.push(Action::Deliver { shards, delivery });
+        }
+    }
+
+    /// Includes a slot in the next round of anti-entropy, because its owner sends publications that no client needs.
+    pub(super) fn schedule_comparison(&mut self, slot: Slot) {
+        self.subscriptions.anti_entropy.mark_reported(slot);
     }
 
     /// Whether [`Self::handle_owned`] may have something to send for these slots.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
 use super::event::{Action, Event, Request, StateMachineStatus};
+use super::fanout::{self, Fanout};
 use super::router::{Context, Router};
 use orbweb_ownership::disk::DiskState;
 use orbweb_ownership::headroom::MemoryUsage;
@@ -31,6 +32,7 @@ pub struct StateMachine {
     slots: u16,
     ownership: Ownership,
     router: Router,
+    fanout: Fanout,
     leaving: bool,
     /// Whether [`Action::Drained`] was emitted.
     drained: bool,
@@ -62,6 +64,7 @@ impl StateMachine {
             slots,
             ownership: Ownership::new(me, slots, copies, sessions, seed),
             router: Router::default(),
+            fanout: Fanout::new(me, slots),
             leaving: false,
             drained: false,
             publication_counter: None,
@@ -77,11 +80,9 @@ impl StateMachine {
         }
         let (slots, mut out) = (self.slots, std::mem::take(&mut self.out));
         let is_tick = matches!(event, Event::Tick);
+        let may_advance = Fanout::may_advance(&event);
         match event {
-            Event::Request(request) => {
-                let mut context = context(slots, &self.ownership, now, &mut out, actions);
-                self.router.handle_request(request, &mut context);
-            }
+            Event::Request(request) => self.handle_request(request, now, &mut out, actions),
             // Frames to this node itself use the loopback queue. So a faulty peer has relayed these.
             Event::Frames { from, .. } if from == self.me => {
                 let invalid = "the receiver is named as the sender";
@@ -100,12 +101,14 @@ impl StateMachine {
                 self.ownership.handle_reconnect(node, now, &mut out);
                 let mut context = context(slots, &self.ownership, now, &mut out, actions);
                 self.router.reroute(Some(node), &mut context);
+                self.fanout.handle_reconnect(node);
             }
             Event::LinkDown(node) => self.router.queries.handle_link_down(node),
             Event::ClusterState(cluster_state) => {
                 self.ownership.set_cluster_state(cluster_state, now, &mut out);
                 let mut context = context(slots, &self.ownership, now, &mut out, actions);
                 self.router.reroute(None, &mut context);
+                self.with_fanout(now, &mut out, actions, Fanout::handle_cluster_state);
             }
             Event::WebhooksAcked { slot, number } => {
                 self.ownership.handle_webhook_ack(slot, number, now, &mut out)
@@ -135,10 +138,14 @@ impl StateMachine {
             Event::Tick => {
                 self.ownership.tick(now, &mut out);
                 self.router.tick(&mut context(slots, &self.ownership, now, &mut out, actions));
+                self.with_fanout(now, &mut out, actions, Fanout::tick);
             }
         }
         loop {
             self.flush(&mut out, now, actions);
+            if may_advance {
+                self.with_fanout(now, &mut out, actions, Fanout::advance);
+            }
             self.ownership.flush(now, &mut out);
             if out.frames.is_empty() && !self.ownership.needs_flush() {
                 break;
@@ -162,8 +169,7 @@ impl StateMachine {
             return;
         }
         let mut out = std::mem::take(&mut self.out);
-        let mut context = context(self.slots, &self.ownership, now, &mut out, actions);
-        self.router.handle_request(request, &mut context);
+        self.handle_request(request, now, &mut out, actions);
         self.flush(&mut out, now, actions);
         self.out = out;
     }
@@ -190,6 +196,33 @@ impl StateMachine {
     /// Reads a key for a script that this node runs as the owner of its slot.
     pub fn value_for_script(&self, key: &ValueKey, now: Millis) -> ValueState {
         self.ownership.value_for_script(key.slot(self.slots), key, now)
+    }
+
+    fn handle_request(
+        &mut self,
+        request: Request,
+        now: Millis,
+        out: &mut Output,
+        actions: &mut Vec<Action>,
+    ) {
+        let unhandled =
+            self.with_fanout(now, out, actions, |fanout, cx| fanout.handle_request(request, cx));
+        if let Some(request) = unhandled {
+            let mut context = context(self.slots, &self.ownership, now, out, actions);
+            self.router.handle_request(request, &mut context);
+        }
+    }
+
+    fn with_fanout<T>(
+        &mut self,
+        now: Millis,
+        out: &mut Output,
+        actions: &mut Vec<Action>,
+        call: impl FnOnce(&mut Fanout, &mut fanout::Context<'_>) -> T,
+    ) -> T {
+        let Self { ownership, router, fanout, publication_counter, .. } = self;
+        let counter = publication_counter.as_deref_mut();
+        call(fanout, &mut fanout::Context { ownership, router, counter, now, out, actions })
     }
 
     fn handle_frame(
@@ -222,6 +255,13 @@ impl StateMachine {
                 self.ownership.handle_owned(from, &slots, is_preferred_owner, now, out);
                 let mut context = context(self.slots, &self.ownership, now, out, actions);
                 return self.router.handle_owned(from, &slots, &mut context);
+            }
+            PeerFrame::Reliable(packet) => {
+                // Its publications must follow the responses and join events of earlier frames.
+                self.flush(out, now, actions);
+                return self.with_fanout(now, out, actions, |fanout, cx| {
+                    fanout.handle_packet(from, packet, cx)
+                });
             }
             frame => frame,
         };
@@ -281,7 +321,7 @@ impl StateMachine {
             members_may_return || members.any(|member| member.id.incarnation != self.me);
         let roles = self.ownership.roles();
         let handed_over = roles.owned + roles.claiming == 0 && self.ownership.is_handoff_complete();
-        if !has_peers || (handed_over && self.router.is_idle()) {
+        if !has_peers || (handed_over && self.router.is_idle() && self.fanout.is_idle()) {
             self.drained = true;
             actions.push(Action::Drained);
         }
@@ -321,6 +361,7 @@ impl StateMachine {
             values_max_bytes: usage.values_max_bytes,
             largest_database: (usage.largest_database)
                 .map(|(database, bytes)| (database, bytes * 100 / usage.values_max_bytes.max(1))),
+            publications_dropped: self.fanout.dropped(),
             counters: self.ownership.counters(),
         }
     }
@@ -366,6 +407,7 @@ impl StateMachine {
     pub fn set_memory_limit(&mut self, bytes: u64) {
         self.ownership.set_memory_limit(bytes);
         self.router.set_memory_limit(bytes);
+        self.fanout.set_memory_limit(bytes);
     }
 
     /// Sets how much memory values may use, and which of them may be evicted.
@@ -376,7 +418,7 @@ impl StateMachine {
     /// The memory used by streams, records, member lists, and operations of local clients that wait for owners.
     pub fn usage(&self) -> MemoryUsage {
         let mut usage = self.ownership.usage();
-        usage.queued_bytes += self.router.operations.bytes() as u64;
+        usage.queued_bytes += (self.router.operations.bytes() + self.fanout.bytes()) as u64;
         let member_bytes = self.router.interests().member_bytes() as u64;
         usage.stored_bytes += member_bytes;
         usage.breakdown.presence += member_bytes;

@@ -50,8 +50,8 @@
 //!    responds to the publisher if that is one of them (`slot/follower.rs`). The code calls this *early delivery*.
 //! 6. The gateway forwards the response to the client (`src/frontends/gateway/session/requests.rs`).
 //!
-//! A publication to a channel *without* history is acknowledged by the publisher's node, before the owner has it
-//! (`delivery/router/submit.rs`). The owner only fans it out (`slot/requests.rs`).
+//! A publication to a channel *without* history isn't replicated. The owner only relays it (`procedures/fanout.rs`), and
+//! the publisher's node keeps it until all nodes with subscribers have it (`delivery/fanout.rs`).
 //!
 //! **Incomplete replicas.** A new follower gets the owner's changes at once, and everything earlier as a snapshot. It is a
 //! *full replica* once it has both. If it can't apply a change or drops data, it *revokes* its snapshot, and the owner
@@ -137,9 +137,10 @@ mod procedures;
 mod slot;
 pub mod validate;
 
+pub use cluster::departures::DEPARTURE_TTL_MS;
 pub use cluster::{placement, quorum, restart, serving, stall, state, view, zones};
 pub use data::{slot_data, stream, user, values};
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
-pub use procedures::{disk, pull, replay, replication_report, restore, webhooks};
+pub use procedures::{disk, fanout, pull, replay, replication_report, restore, webhooks};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use slot::{backoff, counters, headroom, journal, output, parked, presence, subscribers};

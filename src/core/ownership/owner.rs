@@ -232,6 +232,7 @@ impl Ownership {
             PeerFrame::Replicated { slots } => {
                 self.slots.handle_acks(from, slots, &mut self.node.context(now, out));
             }
+            PeerFrame::ComparePromises { slots } => self.compare_promises(from, &slots, now, out),
             PeerFrame::Fenced { slots } => self.handle_fenced(&slots, now, out),
             PeerFrame::Follow { slots } => self.handle_follow(from, &slots, now, out),
             PeerFrame::Followed { slots } => {

@@ -7,6 +7,7 @@ mod busy;
 pub(crate) mod claim;
 pub mod disk;
 pub(crate) mod eviction;
+pub mod fanout;
 pub(crate) mod handover;
 mod inquiries;
 mod key_summary;

@@ -10,10 +10,10 @@ use crate::data::stream::{EPOCH_HISTORY_LEN_MAX, FORK_POSITIONS_MAX, FORKS_MAX};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Position, Slot};
 use orbweb_protocol::peer::{
-    Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot, ForkEpoch,
-    ForkPosition, ForkStart, ForksSnapshot, MergedEpoch, Operation, OperationBody, PeerFrame,
-    Query, RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions,
-    StreamSnapshot,
+    Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot,
+    FanoutMessage, ForkEpoch, ForkPosition, ForkStart, ForksSnapshot, MergedEpoch, Operation,
+    OperationBody, PeerFrame, Query, RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot,
+    SnapshotExtensions, StreamSnapshot,
 };
 use orbweb_protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 
@@ -128,7 +128,18 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             // An epoch of the receiver itself is harmless: the receiver has started another claim since its request.
             check_slot_epochs(promised, slots)
         }
+        PeerFrame::Reliable(packet) => {
+            packet.messages().iter().try_for_each(|message| match message {
+                FanoutMessage::Publish { publication, .. }
+                | FanoutMessage::Deliver { publication, .. } => {
+                    ensure(publication.number < COUNTER_MAX, InvalidFrame::OutOfRange)?;
+                    check_slot(publication.slot, &publication.channel)
+                }
+                FanoutMessage::Accepted(_) | FanoutMessage::Confirmed(_) => Ok(()),
+            })
+        }
         PeerFrame::Fenced { slots: promised }
+        | PeerFrame::ComparePromises { slots: promised }
         | PeerFrame::NodeLeaseGrant { rejected: promised, .. }
         | PeerFrame::Registered { rejected: promised, .. } => check_slot_epochs(promised, slots),
         PeerFrame::Handover { held, .. } => {

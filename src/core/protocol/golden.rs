@@ -5,6 +5,7 @@
 //! version. Nodes never send new frames to a node with an older protocol version: see [`super::link::PROTOCOL_MAX`].
 mod backup;
 mod collections;
+mod fanout;
 mod frames;
 mod large_slots;
 mod parts;
@@ -38,7 +39,8 @@ const FRAMES: &str = concat!(
     include_str!("../../../tests/fixtures/golden/frames-3.txt"),
     include_str!("../../../tests/fixtures/golden/frames-4.txt"),
     include_str!("../../../tests/fixtures/golden/frames-5.txt"),
-    include_str!("../../../tests/fixtures/golden/frames-6.txt")
+    include_str!("../../../tests/fixtures/golden/frames-6.txt"),
+    include_str!("../../../tests/fixtures/golden/frames-7.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/fixtures/golden/link-frames-1.txt");
 
@@ -124,6 +126,7 @@ fn peer_frames_match_released_versions() {
         backup::frames(),
         collections::frames(),
         sessions::frames(),
+        fanout::frames(),
         large_slots::frames(),
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
     ]
@@ -131,6 +134,7 @@ fn peer_frames_match_released_versions() {
     compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));
     let encoded: Vec<Vec<u8>> = frames.iter().map(to_msgpack).collect();
     assert_all_covered::<PeerFrame>(&encoded);
+    assert_all_covered::<FanoutMessage>(&encoded);
     assert_all_covered::<OperationBody>(&encoded);
     assert_all_covered::<Outcome>(&encoded);
     assert_all_covered::<Query>(&encoded);

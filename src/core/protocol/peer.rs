@@ -4,6 +4,7 @@ mod change;
 mod claim;
 mod control;
 mod event;
+mod fanout;
 mod inquiry;
 mod interest;
 mod operation;
@@ -23,6 +24,7 @@ use super::channel::{Channel, ChannelOptions};
 use super::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use super::message::{ClientInfo, Message, Publication};
 use super::msgpack;
+use super::reliable_channel::Packet;
 use super::time::Millis;
 pub use change::{Change, Changes, FollowRequest, SlotTail, TailAck};
 pub use claim::{ClaimOmissions, ClaimResponse, FailedMember};
@@ -31,6 +33,7 @@ pub use control::{
     Subscription,
 };
 pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
+pub use fanout::{FanoutMessage, NumberedPublication, PROTOCOL_OF_RELIABLE_FANOUT};
 pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
@@ -77,6 +80,7 @@ pub enum PeerFrame {
     /// A numbered operation. The owner applies it once, in the order of the numbers.
     Operation(Operation),
     /// A publication to an ephemeral channel: one without history. The owner forwards it to all nodes with subscribers.
+    /// From version 7 on, `Reliable` carries these.
     Fanout {
         /// The slot that `channel` hashes to. The receiver should own it.
         slot: Slot,
@@ -479,6 +483,16 @@ pub enum PeerFrame {
     /// The sender runs a long script in a slot, or replicates a large write. Requests for the slot's values wait longer
     /// than usual (control lane).
     Busy(Slot),
+
+    // Version 7.
+    /// A packet of the reliable channel for publications without history (data lane).
+    Reliable(Packet<FanoutMessage>),
+    /// The sender's publications wait for these slots. The receiver adopts the higher epochs, and responds to the lower
+    /// ones with `Fenced` (control lane).
+    ComparePromises {
+        /// The slots, with the epochs that the sender has promised.
+        slots: Vec<SlotEpoch>,
+    },
 }
 
 impl PeerFrame {

@@ -46,6 +46,13 @@ pub struct Packet<W> {
     end_seq: u64,
 }
 
+impl<W> Packet<W> {
+    /// Its messages, which may include duplicates.
+    pub fn messages(&self) -> &[W] {
+        &self.messages
+    }
+}
+
 /// One endpoint of a reliable, ordered channel. `T` is a time of the caller's clock.
 #[derive(Debug)]
 pub struct ReliableChannel<W, T> {
@@ -61,6 +68,8 @@ pub struct ReliableChannel<W, T> {
     /// When the oldest message in flight was sent, or a message was last acknowledged.
     last_progress: Option<T>,
     packets_sent: u64,
+    /// Whether the first packets were sent again, because the peer hadn't got them.
+    has_restarted: bool,
     /// The generation of the peer's channel, and how many of its messages have arrived.
     received: (u64, u64),
     /// The highest packet number received in that generation.
@@ -98,6 +107,7 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
             in_flight_bytes: 0,
             last_progress: None,
             packets_sent: 0,
+            has_restarted: false,
             received: (0, 0),
             newest_packet: 0,
             is_synced: false,
@@ -255,7 +265,10 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
                 _ if self.acked > 0 => event.peer_lost_state = true,
                 // The first packets arrived before the peer knew this node. If many were sent, some may still be in
                 // flight.
-                _ if self.in_flight_bytes <= PACKET_BYTES => self.retransmit(),
+                _ if (1..=PACKET_BYTES).contains(&self.in_flight_bytes) && !self.has_restarted => {
+                    self.has_restarted = true;
+                    self.retransmit();
+                }
                 _ => {}
             }
         }

@@ -6,7 +6,7 @@ use orbweb_delivery::event::{Event, RequestKind};
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::Message;
-use orbweb_protocol::peer::{Change, Operation, OperationBody, PeerFrame, Query};
+use orbweb_protocol::peer::{Change, FanoutMessage, Operation, OperationBody, PeerFrame, Query};
 
 impl Tracer {
     /// Starts a span for each traced publication in an event. End the spans once the state machines have handled it.
@@ -56,6 +56,15 @@ impl Tracer {
             | PeerFrame::Fanout { channel, message, .. }
             | PeerFrame::Query { channel, query: Query::Fanout(message), .. } => {
                 owner_span(message, channel)
+            }
+            PeerFrame::Reliable(packet) => {
+                let spans = packet.messages().iter().flat_map(|message| match message {
+                    FanoutMessage::Publish { publication, .. } => {
+                        owner_span(&publication.message, &publication.channel)
+                    }
+                    _ => Vec::new(),
+                });
+                spans.collect()
             }
             PeerFrame::Replicate { tails } => {
                 let changes = tails.iter().flat_map(|tail| &tail.changes);

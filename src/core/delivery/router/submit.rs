@@ -1,6 +1,5 @@
-//! Submits operations of local clients to the owners, and handles their results. A publication without history is sent
-//! at most once and never queued, unless it has an idempotency key. The owner remembers such keys in a stream that
-//! stores nothing else.
+//! Submits operations of local clients to the owners, and handles their results. A publication without history is an
+//! operation only if it has an idempotency key. The owner remembers such keys in a stream that stores nothing else.
 use super::{Context, NOT_OWNER_BACKOFF_MS};
 use crate::event::{Reply, RequestId};
 use crate::mutant::{Rule, is_disabled};
@@ -24,7 +23,7 @@ impl Operations {
             && !to.options.is_stream()
         {
             if key.is_none() {
-                // At-most-once delivery: the client has no guarantee that the owner receives it.
+                // A member has release 0.5, which doesn't support `fanout.rs`. Delivery is at most once.
                 let (channel, message) = (to.channel, message.clone());
                 let Some(owner) = preferred_owner else {
                     return context.fail(id, ErrorCode::Internal);

@@ -63,6 +63,9 @@ impl Subscriptions {
         self.anti_entropy.mark_reported(slot);
         let interest = self.interests.entry(slot, &channel);
         interest.options = options;
+        if interest.is_empty() {
+            interest.created_at = context.now;
+        }
         if let Some(subscriber) = interest.subscribers.get_mut(&client).filter(|_| info.is_some()) {
             // The client's info has changed. Anti-entropy reports the new one, even if this query fails.
             subscriber.info.clone_from(&info);

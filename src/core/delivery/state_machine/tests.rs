@@ -8,6 +8,7 @@ mod claims;
 mod collections;
 mod control;
 mod disk_sync;
+mod fanout;
 mod full_replicas;
 mod handover;
 mod idempotency;

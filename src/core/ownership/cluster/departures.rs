@@ -10,7 +10,7 @@ use orbweb_protocol::time::Millis;
 /// How long a failed node counts as one that may come back with unknown data.
 pub(crate) const REJOIN_WINDOW_MS: u64 = 5_000;
 /// How long a departure is remembered.
-const DEPARTURE_TTL_MS: u64 = 2 * REJOIN_WINDOW_MS;
+pub const DEPARTURE_TTL_MS: u64 = 2 * REJOIN_WINDOW_MS;
 /// For this long after the replication factor is raised, some slots may still have the old number of replicas. Most new
 /// replicas are created sooner.
 const REPLICATION_GRACE_MS: u64 = 60_000;
@@ -103,6 +103,11 @@ impl Departures {
         self.observed.contains_key(&node)
     }
 
+    /// The nodes whose departure this node has seen or heard of.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = Incarnation> {
+        self.observed.keys().chain(self.reported.keys()).copied()
+    }
+
     /// Whether such a node was still in the view when it departed.
     pub(crate) fn has_member(&self, node: Incarnation) -> bool {
         self.observed.get(&node).is_some_and(|departure| departure.was_member)
@@ -168,7 +173,7 @@ impl Departures {
             node: *node,
             ago_ms: u32::try_from(now.since(departure.at)).unwrap_or(u32::MAX),
         });
-        seen.filter(|failed| u64::from(failed.ago_ms) < REJOIN_WINDOW_MS).collect()
+        seen.filter(|failed| u64::from(failed.ago_ms) < DEPARTURE_TTL_MS).collect()
     }
 
     /// Merges the member failures that another node observed. This node may have been partitioned off at the time, or

@@ -223,10 +223,6 @@ impl Claims {
             let Some(owned) = slots.get_mut(slot).and_then(SlotState::owner_mut) else {
                 continue;
             };
-            // If the slot was lost and won again since, the later claim still waits for nodes.
-            if claim.won_at == Some(owned.won_at) {
-                owned.unreported_requesters = vec![];
-            }
             if let Some(missing) = missing
                 && !claim.values.undecided.contains(&slot)
             {

@@ -232,9 +232,13 @@ impl Slots {
         cx: &mut SlotContext<'_>,
     ) {
         let compared = slots.iter().filter_map(|remote| {
-            // This only reads the slot, so it isn't marked for the scan.
+            // This changes no data of the slot, so it isn't marked for the scan.
             let owned = self.states.get_mut(remote.slot.index())?.owned()?;
-            Some(owned.compare_interest(requester, remote.digest, cx))
+            let comparison = owned.compare_interest(requester, remote.digest, cx);
+            if comparison.equal {
+                owned.state.unreported_requesters.retain(|node| *node != requester);
+            }
+            Some(comparison)
         });
         let slots: Vec<_> = compared.collect();
         if !slots.is_empty() {

@@ -82,7 +82,7 @@ impl Lease {
 
 impl OwnerState {
     /// Whether operations may be applied. If not, requests a lease.
-    pub(super) fn accepts_operations(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
+    pub(crate) fn accepts_operations(&mut self, slot: Slot, cx: &mut SlotContext<'_>) -> bool {
         if self.lease.suspect_since.is_none() {
             return true;
         }

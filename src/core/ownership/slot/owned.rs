@@ -32,7 +32,7 @@ pub(crate) struct OwnerState {
     pub(crate) won_at: Millis,
     /// Until when missing nodes may have data that this owner doesn't have.
     pub(crate) missing: MissingDataWindow,
-    /// Nodes that had not reported their interest when the slot was won, and still have not.
+    /// Nodes whose interest is unknown: they didn't report it when the slot was won, or have departed since.
     pub(crate) unreported_requesters: Vec<Incarnation>,
     pub(crate) lease: Lease,
     /// `None` while the slot is empty.

@@ -46,15 +46,14 @@ fn a_publication_without_history_is_acknowledged_once_its_owner_accepts_it() {
     );
     assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
 
-    mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { query: Query::Fanout(_), .. });
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Reliable(_));
     let lost = mesh.fan_out(other, "2");
     assert_eq!(mesh.replies.remove(&lost), None, "no owner has accepted it");
     mesh.drop_if = |_| false;
     mesh.run(2_500);
-    assert_eq!(mesh.take_publications(), [], "a retry could deliver it twice");
+    assert_eq!(mesh.take_publications(), [(third, "2".to_owned())], "it is sent again");
+    assert!(matches!(mesh.replies.remove(&lost), Some(Reply::Published { .. })));
     mesh.kill(owner);
-    let failed = Some(Reply::Failed(ErrorCode::Internal));
-    assert_eq!(mesh.replies.remove(&lost), failed, "it is unknown whether the owner accepted it");
 
     let accepted = mesh.fan_out(other, "3");
     mesh.run(100);

@@ -37,7 +37,9 @@ impl Ownership {
             );
         let until = missing_since.max().map(|at| at + REJOIN_WINDOW_MS).unwrap_or_default();
         let unreported = claim.acceptors.iter().filter(|(_, acceptor)| !acceptor.promised);
-        let unreported: Vec<Incarnation> = unreported.map(|(node, _)| *node).collect();
+        let mut unreported: Vec<Incarnation> = unreported.map(|(node, _)| *node).collect();
+        // A node that has departed may only be stalled, and still have subscribers.
+        unreported.extend(self.node.departures.nodes());
 
         // An incomplete claim has taken long, so its responses are stale.
         let skips_announcement = |node: &Incarnation| {

@@ -76,6 +76,16 @@ impl OwnedSlot<'_> {
     /// Removes a dead requester, and broadcasts a leave event for each of its clients.
     pub(crate) fn remove_requester(&mut self, requester: Incarnation, cx: &mut SlotContext<'_>) {
         let Some(subscribers) = self.state.subscribers.as_deref_mut() else { return };
+        if subscribers.channels_of(requester).next().is_some() {
+            // It may only be stalled. Then its clients are still subscribed.
+            let NodeState { cluster, departures, .. } = &cx.node;
+            let unreported = &mut self.state.unreported_requesters;
+            unreported.retain(|node| {
+                *node != requester && (cluster.is_live(*node) || departures.has(*node))
+            });
+            unreported.push(requester);
+        }
+
         let tracked = tracked_channels(subscribers, requester, cx.node);
         let left = subscribers.remove_requester(requester);
         self.presence().broadcast(left, false, cx);

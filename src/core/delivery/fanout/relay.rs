@@ -1,0 +1,217 @@
+//! The owner relays publications to the nodes with subscribers, and confirms them when all these nodes have them.
+use std::collections::{BTreeMap, VecDeque};
+
+use smallvec::SmallVec;
+
+use super::{Context, Fanout, PUBLICATION_TTL_MS};
+use crate::mutant::{Rule, is_disabled};
+use orbweb_ownership::fanout::{FanoutRequest, FanoutRoute};
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::{FanoutMessage, Lane, NumberedPublication, PeerFrame};
+use orbweb_protocol::time::Millis;
+
+/// The publications that this node has got as an owner, and not confirmed yet.
+#[derive(Debug, Default)]
+pub(super) struct Relay {
+    /// Those that wait for a claim or a lease, in order of arrival.
+    waiting: BTreeMap<Slot, VecDeque<Incoming>>,
+    waiting_bytes: usize,
+    relayed: Vec<Relayed>,
+    relayed_bytes: usize,
+    bytes_since_confirmation: usize,
+}
+
+#[derive(Debug)]
+struct Incoming {
+    request: FanoutRequest,
+    needs_reply: bool,
+    /// By this time, its publisher has dropped and counted it.
+    expires_at: Millis,
+}
+
+#[derive(Debug)]
+struct Relayed {
+    publisher: Incarnation,
+    number: u64,
+    bytes: usize,
+    /// The recipients, each with the publication's sequence number on its reliable channel.
+    recipients: SmallVec<[(Incarnation, u64); 2]>,
+}
+
+impl Fanout {
+    /// Relays a publication that has just arrived, or queues it.
+    pub(super) fn accept(
+        &mut self,
+        publisher: Incarnation,
+        term: u64,
+        needs_reply: bool,
+        publication: NumberedPublication,
+        cx: &mut Context<'_>,
+    ) {
+        let slot = publication.slot;
+        let incoming = Incoming {
+            request: FanoutRequest {
+                publisher,
+                term,
+                sequence: cx.ownership.requests_received(),
+                publication,
+            },
+            needs_reply,
+            expires_at: cx.now + PUBLICATION_TTL_MS,
+        };
+
+        if self.relay.waiting.contains_key(&slot) || !self.try_relay(&incoming, cx) {
+            let bytes = self.relay.waiting_bytes + incoming.request.publication.size_bytes();
+            if bytes > self.bytes_max {
+                // A later copy would arrive behind newer publications, and look like a duplicate. So a publisher that has
+                // its acknowledgement must not send one.
+                if !needs_reply {
+                    self.dropped += 1;
+                    self.send(
+                        publisher,
+                        FanoutMessage::Confirmed(vec![incoming.request.publication.number]),
+                        cx,
+                    );
+                }
+                return;
+            }
+            self.relay.waiting_bytes = bytes;
+            self.relay.waiting.entry(slot).or_default().push_back(incoming);
+        }
+    }
+
+    /// Relays the queued publications whose slots are ready.
+    pub(super) fn relay_waiting(&mut self, cx: &mut Context<'_>) {
+        if self.relay.waiting.is_empty() {
+            return;
+        }
+
+        let mut waiting = std::mem::take(&mut self.relay.waiting);
+        waiting.retain(|_, queue| {
+            while let Some(first) = queue.front()
+                && (cx.now >= first.expires_at || self.try_relay(first, cx))
+            {
+                self.relay.waiting_bytes -= first.request.publication.size_bytes();
+                queue.pop_front();
+            }
+            !queue.is_empty()
+        });
+        self.relay.waiting = waiting;
+    }
+
+    /// Returns false if the publication must wait.
+    fn try_relay(&mut self, incoming: &Incoming, cx: &mut Context<'_>) -> bool {
+        let FanoutRequest { publisher, ref publication, .. } = incoming.request;
+        let nodes = match cx.ownership.route_fanout(&incoming.request, cx.now, cx.out) {
+            FanoutRoute::Relay(nodes) => nodes,
+            FanoutRoute::Wait => return false,
+            FanoutRoute::Obsolete => return true,
+        };
+        if let Some(counter) = &mut cx.counter {
+            counter.count(&publication.channel);
+        }
+
+        let mut recipients = SmallVec::new();
+        for node in nodes {
+            if let Some(sequence) = self.relay_to(node, publisher, publication, cx) {
+                recipients.push((node, sequence));
+            }
+        }
+
+        let number = publication.number;
+        if publisher == self.me && recipients.is_empty() {
+            self.publisher.confirm(publisher, &[number], cx);
+            return true;
+        }
+        if incoming.needs_reply {
+            self.send(publisher, FanoutMessage::Accepted(number), cx);
+        }
+
+        let bytes = publication.size_bytes();
+        self.relay.relayed.push(Relayed { publisher, number, bytes, recipients });
+        self.relay.relayed_bytes += bytes;
+        self.relay.bytes_since_confirmation += bytes;
+        true
+    }
+
+    /// Returns the sequence number that the node must acknowledge, if any.
+    fn relay_to(
+        &mut self,
+        node: Incarnation,
+        publisher: Incarnation,
+        publication: &NumberedPublication,
+        cx: &mut Context<'_>,
+    ) -> Option<u64> {
+        if node == self.me {
+            self.deliver(publisher, publication.clone(), cx);
+            return None;
+        }
+
+        if self.peers.is_supported_by(node, cx) {
+            let message = FanoutMessage::Deliver { publisher, publication: publication.clone() };
+            let sequence = self.peers.push(node, message, cx.now);
+            self.peers.flush(node, cx);
+            return sequence;
+        }
+
+        // A node of release 0.5 detects no duplicates, so it gets only the first copy.
+        if publication.age_ms > 0 {
+            self.dropped += 1;
+        } else {
+            let NumberedPublication { slot, channel, message, .. } = publication.clone();
+            cx.out.send(node, Lane::Data, PeerFrame::Ephemeral { slot, channel, message });
+        }
+        None
+    }
+
+    /// Confirms the publications that all their recipients have acknowledged.
+    pub(super) fn confirm_relayed(&mut self, cx: &mut Context<'_>) {
+        // With an earlier confirmation, a publication would be lost if this node failed.
+        let has_arrived = |relayed: &mut Relayed| {
+            relayed.recipients.iter().all(|(node, sequence)| *sequence < self.peers.acked(*node))
+                || is_disabled(Rule::ConfirmAfterAcks)
+        };
+        let mut confirmed: BTreeMap<Incarnation, Vec<u64>> = BTreeMap::new();
+        let len = self.relay.relayed.len();
+        for relayed in self.relay.relayed.extract_if(.., has_arrived) {
+            self.relay.relayed_bytes -= relayed.bytes;
+            confirmed.entry(relayed.publisher).or_default().push(relayed.number);
+        }
+        self.relay.relayed.shrink_to(2 * len);
+        self.relay.bytes_since_confirmation = 0;
+
+        for (publisher, numbers) in confirmed {
+            if publisher == self.me {
+                self.publisher.confirm(publisher, &numbers, cx);
+            } else {
+                self.peers.push(publisher, FanoutMessage::Confirmed(numbers), cx.now);
+            }
+        }
+    }
+}
+
+impl Relay {
+    /// Stops waiting for a node that has acknowledged `acked` messages. Returns how many publications it lacks.
+    pub(super) fn remove_recipient(&mut self, node: Incarnation, acked: u64) -> u64 {
+        let mut missed = 0;
+        for Relayed { recipients, .. } in &mut self.relayed {
+            if let Some(index) = recipients.iter().position(|(recipient, _)| *recipient == node) {
+                let (_, sequence) = recipients.swap_remove(index);
+                missed += u64::from(sequence >= acked);
+            }
+        }
+        missed
+    }
+
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    pub(super) fn relayed_bytes(&self) -> usize {
+        self.relayed_bytes
+    }
+
+    pub(super) fn bytes_since_confirmation(&self) -> usize {
+        self.bytes_since_confirmation
+    }
+}

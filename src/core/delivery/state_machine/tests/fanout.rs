@@ -1,0 +1,248 @@
+//! Publications without history arrive once and in order, through stalls and failures of their owner.
+use super::*;
+use crate::fanout::PUBLICATION_TTL_MS;
+use orbweb_ownership::DEPARTURE_TTL_MS;
+
+const ACKNOWLEDGED: Reply = Reply::Published { position: None, copies: 0 };
+
+/// Returns a cluster, and the owner of `news`, its successor and the third node.
+fn cluster() -> (Mesh, [Incarnation; 3]) {
+    let mesh = Mesh::with_settings(SETTINGS, ChannelOptions::default());
+    let placement = &mesh.machines[&Incarnation(1)].ownership().cluster_state().placement;
+    let nodes: Vec<_> = placement.preference_list(news().slot(SLOTS)).collect();
+    (mesh, nodes.try_into().expect("three nodes"))
+}
+
+fn subscription() -> RequestKind {
+    RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No }
+}
+
+fn subscribe(mesh: &mut Mesh, node: Incarnation) {
+    assert!(matches!(mesh.request_on(node, news(), subscription()), Reply::Subscribed(_)));
+}
+
+fn publish(mesh: &mut Mesh, node: Incarnation, data: &'static str) {
+    let number = mesh.start_request(node, news(), publication(data));
+    assert_eq!(mesh.replies.remove(&number), Some(ACKNOWLEDGED));
+}
+
+/// Publishes 8 MB within 2.5 s, twice the smallest limit of a queue. Returns how many publications are acknowledged.
+fn flood(mesh: &mut Mesh, node: Incarnation) -> usize {
+    let data = &*"x".repeat(64_000).leak();
+    for machine in mesh.machines.values_mut() {
+        machine.set_memory_limit(32 << 20);
+    }
+    for _ in 0..125 {
+        mesh.start_request(node, news(), publication(data));
+        mesh.run(20);
+    }
+    mesh.replies.values().filter(|reply| **reply == ACKNOWLEDGED).count()
+}
+
+fn received(mesh: &Mesh, node: Incarnation) -> Vec<&str> {
+    mesh.delivered.iter().filter(|(_, at, _)| *at == node).map(|(.., data)| data.as_str()).collect()
+}
+
+fn dropped(mesh: &Mesh) -> u64 {
+    mesh.machines.values().map(|machine| machine.status().publications_dropped).sum()
+}
+
+/// Stops a node until the others have declared it dead. Frames to it are lost.
+fn stall(mesh: &mut Mesh, node: Incarnation) -> StateMachine {
+    let machine = mesh.machines.remove(&node).expect("a node");
+    mesh.kill(node);
+    machine
+}
+
+fn resume(mesh: &mut Mesh, machine: StateMachine) {
+    mesh.machines.insert(machine.me, machine);
+    settle(mesh);
+}
+
+/// Lets all running nodes see each other, and checks that their queues become empty.
+fn settle(mesh: &mut Mesh) {
+    mesh.lose_if = Box::new(|_| false);
+    mesh.set_view(&mesh.machines.keys().copied().collect::<Vec<_>>());
+    mesh.idle(DEPARTURE_TTL_MS + 1_000);
+    assert!(mesh.machines.values().all(|machine| machine.fanout.bytes() == 0));
+}
+
+#[test]
+fn a_publication_that_died_with_its_owner_arrives_through_the_next_one() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    subscribe(&mut mesh, successor);
+    subscribe(&mut mesh, third);
+
+    mesh.lose_if = Box::new(move |sent| sent.from == owner && sent.to == successor);
+    publish(&mut mesh, third, "1");
+    mesh.run(600);
+    mesh.kill(owner);
+    publish(&mut mesh, third, "2");
+
+    settle(&mut mesh);
+    assert_eq!(received(&mesh, successor), ["1", "2"]);
+    assert_eq!(received(&mesh, third), ["1", "2"], "it got the first from both owners");
+    assert_eq!(dropped(&mesh), 0);
+}
+
+#[test]
+fn a_node_that_was_declared_dead_gets_all_publications_in_the_order_of_the_others() {
+    for index in 0..3 {
+        let (mut mesh, mut nodes) = cluster();
+        nodes.rotate_left(index);
+        let [stalled, one, other] = nodes;
+        subscribe(&mut mesh, stalled);
+        subscribe(&mut mesh, one);
+
+        let machine = stall(&mut mesh, stalled);
+        for (node, data) in [(one, "1"), (other, "2"), (one, "3")] {
+            publish(&mut mesh, node, data);
+            mesh.idle(3_000);
+        }
+        mesh.machines.insert(stalled, machine);
+        mesh.set_view_on(&nodes, &[one, other], &[stalled]);
+        mesh.run(100);
+
+        settle(&mut mesh);
+        assert_eq!(received(&mesh, stalled), ["1", "2", "3"]);
+        assert_eq!(received(&mesh, one), ["1", "2", "3"]);
+    }
+}
+
+#[test]
+fn an_owner_that_was_replaced_during_a_stall_reaches_new_subscribers() {
+    let (mut mesh, [owner, _, third]) = cluster();
+    let machine = stall(&mut mesh, owner);
+    subscribe(&mut mesh, third);
+
+    mesh.machines.insert(owner, machine);
+    publish(&mut mesh, owner, "1");
+
+    settle(&mut mesh);
+    assert_eq!(received(&mesh, third), ["1"]);
+}
+
+#[test]
+fn a_new_subscriber_gets_no_copy_of_an_earlier_publication() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    let machine = stall(&mut mesh, owner);
+    publish(&mut mesh, successor, "early");
+    mesh.run(1_000);
+    subscribe(&mut mesh, third);
+    publish(&mut mesh, successor, "late");
+
+    resume(&mut mesh, machine);
+    assert_eq!(received(&mesh, third), ["late"]);
+}
+
+#[test]
+fn a_publisher_that_has_missed_a_claim_finds_the_new_owner() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    mesh.copies = 1;
+    subscribe(&mut mesh, successor);
+    mesh.lose_if = Box::new(move |sent| {
+        sent.to == third && !matches!(sent.frame, PeerFrame::Fenced { .. } | PeerFrame::Reliable(_))
+    });
+    mesh.kill(owner);
+    mesh.run(5_000);
+    assert_eq!(mesh.machines[&third].ownership().promised(news().slot(SLOTS)).owner, owner);
+
+    let number = mesh.start_request(third, news(), publication("1"));
+    mesh.run(1_000);
+    assert_eq!(mesh.replies.remove(&number), Some(ACKNOWLEDGED));
+    assert_eq!(received(&mesh, successor), ["1"]);
+}
+
+#[test]
+fn a_publication_waits_for_the_subscription_of_its_client() {
+    let (mut mesh, [.., third]) = cluster();
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::NodeLeaseGrant { .. });
+    mesh.start_request(third, news(), subscription());
+    publish(&mut mesh, third, "1");
+
+    mesh.deliver_dropped();
+    assert_eq!(received(&mesh, third), ["1"]);
+}
+
+#[test]
+fn publications_for_a_node_that_stays_away_are_counted_when_it_returns() {
+    let (mut mesh, [_, successor, third]) = cluster();
+    subscribe(&mut mesh, third);
+    let machine = stall(&mut mesh, third);
+    publish(&mut mesh, successor, "queued");
+    mesh.idle(DEPARTURE_TTL_MS);
+    publish(&mut mesh, successor, "not queued");
+    mesh.run(1_000);
+    assert_eq!(dropped(&mesh), 0, "it may be dead");
+
+    resume(&mut mesh, machine);
+    publish(&mut mesh, successor, "later");
+    assert_eq!((received(&mesh, third), dropped(&mesh)), (vec!["later"], 2));
+}
+
+#[test]
+fn a_node_that_is_cut_off_refuses_new_publications_and_counts_those_that_expire() {
+    let (mut mesh, [.., third]) = cluster();
+    mesh.partitioned = vec![third];
+    publish(&mut mesh, third, "acknowledged");
+    let alone = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[third], &[]) };
+    mesh.set_cluster_state(&[third], &alone);
+
+    let number = mesh.start_request(third, news(), publication("refused"));
+    mesh.run(OPERATION_TIMEOUT_MS);
+    assert_eq!(mesh.replies.remove(&number), Some(Reply::Failed(ErrorCode::Internal)));
+
+    mesh.idle(PUBLICATION_TTL_MS);
+    assert_eq!(dropped(&mesh), 1);
+}
+
+#[test]
+fn a_slow_node_makes_publishers_get_errors_and_misses_nothing() {
+    let (mut mesh, [_, successor, third]) = cluster();
+    subscribe(&mut mesh, third);
+    mesh.lose_if = Box::new(move |sent| sent.to == third);
+
+    let acknowledged = flood(&mut mesh, successor);
+    assert_eq!(mesh.replies[&mesh.last_request_number], Reply::Failed(ErrorCode::TooManyRequests));
+
+    settle(&mut mesh);
+    assert_eq!((acknowledged, received(&mesh, third).len(), dropped(&mesh)), (65, 65, 0));
+}
+
+#[test]
+fn a_dead_node_makes_no_publisher_get_an_error() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    subscribe(&mut mesh, owner);
+    subscribe(&mut mesh, third);
+    mesh.kill(third);
+
+    assert_eq!(flood(&mut mesh, successor), 125);
+    assert_eq!(received(&mesh, owner).len(), 125);
+}
+
+#[test]
+fn a_node_without_subscribers_stops_getting_publications_after_its_return() {
+    let (mut mesh, [owner, _, third]) = cluster();
+    subscribe(&mut mesh, third);
+    let machine = stall(&mut mesh, third);
+    resume(&mut mesh, machine);
+    mesh.start_request(third, news(), RequestKind::Unsubscribe { client: ClientId(1) });
+
+    mesh.sent = Some(Vec::new());
+    publish(&mut mesh, owner, "1");
+    assert_eq!(mesh.sent.map(|sent| sent.len()), Some(0));
+}
+
+#[test]
+fn beside_release_0_5_only_its_frames_are_sent() {
+    let (mut mesh, nodes @ [_, successor, third]) = cluster();
+    let mixed = ClusterState { protocol_version: 6, ..mesh.cluster_state(&nodes, &[]) };
+    mesh.set_cluster_state(&nodes, &mixed);
+    mesh.drop_if =
+        |frame| matches!(frame, PeerFrame::Reliable(_) | PeerFrame::ComparePromises { .. });
+    subscribe(&mut mesh, third);
+
+    publish(&mut mesh, successor, "1");
+    mesh.run(1_000);
+    assert_eq!((received(&mesh, third), mesh.dropped.len()), (vec!["1"], 0));
+}

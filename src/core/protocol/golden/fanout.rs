@@ -1,0 +1,34 @@
+//! Samples of the frames that carry publications without history reliably.
+use std::time::Duration;
+
+use super::*;
+use crate::reliable_channel::ReliableChannel;
+
+pub(super) fn frames() -> Vec<PeerFrame> {
+    let slot = Slot(7);
+    let publication = NumberedPublication {
+        number: 300,
+        lowest_pending: 200,
+        age_ms: 5,
+        slot,
+        channel: channel(),
+        message: message(),
+    };
+
+    let mut sender = ReliableChannel::new(1);
+    sender.push(FanoutMessage::Publish {
+        term: 3,
+        needs_reply: true,
+        publication: publication.clone(),
+    });
+    sender.push(FanoutMessage::Deliver { publisher: NODE, publication });
+    sender.push(FanoutMessage::Accepted(300));
+    sender.push(FanoutMessage::Confirmed(vec![200, 300]));
+
+    vec![
+        PeerFrame::Reliable(sender.next_packet(Duration::ZERO).expect("a packet")),
+        PeerFrame::ComparePromises {
+            slots: vec![SlotEpoch { slot, epoch: Epoch { term: 3, owner: NODE } }],
+        },
+    ]
+}

@@ -1,0 +1,75 @@
+//! The messages that carry publications without history from their publisher's node, through the owner, to the nodes
+//! with subscribers. `src/core/delivery/fanout.rs` describes the protocol.
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::channel::Channel;
+use crate::ids::{Incarnation, Slot};
+use crate::message::{Message, PUBLICATION_OVERHEAD_BYTES};
+use crate::reliable_channel::ChannelMessage;
+
+/// The first version with these messages.
+pub const PROTOCOL_OF_RELIABLE_FANOUT: u16 = 7;
+
+/// A publication without history, with the numbers by which a receiver detects a duplicate.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct NumberedPublication {
+    /// The sequence number among all such publications of its publisher's node.
+    pub number: u64,
+    /// That node won't send any publication below this number again.
+    pub lowest_pending: u64,
+    /// How long that node had held it when it sent this copy.
+    pub age_ms: u64,
+    /// The slot that `channel` hashes to.
+    pub slot: Slot,
+    /// The channel whose subscribers get the message.
+    pub channel: Channel,
+    /// Shared by all copies on one node.
+    #[serde(deserialize_with = "crate::deserialize::arc")]
+    pub message: Arc<Message>,
+}
+
+impl NumberedPublication {
+    /// The approximate size in bytes, in a frame or in memory.
+    pub fn size_bytes(&self) -> usize {
+        self.message.size_bytes() + self.channel.as_str().len() + PUBLICATION_OVERHEAD_BYTES
+    }
+}
+
+/// A message on the reliable channel between the state machines of two nodes.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum FanoutMessage {
+    /// From the publisher's node to the owner.
+    Publish {
+        /// The term of the receiver's epoch that the sender has promised. The receiver relays it only in this epoch.
+        term: u64,
+        /// Whether the publisher waits for `Accepted`.
+        needs_reply: bool,
+        /// The sender keeps it until it is `Confirmed`.
+        publication: NumberedPublication,
+    },
+    /// From the owner to a node that may have subscribers.
+    Deliver {
+        /// The node that has numbered the publication.
+        publisher: Incarnation,
+        /// It may have arrived before, through another owner.
+        publication: NumberedPublication,
+    },
+    /// The owner has ordered and relayed the publication with this number.
+    Accepted(u64),
+    /// No node is waiting for the publications with these numbers any more.
+    Confirmed(Vec<u64>),
+}
+
+impl ChannelMessage for FanoutMessage {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Publish { publication, .. } | Self::Deliver { publication, .. } => {
+                publication.size_bytes()
+            }
+            Self::Accepted(_) => size_of::<Self>(),
+            Self::Confirmed(numbers) => size_of::<Self>() + size_of_val(&numbers[..]),
+        }
+    }
+}
