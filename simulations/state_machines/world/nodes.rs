@@ -233,7 +233,9 @@ impl World {
             return Ok(());
         }
         // Deliberately rare ticks are not a stall.
-        let stalled = self.tick_ms == TICK_MS && node.stall.observe(Millis(self.now));
+        let stalled = self.tick_ms == TICK_MS
+            && node.stall.observe(Millis(self.now))
+            && node.stall.is_resuming(Millis(self.now));
         if self.tick_ms != TICK_MS {
             node.stall = StallDetector::new(GOSSIP_INTERVAL_MS);
         }

@@ -36,12 +36,12 @@ impl Liveness {
         Self { suspicion_timeout_ms, members: BTreeMap::new() }
     }
 
-    /// Takes the nodes that gossip reports as live. While this process is `stalled`, no
-    /// node is declared dead for being silent. A confirmed death overrides gossip.
+    /// Takes the nodes that gossip reports as live. `extra_suspicion_ms` extends the suspicion timeout, because this
+    /// process is slow itself. A confirmed death overrides gossip.
     pub fn observe(
         &mut self,
         now: Millis,
-        stalled: bool,
+        extra_suspicion_ms: u64,
         observations: &[MemberObservation],
         deaths: &ConfirmedDeaths,
     ) {
@@ -64,7 +64,8 @@ impl Liveness {
                 return true;
             }
             let since = *tracked.missing_since.get_or_insert(now);
-            let silent = !stalled && now.since(since) >= self.suspicion_timeout_ms;
+            let silent =
+                now.since(since) >= self.suspicion_timeout_ms.saturating_add(extra_suspicion_ms);
             !silent && !is_dead(&tracked.observation)
         });
     }
@@ -116,7 +117,7 @@ mod tests {
     ) {
         liveness.observe(
             now,
-            stalled,
+            if stalled { 4_000 } else { 0 },
             observations,
             &ConfirmedDeaths::new(&FailureDetector::default()),
         )
@@ -149,7 +150,18 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_node_declares_no_node_dead() {
+    fn a_node_that_keeps_stalling_declares_a_death_later() {
+        let mut liveness = Liveness::new(200);
+        observe(&mut liveness, Millis(0), true, &[observation("a", 1)]);
+        observe(&mut liveness, Millis(1_000), true, &[]);
+        observe(&mut liveness, Millis(5_199), true, &[]);
+        assert_eq!(live(&liveness), only_a());
+        observe(&mut liveness, Millis(5_200), true, &[]);
+        assert_eq!(live(&liveness), []);
+    }
+
+    #[test]
+    fn the_longer_suspicion_ends_with_the_stalls() {
         let mut liveness = Liveness::new(200);
         observe(&mut liveness, Millis(0), false, &[observation("a", 1)]);
         observe(&mut liveness, Millis(9_000), true, &[]);
@@ -189,11 +201,11 @@ mod tests {
         let bob = live_member("b", 2).id;
         let result = ProbeResult { node: bob, port: PortStatus::Refused, link_responds: false };
         deaths.handle_probe_result(Millis(10), false, &result);
-        liveness.observe(Millis(10), false, &both, &deaths);
+        liveness.observe(Millis(10), 0, &both, &deaths);
         assert_eq!(live(&liveness), only_a());
 
         let restarted = [observation("a", 1), observation("b", 2), observation("b", 3)];
-        liveness.observe(Millis(110), false, &restarted, &deaths);
+        liveness.observe(Millis(110), 0, &restarted, &deaths);
         assert_eq!(live(&liveness).last(), Some(&("b".to_owned(), 3)));
     }
 }

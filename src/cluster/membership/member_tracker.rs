@@ -189,7 +189,7 @@ impl MemberTracker {
         }
         self.confirmed_deaths.observe(now, inputs.linked);
 
-        let members = self.members(now, stalled, inputs);
+        let members = self.members(now, inputs);
         let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);
         let candidate = |m: &Arc<LiveMember>| Candidate {
             member: m.to_view_member(),
@@ -209,7 +209,7 @@ impl MemberTracker {
         let lowest_version = self.versions.observe(&members, now);
         let observation = Observation {
             me: self.me.id.incarnation,
-            stalled: stalled || !inputs.healthy,
+            stalled: self.stall_detector.is_resuming(now) || !inputs.healthy,
             copies: replication_factor(&members),
             view: &view,
             live: &peers(&members),
@@ -331,8 +331,9 @@ impl MemberTracker {
     }
 
     /// The live members of this cluster, sorted by name. This node's own entry doesn't come from gossip.
-    fn members(&mut self, now: Millis, stalled: bool, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
-        self.liveness.observe(now, stalled, inputs.observations, &self.confirmed_deaths);
+    fn members(&mut self, now: Millis, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
+        let extra_suspicion_ms = self.stall_detector.extra_suspicion_ms(now);
+        self.liveness.observe(now, extra_suspicion_ms, inputs.observations, &self.confirmed_deaths);
         let others = self
             .liveness
             .live()

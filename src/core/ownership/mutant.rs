@@ -244,4 +244,6 @@ orbweb_protocol::rules! {
     RelayAfterLease = "relay-after-lease",
     /// A node whose subscriptions the owner doesn't know gets all publications without history.
     RelayToUnreported = "relay-to-unreported",
+    /// A node that stalls again and again keeps serving.
+    ServeWhileStarved = "serve-while-starved",
 }

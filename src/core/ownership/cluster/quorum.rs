@@ -101,7 +101,7 @@ impl Peer<'_> {
 pub struct Observation<'a> {
     /// The incarnation of the node that counts.
     pub me: Incarnation,
-    /// Whether this node's own ticks are delayed. Its observation may then be stale.
+    /// Whether this node has just resumed from a sudden stall. Its observation may then be stale.
     pub stalled: bool,
     /// The current replication factor.
     pub copies: u8,

@@ -1,5 +1,8 @@
 //! Detects stalls of this process. After a process was paused for a while, all its peers seem silent to it, although
 //! they are alive. So a node whose own ticks are late suspects itself, not its peers, for a grace period.
+//!
+//! A node on a busy machine stalls all the time. It keeps serving, and waits longer for its peers, as in Lifeguard
+//! (Dadgar, Phillips and Currey, 2018).
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::time::Millis;
 
@@ -26,6 +29,7 @@ pub struct StallDetector {
     last_tick: Option<Millis>,
     stalled_until: Millis,
     outage_grace_until: Millis,
+    resuming_until: Millis,
     /// When the last series of stalls began, and how many it has.
     series: (Millis, u32),
 }
@@ -38,6 +42,7 @@ impl StallDetector {
             last_tick: None,
             stalled_until: Millis(0),
             outage_grace_until: Millis(0),
+            resuming_until: Millis(0),
             series: (Millis(0), 0),
         }
     }
@@ -49,7 +54,14 @@ impl StallDetector {
         self.last_tick = Some(now);
         if delay_ms > self.gossip_interval_ms.max(STALL_THRESHOLD_MS) {
             self.extend_series(Millis(now.0 - delay_ms));
-            self.record_outage(now, delay_ms);
+            self.start_grace_period(now, delay_ms);
+
+            // If each stall of a series stopped the node, it would never serve.
+            let is_first = self.series.1 == 1 || is_disabled(Rule::ServeWhileStarved);
+            let may_be_replaced = delay_ms > GRACE_ROUNDS * self.gossip_interval_ms;
+            if is_first && may_be_replaced || delay_ms > GRACE_MS_MAX {
+                self.resuming_until = self.outage_grace_until;
+            }
         } else if delay_ms > STALL_THRESHOLD_MS {
             // The process didn't miss a whole round, so its peers don't seem silent to it.
             self.stalled_until = self.stalled_until.max(now + delay_ms);
@@ -73,6 +85,26 @@ impl StallDetector {
             && now < self.outage_grace_until
     }
 
+    /// Whether a sudden stall has just ended, during which others may have taken over this node's slots. Until gossip
+    /// has shown that, the node doesn't serve: it would only take them back. Epochs and leases keep it safe either way.
+    pub fn is_resuming(&self, now: Millis) -> bool {
+        now < self.resuming_until && !is_disabled(Rule::DetectOwnStall)
+    }
+
+    /// How much longer than usual a peer may be silent, in milliseconds.
+    pub fn extra_suspicion_ms(&self, now: Millis) -> u64 {
+        // After a series, a peer's last stall may be much longer than this node's.
+        let decay_ms = if self.series.1 >= SERIES_STALLS_MIN { GRACE_MS_MAX } else { 0 };
+        if self.is_resuming(now) {
+            u64::MAX
+        } else if now < self.outage_grace_until + decay_ms && !is_disabled(Rule::DetectOwnStall) {
+            // A heartbeat may wait for a stall of its sender, and then for one of this node.
+            2 * GRACE_MS_MAX
+        } else {
+            0
+        }
+    }
+
     /// The end of the grace period after a stall longer than a gossip round. A shorter stall makes no peer seem silent.
     pub fn outage_grace_until(&self) -> Millis {
         self.outage_grace_until
@@ -80,6 +112,11 @@ impl StallDetector {
 
     /// Records that this process received no gossip for the last `outage_ms`, and starts a grace period.
     pub fn record_outage(&mut self, now: Millis, outage_ms: u64) {
+        self.start_grace_period(now, outage_ms);
+        self.resuming_until = self.outage_grace_until;
+    }
+
+    fn start_grace_period(&mut self, now: Millis, outage_ms: u64) {
         let grace_ms = outage_ms.min(GRACE_MS_MAX) + GRACE_ROUNDS * self.gossip_interval_ms;
         self.outage_grace_until = self.outage_grace_until.max(now + grace_ms);
         self.stalled_until = self.stalled_until.max(self.outage_grace_until);
@@ -139,6 +176,27 @@ mod tests {
         assert_eq!(impaired_at(250, 450), Some(450 + SERIES_MS_MIN));
         assert_eq!(impaired_at(250, 2_000), None);
         assert_eq!(impaired_at(6_000, 5_000), None);
+    }
+
+    #[test]
+    fn the_longer_suspicion_outlasts_a_series() {
+        let mut detector = StallDetector::new(100);
+        for now in [0, 300, 600, 900] {
+            detector.observe(Millis(now));
+        }
+        assert_eq!([3_000, 4_000].map(|now| detector.extra_suspicion_ms(Millis(now))), [4_000, 0]);
+    }
+
+    #[test]
+    fn only_the_first_stall_of_a_series_or_a_long_one_stops_the_node() {
+        let mut detector = StallDetector::new(100);
+        let states = [0, 600, 1_200, 1_800, 3_000, 6_000].map(Millis).map(|now| {
+            detector.observe(now);
+            (detector.is_resuming(now), detector.extra_suspicion_ms(now))
+        });
+
+        let (stopped, patient) = ((true, u64::MAX), (false, 4_000));
+        assert_eq!(states, [(false, 0), stopped, stopped, patient, patient, stopped]);
     }
 
     #[test]
