@@ -4,6 +4,7 @@ pub(crate) mod attributes;
 pub(crate) mod bus_messages;
 pub(crate) mod contiguous;
 pub(crate) mod delivery;
+pub(crate) mod ephemeral;
 pub(crate) mod in_order;
 pub(crate) mod no_duplicates;
 pub(crate) mod on_close;

@@ -69,6 +69,8 @@ pub(crate) enum Scenario {
     Pause,
     /// Whole nodes: processes are starved of CPU.
     Starvation,
+    /// Whole nodes: all processes are starved of CPU at once.
+    Overload,
     /// Whole nodes: one node stalls repeatedly, and the disk of another one hangs.
     SlowNode,
     /// Whole nodes: each of three zones loses power in turn.
@@ -107,7 +109,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 43] = [
+    pub(crate) const WHOLE_NODE: [Self; 44] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -135,6 +137,7 @@ impl Scenario {
         Self::Standstill,
         Self::Pause,
         Self::Starvation,
+        Self::Overload,
         Self::SlowNode,
         Self::ZoneLoss,
         Self::HotChannel,
@@ -157,6 +160,24 @@ impl Scenario {
         !Self::COMPONENT.contains(&self)
     }
 
+    /// Whether it also checks channels without history. These scenarios keep a running node away for less than 10 s.
+    pub(crate) fn has_ephemeral_workload(self) -> bool {
+        matches!(
+            self,
+            Self::KillOwner
+                | Self::KillClaimant
+                | Self::RollingRestart
+                | Self::JoinFive
+                | Self::FlappingLink
+                | Self::Loss
+                | Self::Standstill
+                | Self::Pause
+                | Self::Starvation
+                | Self::Overload
+                | Self::SlowNode
+        )
+    }
+
     /// Whether two sides of a partition may serve without knowing of each other. In `swarm`, the plan decides that.
     pub(crate) fn may_partition(self) -> bool {
         matches!(
@@ -172,6 +193,7 @@ impl Scenario {
                 | Self::Standstill
                 | Self::Pause
                 | Self::Starvation
+                | Self::Overload
                 | Self::SlowNode
                 | Self::Databases
                 | Self::Conversion

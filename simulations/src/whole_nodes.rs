@@ -52,6 +52,7 @@ use tokio::time::{Instant, sleep};
 use crate::harness::client::{Activity, Client, Sdk};
 use crate::harness::conditions::Conditions;
 use crate::harness::endpoints::MemoryEndpoints;
+use crate::harness::ephemeral::{EphemeralWorkload, SharedEphemeralLog};
 use crate::harness::event_log::{EventLog, RunEvent};
 use crate::harness::setup::{Setup, client_address, inbox, mesh_address, node_name};
 use crate::harness::trace::Trace;
@@ -99,6 +100,8 @@ pub(crate) struct Cluster {
     pub(crate) history: history::SharedHistory,
     /// `None` if messages in sessions may expire during the run.
     session_log: Option<sessions::SharedSessionLog>,
+    /// `None` if the scenario has no channels without history.
+    ephemeral_log: Option<SharedEphemeralLog>,
     pub(crate) trace: Trace,
     pub(crate) event_log: EventLog,
     pub(crate) rng: StdRng,
@@ -125,6 +128,7 @@ impl Cluster {
             network,
             history: history::SharedHistory::default(),
             session_log: None,
+            ephemeral_log: None,
             trace,
             event_log: EventLog::default(),
             rng: StdRng::seed_from_u64(seed),
@@ -155,6 +159,21 @@ impl Cluster {
         }
         self.session_log = self.setup.keeps_all_publications().then(|| self.start_sessions());
         Ok(())
+    }
+
+    /// Starts the clients and backends of channels without history.
+    fn start_ephemeral_workload(&mut self) {
+        let log = self.ephemeral_log.insert(SharedEphemeralLog::default());
+        for node in 0..self.setup.nodes {
+            let workload = EphemeralWorkload {
+                node,
+                endpoints: self.endpoints.clone(),
+                wall_clock: clock::clocks(node).wall,
+                activity: self.activity.subscribe(),
+                log: log.clone(),
+            };
+            spawn_local(workload.run(StdRng::seed_from_u64(self.rng.random())));
+        }
     }
 
     /// Starts a node that isn't running.

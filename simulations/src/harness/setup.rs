@@ -4,6 +4,7 @@ use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use orbweb_config::value::{Raw, SettingValue};
 use orbweb_config::{
     self as config, Config, HostPort, MeshListen, Namespace, Partition, SecretString,
 };
@@ -14,6 +15,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::conditions::NetworkQuality;
+use super::ephemeral;
 
 /// The secret of the cluster: 32 bytes in base64.
 pub(crate) const SECRET: &str = "b3JicyBvZiBzaWxrIGluIHRoZSBkZXcgYXQgZGF3bi4=";
@@ -297,6 +299,11 @@ impl Setup {
         config.session.ttl = HISTORY_TTL;
         config.channels.inbox = inbox;
         config.channels.namespaces.insert("chat".to_owned(), chat);
+
+        let live = Namespace { allow_subscribe: true, allow_publish: true, ..Namespace::default() };
+        config.channels.namespaces.insert(ephemeral::NAMESPACE.to_owned(), live);
+        config.pusher.apps =
+            SettingValue::read(Raw::Text(ephemeral::PUSHER_APPS)).expect("a valid app");
         config
     }
 }

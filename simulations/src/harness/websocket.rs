@@ -47,7 +47,12 @@ pub(crate) struct WebSocketClient<S>(WebSocket<IoAdapter<S>>);
 impl<S: Socket> WebSocketClient<S> {
     /// Performs the WebSocket handshake on a connected socket.
     pub(crate) async fn handshake(socket: S) -> anyhow::Result<Self> {
-        let request = format!("ws://orbweb.test{PATH}").into_client_request()?;
+        Self::handshake_at(PATH, socket).await
+    }
+
+    /// Like [`Self::handshake`], for another protocol's path.
+    pub(crate) async fn handshake_at(path: &str, socket: S) -> anyhow::Result<Self> {
+        let request = format!("ws://orbweb.test{path}").into_client_request()?;
         let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
         let mut result =
             tungstenite::client::client_with_config(request, IoAdapter(socket), Some(config));

@@ -18,6 +18,7 @@ use super::options::{self, Arguments};
 use super::sdk::SdkClient;
 use super::setup;
 use crate::harness::client::{self, Activity, Client};
+use crate::harness::ephemeral::{EphemeralWorkload, SharedEphemeralLog};
 use crate::harness::history;
 use crate::harness::setup::{Setup, inbox, node_name};
 use crate::harness::trace::Trace;
@@ -33,6 +34,7 @@ pub(super) struct ProcessCluster {
     pub(super) hosts: Hosts,
     pub(super) endpoints: TcpEndpoints,
     pub(super) history: history::SharedHistory,
+    pub(super) ephemeral_log: SharedEphemeralLog,
     pub(super) values: ValueTester,
     pub(super) trace: Trace,
     /// How many rounds of presence queries the clients were asked to run.
@@ -57,6 +59,7 @@ impl ProcessCluster {
             hosts: Hosts::create(setup.nodes, values.observer.clone()).await?,
             endpoints: TcpEndpoints::new(setup.nodes),
             history: history::SharedHistory::default(),
+            ephemeral_log: SharedEphemeralLog::default(),
             values,
             trace: Trace::new(arguments.trace),
             query_round: 0,
@@ -84,6 +87,16 @@ impl ProcessCluster {
         self.wait_until_ready().await?;
         for number in 0..self.setup.clients {
             self.start_client(number)?;
+        }
+        for node in 0..self.setup.nodes {
+            let workload = EphemeralWorkload {
+                node,
+                endpoints: self.endpoints.clone(),
+                wall_clock: orbweb_protocol::time::wall_time,
+                activity: self.activity.subscribe(),
+                log: self.ephemeral_log.clone(),
+            };
+            spawn_local(workload.run(StdRng::seed_from_u64(self.rng.random())));
         }
         if sdks > 0 {
             self.start_sdks(sdks).await?;

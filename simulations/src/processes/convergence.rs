@@ -98,7 +98,8 @@ impl ProcessCluster {
         self.wait_for_agreement(true).await?;
         let deadline = Instant::now() + DELIVERY_TIMEOUT;
         loop {
-            let result = delivery::check(&self.history.borrow());
+            let result = delivery::check(&self.history.borrow())
+                .and_then(|()| self.ephemeral_log.borrow().check_delivered());
             match result {
                 Ok(()) => break,
                 Err(result) if Instant::now() >= deadline => return Err(result),

@@ -4,6 +4,7 @@ use std::fmt;
 use clap::ValueEnum;
 
 use crate::harness::conditions::{Direction, TOLERATED_LOSS_PERCENT};
+use crate::harness::starvation::Overload;
 
 /// The classes of faults, as the summary counts them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
@@ -23,6 +24,8 @@ pub(super) enum FaultClass {
     Loss,
     /// A node gets little CPU time.
     Starvation,
+    /// All nodes get little CPU time.
+    Overload,
     /// A node runs out of file descriptors while clients connect.
     Files,
     /// All clients lose their connections at once.
@@ -72,6 +75,7 @@ pub(super) enum Fault {
         percent: u64,
         duration_ms: u64,
     },
+    Overload(Overload),
     FileExhaustion {
         node: usize,
         duration_ms: u64,
@@ -131,7 +135,7 @@ impl RoundFaults {
 }
 
 impl Fault {
-    /// The duration in milliseconds, or `None` for an instantaneous fault.
+    /// The duration in milliseconds, or `None` for a fault that has no concurrent one.
     pub(super) fn duration_ms(&self) -> Option<u64> {
         match self {
             Self::Pause { duration_ms, .. }
@@ -141,7 +145,7 @@ impl Fault {
             | Self::Loss { duration_ms, .. }
             | Self::Starvation { duration_ms, .. }
             | Self::FileExhaustion { duration_ms, .. } => Some(*duration_ms),
-            Self::Kill { .. } | Self::Reconnects => None,
+            Self::Kill { .. } | Self::Overload(_) | Self::Reconnects => None,
         }
     }
 
@@ -155,7 +159,7 @@ impl Fault {
             | Self::OneWayPartition { node, .. }
             | Self::Starvation { node, .. }
             | Self::FileExhaustion { node, .. } => vec![*node],
-            Self::Loss { .. } | Self::Reconnects => vec![],
+            Self::Loss { .. } | Self::Overload(_) | Self::Reconnects => vec![],
         }
     }
 
@@ -173,6 +177,7 @@ impl Fault {
             Self::OneWayPartition { .. } => FaultClass::OneWayCut,
             Self::Loss { .. } => FaultClass::Loss,
             Self::Starvation { .. } => FaultClass::Starvation,
+            Self::Overload(_) => FaultClass::Overload,
             Self::FileExhaustion { .. } => FaultClass::Files,
             Self::Reconnects => FaultClass::Reconnects,
         }
@@ -185,6 +190,7 @@ impl Fault {
             Self::Pause { .. }
             | Self::FullPartition { .. }
             | Self::OneWayPartition { .. }
+            | Self::Overload(_)
             | Self::Starvation { .. } => true,
             Self::Loss { percent, .. } => *percent > TOLERATED_LOSS_PERCENT,
             Self::Kill { .. }

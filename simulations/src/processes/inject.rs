@@ -47,6 +47,12 @@ impl ProcessCluster {
             Fault::Starvation { node, percent, duration_ms } => {
                 self.starve(*node, *percent, *duration_ms, concurrent).await?
             }
+            Fault::Overload(overload) => {
+                let set_paused = |node, is_paused| {
+                    if is_paused { self.pause(node) } else { self.node(node)?.resume() }
+                };
+                overload.run(self.running(), set_paused).await?;
+            }
             Fault::FileExhaustion { node, duration_ms } => {
                 self.exhaust_file_descriptors(*node, *duration_ms, concurrent).await?
             }

@@ -140,6 +140,7 @@ fn check(
     let mut results = vec![
         quiesced,
         values,
+        cluster.ephemeral_log.borrow().check_order(),
         positions::check_received(&mut progress.names, &history),
         contiguous::check(&history, may_split_brain),
         no_duplicates::check(&history, may_split_brain),

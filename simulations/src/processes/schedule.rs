@@ -6,6 +6,7 @@ use rand::{Rng, SeedableRng};
 
 use super::fault::{ConcurrentFault, DelayedFault, Fault, FaultClass, RoundFaults};
 use crate::harness::conditions::Direction;
+use crate::harness::starvation::Overload;
 
 /// How long clients publish undisturbed before a fault.
 const TRAFFIC_MS: (u64, u64) = (500, 3_000);
@@ -17,6 +18,8 @@ const FAULT_MS_MAX: u64 = 6_000;
 const LOSS_PERCENT: (u64, u64) = (1, 20);
 /// The share of the time in which a starved node may run, in percent.
 const CPU_SHARE_PERCENT: (u64, u64) = (10, 40);
+/// The range of the longest wait for the CPU, when all nodes are starved.
+const OVERLOAD_WAIT_MS: (u64, u64) = (200, 1_200);
 /// The fraction of kills after which the nodes restart immediately.
 const IMMEDIATE_RESTART_PROBABILITY: f64 = 0.25;
 /// The fraction of faults with a duration that get a concurrent fault.
@@ -137,6 +140,11 @@ impl Schedule {
                 let percent = rng.random_range(CPU_SHARE_PERCENT.0..=CPU_SHARE_PERCENT.1);
                 Fault::Starvation { node, percent, duration_ms }
             }
+            FaultClass::Overload => Fault::Overload(Overload {
+                wait_ms_max: rng.random_range(OVERLOAD_WAIT_MS.0..=OVERLOAD_WAIT_MS.1),
+                duration_ms,
+                seed: rng.random(),
+            }),
             FaultClass::Files => Fault::FileExhaustion { node, duration_ms },
             FaultClass::Reconnects => Fault::Reconnects,
         }
@@ -200,7 +208,8 @@ mod tests {
             }
             kinds.insert((fault.class(), matches!(concurrent, ConcurrentFault::Kill { .. })));
         }
-        assert_eq!(kinds.len(), 2 * (FaultClass::value_variants().len() - 2));
+        // Kills, overloads and reconnects have no concurrent fault.
+        assert_eq!(kinds.len(), 2 * (FaultClass::value_variants().len() - 3));
         let only = [FaultClass::Pause, FaultClass::Reconnects];
         let mut schedule = Schedule::new(4, &only, 5, KillLimit::FewerThan(3), 6_000);
         let concurrent: Vec<_> =

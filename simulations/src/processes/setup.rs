@@ -6,6 +6,7 @@ use rand::{Rng, SeedableRng};
 
 use super::hosts::REDIS_PORT;
 use crate::harness::conditions::NetworkQuality;
+use crate::harness::ephemeral::{NAMESPACE, PUSHER_APPS};
 use crate::harness::setup::{API_KEY, HISTORY_SIZE, HISTORY_TTL, REDIS_PASSWORD, Setup, TOKEN_KEY};
 
 /// Generates the setup. The publish rate is low enough for a two-core machine that also runs five nodes. A client that
@@ -54,6 +55,8 @@ pub(super) fn configuration(setup: &Setup) -> String {
          [token]\nhmac_secret = \"{TOKEN_KEY}\"\n\
          [api]\nkeys = [\"{API_KEY}\"]\n\
          [redis]\nlisten = \"0.0.0.0:{REDIS_PORT}\"\npassword = \"{REDIS_PASSWORD}\"\n\
+         [pusher]\napps = {PUSHER_APPS}\n\
+         [namespaces.{NAMESPACE}]\nallow_subscribe = true\nallow_publish = true\n\
          [inbox]\n{namespace}\
          [namespaces.chat]\n{namespace}presence = true\nallow_presence = true\n"
     )

@@ -107,6 +107,9 @@ impl Cluster {
         self.wait_for_agreement().await?;
         self.set_client_activity(Activity::Idle);
         poll(DELIVERY_TIMEOUT, || delivery::check(&self.history.borrow())).await?;
+        if let Some(log) = &self.ephemeral_log {
+            poll(DELIVERY_TIMEOUT, || log.borrow().check_delivered()).await?;
+        }
         // Anything that arrives during this wait is a duplicate.
         sleep(Duration::from_secs(1)).await;
         self.poll_agreement(true).await?;

@@ -69,6 +69,12 @@ impl Cluster {
         self.trace.log(format_args!("{} paused", node_name(node)));
     }
 
+    /// Resumes a paused node.
+    pub(crate) fn resume(&self, node: usize) {
+        self.update_conditions(|conditions| _ = conditions.paused.remove(&node));
+        self.trace.log(format_args!("{} resumed", node_name(node)));
+    }
+
     /// Damages the disk of a machine that is off.
     pub(crate) fn damage_disk(&self, node: usize, damage: DiskDamage) {
         self.disks.borrow_mut().damage(node, damage);

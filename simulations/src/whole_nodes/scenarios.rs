@@ -27,6 +27,7 @@ mod one_way;
 mod other_copies;
 mod outage;
 mod overflow;
+mod overload;
 mod pause;
 mod reconnect_storm;
 mod records;
@@ -59,12 +60,17 @@ pub(super) async fn run_and_check(
     cluster: &mut Cluster,
 ) -> anyhow::Result<()> {
     cluster.start().await?;
+    if scenario.has_ephemeral_workload() {
+        cluster.start_ephemeral_workload();
+    }
+
     let mut results = vec![dispatch(scenario, plan, cluster).await];
     let may_partition = scenario.may_partition() || plan.may_partition(cluster.setup.nodes);
     let history = cluster.history.borrow();
     results.push(positions::check_all(&history));
     results.push(contiguous::check(&history, may_partition));
     results.push(no_duplicates::check(&history, may_partition));
+    results.extend(cluster.ephemeral_log.as_ref().map(|log| log.borrow().check_order()));
     if !may_partition {
         results.push(in_order::check(&history));
         results.extend(cluster.session_log.as_ref().map(|log| log.borrow().check_order()));
@@ -108,6 +114,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Standstill => standstill::run(cluster).await,
         Scenario::Pause => pause::run(cluster).await,
         Scenario::Starvation => starvation::run(cluster).await,
+        Scenario::Overload => overload::run(cluster).await,
         Scenario::SlowNode => slow_node::run(cluster).await,
         Scenario::ZoneLoss => zone_loss::run(cluster).await,
         Scenario::HotChannel => hot_channel::run(cluster).await,

@@ -27,7 +27,6 @@ use orbweb_api::{Api, ApiError};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::pattern::escape;
-use orbweb_protocol::time;
 
 mod publish;
 
@@ -141,7 +140,7 @@ impl ApiState {
         let (head, body) = request.into_parts();
         let body = self.api.read_body(body).await?;
         let signed = SignedRequest { method: &head.method, uri: &head.uri, body: &body };
-        let app = signed.verify(&self.apps, id, time::wall_time().as_secs());
+        let app = signed.verify(&self.apps, id, self.api.unix_seconds());
         let app = app.map_err(|AuthError { status, reason }| {
             self.api.record_auth_failure(reason);
             HttpError(status, reason.to_owned())

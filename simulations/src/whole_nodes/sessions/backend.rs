@@ -1,10 +1,7 @@
 //! A backend that calls the server API of any node over HTTP, and repeats each call until it succeeds.
-use std::io::{ErrorKind, IoSlice};
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use orbweb_gateway::socket::Socket;
+use anyhow::{Context as _, ensure};
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -14,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::SharedSessionLog;
 use crate::harness::client::Activity;
 use crate::harness::endpoints::{Endpoints, MemoryEndpoints};
-use crate::harness::setup::API_KEY;
+use crate::harness::http;
 use crate::harness::trace::Trace;
 
 /// Longer than a node's own timeout for a call.
@@ -23,7 +20,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 const INTERVAL_MS: std::ops::RangeInclusive<u64> = 100..=600;
 /// The rooms of the user at one time, well below the limit of stored subscriptions.
 const ROOMS_MAX: usize = 20;
-const ADDRESS: ([u8; 4], u16) = ([10, 2, 0, 1], 10_000);
 
 pub(super) struct Backend {
     pub(super) endpoints: MemoryEndpoints,
@@ -94,37 +90,10 @@ impl Backend {
 
     async fn post(&self, node: Option<usize>, method: &str, params: &Value) -> anyhow::Result<()> {
         let node = node.context("no node is running")?;
-        let (socket, severed) = self.endpoints.dial(node, SocketAddr::from(ADDRESS)).await?;
-        let body = params.to_string();
-        let request = format!(
-            "POST /api/{method} HTTP/1.1\r\nHost: orbweb.test\r\nX-API-Key: {API_KEY}\r\n\
-             Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        let written = socket.try_write_vectored(&[IoSlice::new(request.as_bytes())])?;
-        ensure!(written == request.len(), "a request fits into an empty socket");
-        let response = severed
-            .run_until_cancelled(read_to_end(&socket))
-            .await
-            .context("the connection was severed")??;
-        if !response.starts_with("HTTP/1.1 200")
-            || !response.contains("\"result\"")
-            || response.contains("\"error\"")
-        {
-            bail!("{}", response.lines().last().unwrap_or_default());
-        }
+        let response =
+            http::post(&self.endpoints, node, &format!("/api/{method}"), &params.to_string())
+                .await?;
+        ensure!(response.contains("\"result\""), "no result: {response}");
         Ok(())
-    }
-}
-
-async fn read_to_end(socket: &impl Socket) -> anyhow::Result<String> {
-    let (mut response, mut buffer) = (Vec::new(), [0; 1024]);
-    loop {
-        match socket.try_read(&mut buffer) {
-            Ok(0) => return Ok(String::from_utf8(response)?),
-            Ok(len) => response.extend_from_slice(&buffer[..len]),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => socket.readable().await?,
-            Err(error) => return Err(error.into()),
-        }
     }
 }

@@ -121,7 +121,8 @@ impl Api {
         Ok(result)
     }
 
-    pub(crate) fn unix_seconds(&self) -> u64 {
+    /// The node's wall clock.
+    pub fn unix_seconds(&self) -> u64 {
         (self.wall_clock)().as_secs()
     }
 }
