@@ -133,6 +133,7 @@ fn redis_service(deps: &PortDependencies<'_>, registry: &mut Registry) -> Arc<Re
         wall_clock: deps.wall,
         addresses: deps.redis.clone(),
         sentinel_name: deps.config.ports.redis.sentinel_name.clone(),
+        outage_wait: deps.config.ports.redis.outage_wait,
         replication_factor: deps.config.copies.into(),
         caches: deps.config.values.to_settings().caches,
         notifies_expired: deps.config.values.notify_expired,

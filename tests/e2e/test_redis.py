@@ -293,7 +293,7 @@ async def test_a_watched_key_guards_writes_to_other_slots_and_each_reply_shows_w
 
 
 async def test_without_a_quorum_the_outcome_is_unknown_and_a_write_applies_at_most_once():
-    async with redis_cluster(2, args=("--set", "degraded=refuse")) as c:
+    async with redis_cluster(2, args=("--set", "degraded=refuse", "--set", "redis.outage_wait=0s")) as c:
         client = await connect(c[0])
         assert await client("INCR", "n") == 1
         c[1].pause()
@@ -301,6 +301,26 @@ async def test_without_a_quorum_the_outcome_is_unknown_and_a_write_applies_at_mo
         c[1].resume()
         await c.wait_healthy()
         assert await client("GET", "n") in (b"1", b"2")
+
+
+async def test_commands_wait_through_an_outage_unless_their_client_leaves_or_can_fail_over():
+    async with redis_cluster(2, args=("--set", "degraded=refuse")) as c:
+        in_flight, later, leaving, sentinel = [await connect(c[0]) for _ in range(4)]
+        assert await in_flight("INCR", "n") == 1
+        c[1].pause()
+        in_flight.send([["INCR", "n"]])
+        while await sentinel("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"):
+            await sentinel("GET", "n")
+
+        later.send([["INCR", "m"], ["GET", "m"]])
+        leaving.send([["SET", "abandoned", 1]])
+        leaving.writer.write_eof()
+        assert await leaving.read_to_end() == b""
+        assert is_error(await (await connect(c[0]))("INCR", "n"), "TRYAGAIN")
+
+        c[1].resume()
+        assert [await in_flight.next(), await later.next(), await later.next()] == [2, 1, b"1"]
+        assert await later("MGET", "n", "abandoned") == [b"2", None]
 
 
 @in_both_layouts

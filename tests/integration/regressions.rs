@@ -108,7 +108,9 @@ fn only_one_retransmission_is_in_flight_at_a_time() {
     let request = RequestId { shard: ShardId(0), number: 1 };
     let body = OperationBody::Publish { message: Arc::default(), key: None };
     let to = Destination { slot, channel: news_channel(), options: OPTIONS };
-    operations.try_push(request, to, body, Millis(0)).expect("the queue has capacity");
+    operations
+        .try_push(request, to, body, orbweb_protocol::time::OWNER_TIMEOUT_MS, Millis(0))
+        .expect("the queue has capacity");
     operations.prepare_send(slot, OperationsToSend::From(0), Epoch::NONE, owner, Millis(0));
     assert!(operations.rewind(slot, 1, owner, Millis(10)));
     assert!(!operations.rewind(slot, 1, owner, Millis(11)), "it is in flight");

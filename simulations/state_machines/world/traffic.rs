@@ -10,6 +10,7 @@ use orbweb_delivery::event::{HistoryQuery, Recover, Request, RequestId, RequestK
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::{ClientInfo, Message};
+use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
 use orbweb_protocol::user::UserChange;
 
 use super::backend::has_publication_webhook;
@@ -53,6 +54,15 @@ impl World {
             self.clients.pending.insert((node, id), pending);
         }
         let options = channel_options(&channel);
+        // Some writes are retried through an outage, like those of Redis clients.
+        let kind = match kind {
+            RequestKind::Operation(body @ OperationBody::Values(_))
+                if id.number.is_multiple_of(4) =>
+            {
+                RequestKind::OperationWithTimeout(body, REQUEST_TIMEOUT_MS_MAX)
+            }
+            kind => kind,
+        };
         let request = Request { id, channel, options, kind };
         self.dispatch(node, orbweb_delivery::event::Event::Request(request))
     }

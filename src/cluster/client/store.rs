@@ -15,10 +15,12 @@ mod owned;
 mod queues;
 #[cfg(test)]
 mod tests;
+mod timeout;
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -48,6 +50,7 @@ use orbweb_protocol::value::{
 use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::pending_calls::PendingCalls;
 use orbweb_runtime::tasks::lock;
+pub use timeout::{set_timeout, with_own_timeout};
 
 /// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
@@ -170,6 +173,8 @@ struct Call {
     retries: u8,
     /// The sequence number. Deferred requests are sent in this order. A direct request is never deferred, and has 0.
     sequence: u64,
+    /// 0 for the usual timeout.
+    timeout_ms: u64,
 }
 
 impl Call {
@@ -265,6 +270,16 @@ impl Store {
     /// Whether this node accepts requests. It doesn't during a long outage.
     pub fn is_serving(&self) -> bool {
         !self.inner.conditions.refuses_requests()
+    }
+
+    /// Whether this node can't serve, and that has lasted for less than `limit`.
+    pub fn has_outage(&self, limit: Duration) -> bool {
+        self.inner.conditions.has_outage(limit)
+    }
+
+    /// Waits until [`Self::has_outage`] is false. Cancel-safe.
+    pub async fn wait_out_outage(&self, limit: Duration) {
+        self.inner.conditions.wait_out_outage(limit).await
     }
 
     /// The slot of a key. All keys of a transaction must be in one slot.
@@ -427,18 +442,25 @@ impl Store {
         StoreFuture::new(reply, extract, StoreError::OutcomeUnknown)
     }
 
-    /// The state machine replies to each request within a few seconds, so no timer is needed here.
+    /// The state machine replies to each request within its timeout, so no timer is needed here.
     fn send(&self, kind: RequestKind) -> Result<oneshot::Receiver<Reply>, StoreError> {
         if !self.is_serving() {
             return Err(StoreError::NotServing);
         }
         let (caller, reply) = oneshot::channel();
         if self.is_direct {
-            self.submit(Call { kind, caller, retries: 0, sequence: 0 });
+            self.submit(Call { kind, caller, retries: 0, sequence: 0, timeout_ms: 0 });
             return Ok(reply);
         }
         let sequence = self.inner.deferral.next_sequence();
-        if let Some(call) = self.defer(Call { kind, caller, retries: RETRIES_MAX, sequence }) {
+        let call = Call {
+            kind,
+            caller,
+            retries: RETRIES_MAX,
+            sequence,
+            timeout_ms: timeout::current_ms(),
+        };
+        if let Some(call) = self.defer(call) {
             self.submit_when_grouped(call);
         }
         Ok(reply)
@@ -447,8 +469,9 @@ impl Store {
     /// Passes a request to the engine, or refuses it if the node is busy.
     fn submit(&self, call: Call) {
         let Inner { engine, shard, placeholder_channel, pending, .. } = &*self.inner;
-        let (channel, options, kind) =
-            (placeholder_channel.clone(), ChannelOptions::default(), call.kind.clone());
+        let channel = placeholder_channel.clone();
+        let options = ChannelOptions::default();
+        let kind = timeout::apply(call.timeout_ms, call.kind.clone());
         let try_send = |number| {
             let id = RequestId { shard: *shard, number };
             engine.try_push(Event::Request(Request { id, channel, options, kind })).is_ok()

@@ -138,6 +138,10 @@ pub enum RequestKind {
     Operation(OperationBody),
     /// A read-only query to the owner. The reply is [`Reply::Read`] or [`Reply::Value`].
     Read(Query),
+    /// An `Operation` on values that is retried for this many milliseconds, if that is longer than usual.
+    OperationWithTimeout(OperationBody, u64),
+    /// The same for a `Read`.
+    ReadWithTimeout(Query, u64),
     /// Publishes to a channel without history. The reply, [`Reply::Published`], comes once the owner has accepted the
     /// publication. Later publications, from any node, are ordered after it.
     Fanout(Arc<Message>),

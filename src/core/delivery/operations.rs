@@ -20,7 +20,7 @@ pub const OPERATIONS_MAX: usize = 65_536;
 pub const SLOT_OPERATIONS_MAX: usize = 8_192;
 /// The maximum payload bytes of all pending operations.
 pub const OPERATION_BYTES_MAX: usize = 128 << 20;
-/// How long an operation may stay pending, unless its slot is busy. It is never sent after this time.
+/// How long an operation may stay pending, unless its slot is busy or its request asks for more.
 pub const OPERATION_TIMEOUT_MS: u64 = OWNER_TIMEOUT_MS;
 /// The delay before the first retry of an unanswered operation. It doubles with each retry.
 pub const INITIAL_BACKOFF_MS: u64 = 250;
@@ -48,6 +48,8 @@ pub struct PendingOperation {
     to: Destination,
     body: OperationBody,
     started_at: Millis,
+    /// It is never sent after this long, even if its deadline is extended.
+    timeout_ms: u64,
     deadline: Millis,
     /// When it was last sent.
     sent_at: Option<Millis>,
@@ -58,7 +60,7 @@ pub struct PendingOperation {
 impl PendingOperation {
     /// After a stall of this process or a wait for a busy slot, owners may have forgotten that they applied it.
     fn is_too_old_to_send(&self, now: Millis) -> bool {
-        now.since(self.started_at) >= OPERATION_TIMEOUT_MS
+        now.since(self.started_at) >= self.timeout_ms
     }
 }
 
@@ -152,6 +154,7 @@ impl Operations {
         request: RequestId,
         to: Destination,
         body: OperationBody,
+        timeout_ms: u64,
         now: Millis,
     ) -> Option<u64> {
         let (slot, bytes) = (to.slot, body.len());
@@ -177,7 +180,8 @@ impl Operations {
             to,
             body,
             started_at: now,
-            deadline: now + OPERATION_TIMEOUT_MS,
+            timeout_ms,
+            deadline: now + timeout_ms,
             sent_at: None,
             was_rerouted: false,
         });
@@ -328,7 +332,7 @@ impl Operations {
         let queue = self.queues.get_mut(slot).filter(|queue| queue.owner == Some(owner));
         for pending in queue.into_iter().flat_map(|queue| &mut queue.pending) {
             if matches!(pending.body, OperationBody::Values(_)) && now < pending.deadline {
-                pending.deadline = extended_deadline(pending.started_at, now);
+                pending.deadline = extended_deadline(pending.started_at, now).max(pending.deadline);
             }
         }
     }
@@ -340,7 +344,8 @@ impl Operations {
             let queue = self.queues.of_pending_slot(slot);
             let before = expired.len();
             let is_late = |it: &PendingOperation| now >= it.deadline;
-            if queue.pending.iter().take_while(|it| it.is_too_old_to_send(now)).any(is_late) {
+            let is_old = |it: &&PendingOperation| now.since(it.started_at) >= OPERATION_TIMEOUT_MS;
+            if queue.pending.iter().take_while(is_old).any(is_late) {
                 let (late, waiting): (VecDeque<_>, _) = queue.pending.drain(..).partition(is_late);
                 queue.pending.extend(waiting);
                 expired.extend(late);
@@ -412,7 +417,7 @@ mod tests {
         let channel = Channel::parse("c").expect("a valid name");
         let to = Destination { slot, channel, options: ChannelOptions::default() };
         let body = OperationBody::Publish { message: message.clone(), key: None };
-        operations.try_push(request, to, body, now)
+        operations.try_push(request, to, body, OPERATION_TIMEOUT_MS, now)
     }
 
     fn sent(operations: &mut Operations, from: u64) -> Vec<(u64, u64)> {

@@ -25,11 +25,13 @@ use await_applied::ApplyWaits;
 pub use context::Context;
 use control::ControlCommands;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::{
     ControlCommand, ControlResult, Lane, NumberedPublication, PeerFrame, Query, RangeTerm,
 };
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
@@ -75,6 +77,16 @@ impl Router {
     /// Handles a request from a client or the server API.
     pub fn handle_request(&mut self, request: Request, context: &mut Context<'_>) {
         let Request { id, channel, options, kind } = request;
+        let (kind, timeout_ms) = match kind {
+            RequestKind::OperationWithTimeout(body, timeout_ms) => {
+                (RequestKind::Operation(body), context.limit_timeout(timeout_ms))
+            }
+            RequestKind::ReadWithTimeout(query, timeout_ms) => {
+                (RequestKind::Read(query), context.limit_timeout(timeout_ms))
+            }
+            kind => (kind, OWNER_TIMEOUT_MS),
+        };
+
         let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
         let slot = match context.slot_for(&channel, &kind) {
             Ok(slot) => slot,
@@ -85,14 +97,22 @@ impl Router {
             RequestKind::Unsubscribe { client } => {
                 subscriptions.unsubscribe(to.slot, to.channel, client, queries, context);
             }
-            RequestKind::Operation(body) => self.operations.submit(id, to, body, context),
+            RequestKind::Operation(body) => {
+                self.operations.submit(id, to, body, timeout_ms, context)
+            }
+            RequestKind::OperationWithTimeout(..) | RequestKind::ReadWithTimeout(..) => {
+                unreachable!("unwrapped above")
+            }
             RequestKind::Subscribe { client, info, recover } => {
                 let info = info.or_else(|| client_info_for_webhooks(&to.channel, client, context));
                 let query = Query::Subscribe { info, recover };
                 subscriptions.subscribe(id, client, to, query, queries, context);
             }
             RequestKind::Read(query @ (Query::Values(_) | Query::Received(_))) => {
-                queries.submit_or_fail(id, to, query, Purpose::Reply(id), context);
+                match queries.submit(to, query, Purpose::Reply(id), context) {
+                    Some(number) => queries.set_timeout(number, timeout_ms),
+                    None => context.fail(id, ErrorCode::TooManyRequests),
+                }
             }
             RequestKind::Read(query) => self.reads.read(Some(id), to, query, queries, context),
             RequestKind::Fanout(message) => {

@@ -246,4 +246,6 @@ orbweb_protocol::rules! {
     RelayToUnreported = "relay-to-unreported",
     /// A node that stalls again and again keeps serving.
     ServeWhileStarved = "serve-while-starved",
+    /// Replicas recognise the operations of a missing node for as long as it may retry them.
+    RememberMissingRequesters = "remember-missing-requesters",
 }

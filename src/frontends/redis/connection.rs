@@ -11,6 +11,7 @@ use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
 use super::session::suspend::SavedRedisSession;
 use super::session::{RedisSession, RequestOutcome};
+use orbweb_client::store::with_own_timeout;
 use orbweb_ports::{
     BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, RejectReason,
     SavedSession, SocketEvent, yield_if_due,
@@ -43,13 +44,16 @@ impl PortService for RedisService {
         connection: PortConnection,
         resumed: Self::Resumed,
     ) -> Result<(), ConnectionError> {
-        let mut connection = RedisConnection::new(self, connection);
-        if let Some(saved) = resumed {
-            connection.session.restore(*saved);
-        }
-        let result = connection.serve().await;
-        connection.session.subscriptions.clear().await;
-        result
+        with_own_timeout(async move {
+            let mut connection = RedisConnection::new(self, connection);
+            if let Some(saved) = resumed {
+                connection.session.restore(*saved);
+            }
+            let result = connection.serve().await;
+            connection.session.subscriptions.clear().await;
+            result
+        })
+        .await
     }
 
     fn rejection_reply(&self, reason: RejectReason) -> &'static [u8] {
@@ -82,6 +86,8 @@ enum StopReason {
     OutputCongested,
     /// The bus applies backpressure, because peers lag behind.
     BusFull,
+    /// The node can't serve.
+    Outage,
     /// Too many of the client's commands were refused.
     Throttled(Duration),
     Quit,
@@ -118,6 +124,7 @@ impl RedisConnection {
                     self.socket.try_flush().await;
                     self.session.service.context.bus.wait_for_capacity().await;
                 }
+                StopReason::Outage => Box::pin(self.wait_for_cluster()).await?,
                 StopReason::Throttled(delay) => {
                     self.socket.try_flush().await;
                     sleep(delay).await;
@@ -161,10 +168,11 @@ impl RedisConnection {
                 Box::pin(self.serve_blocked(*pop)).await?;
             } else if !matches!(outcome, RequestOutcome::Accepted) {
                 self.reader.put_back();
-                if matches!(outcome, RequestOutcome::WaitForBus) {
-                    return Ok(StopReason::BusFull);
+                match outcome {
+                    RequestOutcome::WaitForBus => return Ok(StopReason::BusFull),
+                    RequestOutcome::WaitForCluster => return Ok(StopReason::Outage),
+                    _ => self.finish_batch().await,
                 }
-                self.finish_batch().await;
             }
         }
     }
@@ -239,6 +247,27 @@ impl RedisConnection {
         if self.socket.is_congested() {
             pipeline.drop_large_values().await;
         }
+    }
+
+    /// Waits through an outage, but only while the client does. Its command must not run long after it has given up.
+    async fn wait_for_cluster(&mut self) -> Result<(), ConnectionError> {
+        let store = self.session.service.context.store.clone();
+        let mut has_memory = true;
+        while !self.is_eof {
+            let may_read = has_memory && self.socket.input.len() <= BUFFERED_INPUT_BYTES_MAX;
+            tokio::select! {
+                biased;
+                event = self.socket.next_event(may_read) => match event? {
+                    SocketEvent::OutOfMemory => has_memory = false,
+                    SocketEvent::Eof => (self.is_eof, self.session.has_quit) = (true, true),
+                    event => self.handle_event(event)?,
+                },
+                () = store.wait_out_outage(self.session.outage_wait) => return Ok(()),
+            }
+        }
+
+        self.session.stop_waiting();
+        Ok(())
     }
 
     /// Waits for requests or messages.

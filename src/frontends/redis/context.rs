@@ -1,4 +1,6 @@
 //! The dependencies that the node passes to this frontend.
+use std::time::Duration;
+
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_ports::{Ports, RedisAddresses};
@@ -23,6 +25,8 @@ pub struct RedisContext {
     pub addresses: RedisAddresses,
     /// The master name that Sentinel clients ask for.
     pub sentinel_name: String,
+    /// How long commands wait while this node can't serve.
+    pub outage_wait: Duration,
     /// The number of nodes that store a value.
     pub replication_factor: usize,
     /// The keys that may be evicted.

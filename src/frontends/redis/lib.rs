@@ -24,6 +24,7 @@ mod context;
 mod errors;
 mod expired;
 pub mod glob;
+mod outage;
 mod pipeline;
 mod pubsub;
 mod refusals;

@@ -6,6 +6,7 @@ use super::blocking::WaitQueues;
 use super::commands::CommandCounts;
 use super::context::RedisContext;
 use super::glob;
+use super::outage::FailoverHosts;
 use super::refusals::UnknownCommands;
 use super::script::Scripts;
 use super::session::activity::Activities;
@@ -23,6 +24,7 @@ pub struct RedisService {
     pub(super) info: InfoState,
     pub(super) activities: Activities,
     pub(super) wait_queues: WaitQueues,
+    pub(super) failover_hosts: FailoverHosts,
 }
 
 impl RedisService {
@@ -45,6 +47,7 @@ impl RedisService {
             info: InfoState::default(),
             activities: Activities::default(),
             wait_queues: WaitQueues::default(),
+            failover_hosts: FailoverHosts::default(),
         }
     }
 }

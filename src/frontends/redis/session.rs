@@ -11,12 +11,14 @@ pub(super) mod suspend;
 pub(super) mod transaction;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 
 use super::blocking::BlockedPop;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
 use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH, is_layout_changed};
+use super::outage;
 use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalThrottle;
@@ -29,6 +31,7 @@ use super::values::{
 use activity::ActivityEntry;
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
+use orbweb_client::store::set_timeout;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
 use orbweb_protocol::value::{ClusterLayout, Layout, ValueEdit, ValueStep};
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
@@ -53,6 +56,10 @@ pub struct RedisSession {
     names: ClientNames,
     /// Whether the client has sent `READONLY`, as cluster clients do to a replica.
     is_read_only: bool,
+    /// Whether the client can use another node, through Sentinel or as a cluster client.
+    fails_over: bool,
+    /// How long its commands wait for the cluster.
+    pub(super) outage_wait: Duration,
     last_command: Option<&'static str>,
     activity: ActivityEntry,
     pub(super) pipeline: RedisPipeline,
@@ -76,6 +83,8 @@ pub(super) enum RequestOutcome {
     WaitForBatch,
     /// The request must be retried when the bus has capacity.
     WaitForBus,
+    /// The request must be retried when the node serves again, or has waited long enough.
+    WaitForCluster,
 }
 
 /// Why a request is rejected.
@@ -90,7 +99,13 @@ enum Rejection {
 
 impl RedisSession {
     pub(super) fn new(service: Arc<RedisService>, entry: ConnectionEntry) -> Self {
+        let fails_over = service.failover_hosts.contains(entry.address());
+        let outage_wait = if fails_over { Duration::ZERO } else { service.context.outage_wait };
+        set_timeout(outage_wait);
+
         Self {
+            fails_over,
+            outage_wait,
             version: RespVersion::Two,
             database: 0,
             layout: None,
@@ -147,6 +162,10 @@ impl RedisSession {
             }
         };
         self.last_command = Some(command.name);
+        if self.must_wait_for_cluster(command) {
+            return Ok((RequestOutcome::WaitForCluster, None));
+        }
+
         let mut reply = None;
         let outcome = self.dispatch(command, args, out, &mut reply).await;
         let is_on_values = matches!(command.kind, CommandKind::Read(_) | CommandKind::Write(_));
@@ -160,6 +179,24 @@ impl RedisSession {
             self.count_command(command);
         }
         Ok((outcome, reply))
+    }
+
+    fn must_wait_for_cluster(&self, command: &RedisCommand) -> bool {
+        outage::needs_store(command)
+            && !self.transaction.should_queue(command)
+            && self.service.context.store.has_outage(self.outage_wait)
+    }
+
+    /// From now on, commands fail within seconds if the cluster doesn't respond.
+    pub(super) fn stop_waiting(&mut self) {
+        self.outage_wait = Duration::ZERO;
+        set_timeout(Duration::ZERO);
+    }
+
+    fn mark_failing_over(&mut self) {
+        self.fails_over = true;
+        self.service.failover_hosts.insert(self.entry.address());
+        self.stop_waiting();
     }
 
     fn count_command(&mut self, command: &RedisCommand) {
@@ -288,7 +325,13 @@ impl RedisSession {
     /// Executes a command that has no [`ValuePlan`] and exactly one reply, inside or outside a transaction.
     async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
-            CommandKind::Local(reply) => reply(self, args),
+            CommandKind::Local(reply) => {
+                let reply = reply(self, args);
+                if reply.is_ok() && outage::is_discovery(command) {
+                    self.mark_failing_over();
+                }
+                reply
+            }
             CommandKind::NoAuth(reply) => {
                 let reply = reply(self, args);
                 // A client that has logged in with another key must not keep what only the earlier one allowed.

@@ -2,6 +2,7 @@
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use toml::Value;
 
@@ -11,6 +12,7 @@ use super::declaration::declare_settings;
 use super::secret::SecretString;
 use super::size::ByteSize;
 use super::value::{Raw, SettingValue};
+use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
 
 /// Minimum password length for a port that other machines can reach. They can try very many passwords per second.
 const PASSWORD_BYTES_MIN: usize = 16;
@@ -107,6 +109,11 @@ declare_settings! {
         /// `read` allows subscribing and reading values, and `manage` allows writing values. A write that returns a
         /// value or its length, such as `INCR`, needs `manage` and `read`.
         pub api_keys: bool = false => reloadable;
+        /// How long commands [wait](redis.md#failover) while this node can't serve, as they would for a Redis that is cut
+        /// off. Sentinel and cluster clients don't wait. With 0s, all clients get an error within 5 s.
+        pub outage_wait: Duration = Duration::from_secs(55) =>
+            allowed("a duration from 0s to 1m"),
+            check(|wait| wait.as_millis() <= REQUEST_TIMEOUT_MS_MAX.into());
         /// The master name that clients query a Sentinel for. Must be the same on all nodes.
         pub sentinel_name: String = "mymaster".to_owned() =>
             allowed("a string without spaces"),

@@ -3,6 +3,7 @@
 //! outcome.
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -22,6 +23,8 @@ const _: () =
 #[derive(Debug, Default)]
 pub struct ClusterConditions {
     unavailable_since: Mutex<Option<Millis>>,
+    /// How long this node has been unable to serve; `None` while it can.
+    outage: watch::Sender<Option<Duration>>,
     /// Set after a long outage, and while a member has an unsupported protocol version.
     refuses_requests: AtomicBool,
     /// The latest layout that this node knows.
@@ -62,6 +65,23 @@ impl ClusterConditions {
         // The owners would accept a layout from this node that the old member doesn't follow. 0 is an unknown version.
         let has_old_member = (1..PROTOCOL_MIN).contains(&cluster_state.protocol_version);
         self.refuses_requests.store(is_long || has_old_member, Ordering::Relaxed);
+
+        // This comes last, so that a request that has waited isn't refused.
+        self.outage
+            .send_replace(unavailable_since.map(|since| Duration::from_millis(now.since(since))));
+    }
+
+    pub(super) fn has_outage(&self, limit: Duration) -> bool {
+        self.outage.borrow().is_some_and(|outage| outage < limit)
+    }
+
+    pub(super) async fn wait_out_outage(&self, limit: Duration) {
+        // The sender lives as long as `self`, so the wait can't fail.
+        _ = self
+            .outage
+            .subscribe()
+            .wait_for(|outage| outage.is_none_or(|outage| outage >= limit))
+            .await;
     }
 
     /// Uses a layout from now on, unless a later one is known.

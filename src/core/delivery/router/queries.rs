@@ -243,6 +243,13 @@ impl Queries {
         Some(self.last_number)
     }
 
+    /// Replaces the usual timeout of a query with one that is no shorter.
+    pub(super) fn set_timeout(&mut self, number: u64, timeout_ms: u64) {
+        if let Some(pending) = self.pending.get_mut(&number) {
+            pending.deadline = pending.started_at + timeout_ms;
+        }
+    }
+
     /// Sends a deferred query.
     pub(super) fn release(&mut self, number: u64, context: &mut Context<'_>) {
         debug_assert!(
@@ -407,7 +414,7 @@ impl Queries {
     pub(super) fn extend_deadlines(&mut self, slot: Slot, owner: Incarnation, now: Millis) {
         for it in self.pending.values_mut() {
             if (it.to.slot, it.sent_to) == (slot, Some(owner)) && it.query.reads_values() {
-                it.deadline = extended_deadline(it.started_at, now);
+                it.deadline = extended_deadline(it.started_at, now).max(it.deadline);
             }
         }
     }

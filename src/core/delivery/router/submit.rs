@@ -16,6 +16,7 @@ impl Operations {
         id: RequestId,
         mut to: Destination,
         body: OperationBody,
+        timeout_ms: u64,
         context: &mut Context<'_>,
     ) {
         let (slot, preferred_owner) = (to.slot, context.preferred_owner(to.slot));
@@ -37,7 +38,7 @@ impl Operations {
             (to.options.history_size, to.options.history_ttl_ms) = (0, IDEMPOTENCY_TTL_MS);
         }
         let current_owner = self.owner(slot);
-        let Some(number) = self.try_push(id, to, body, context.now) else {
+        let Some(number) = self.try_push(id, to, body, timeout_ms, context.now) else {
             return context.fail(id, ErrorCode::TooManyRequests);
         };
         if is_disabled(Rule::OwnerAcknowledges) {

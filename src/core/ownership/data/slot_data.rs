@@ -331,7 +331,7 @@ impl SlotData {
         }
     }
 
-    /// Drops expired data, but never a stream; see [`SlotData::idle_streams`]. The slot's owner keeps uncommitted data.
+    /// Drops expired data, but never a reply or a stream; see [`SlotData::idle_streams`]. The slot's owner keeps uncommitted data.
     pub fn expire(&mut self, now: Millis, is_owner: bool) {
         let mut pruned = false;
         self.streams.for_each_mut(|stream| pruned |= stream.expire(now, is_owner));
@@ -343,7 +343,7 @@ impl SlotData {
         }
         self.expire_removals(now);
         if let Some(values) = self.values.existing_mut() {
-            values.expire_replies(now);
+            values.expire_recent(now);
         }
         self.values.free_if_empty();
         let before = self.detached_count();

@@ -354,6 +354,9 @@ impl RecoveredState {
     pub fn expire(&mut self) {
         let now = self.now();
         for slot in self.slots.values_mut() {
+            if let Some(values) = slot.data.values.existing_mut() {
+                values.expire_replies(|_| false, now);
+            }
             slot.data.expire(now, false);
         }
     }

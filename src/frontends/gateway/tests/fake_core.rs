@@ -359,6 +359,9 @@ impl State {
                 let position = self.publish(channel, message.clone(), has_history);
                 Some(Reply::Published { position, copies: u8::from(position.is_some()) })
             }
+            RequestKind::OperationWithTimeout(..) | RequestKind::ReadWithTimeout(..) => {
+                unreachable!("only the store sets timeouts")
+            }
             RequestKind::Fanout(message) => {
                 self.publish(channel, message.clone(), false);
                 Some(Reply::Published { position: None, copies: 0 })

@@ -16,6 +16,8 @@ pub struct SavedRedisSession {
     names: ClientNames,
     #[serde(default)]
     is_read_only: bool,
+    #[serde(default)]
+    fails_over: bool,
     transaction: SavedTransaction,
 }
 
@@ -36,6 +38,7 @@ impl RedisSession {
             rights: self.rights,
             names: self.names.clone(),
             is_read_only: self.is_read_only,
+            fails_over: self.fails_over,
             transaction: self.transaction.save(),
         })
     }
@@ -44,6 +47,9 @@ impl RedisSession {
         self.version = if saved.is_resp3 { RespVersion::Three } else { RespVersion::Two };
         (self.database, self.rights, self.names) = (saved.database, saved.rights, saved.names);
         self.is_read_only = saved.is_read_only;
+        if saved.fails_over {
+            self.mark_failing_over();
+        }
         self.transaction =
             RedisTransaction::restore(saved.transaction, &self.service.context.memory);
         self.report_activity(false);

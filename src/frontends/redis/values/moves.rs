@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::collections::OpResult;
 use super::record_partial_write;
 use crate::resp::Resp;
-use orbweb_client::store::{Store, StoreError};
+use orbweb_client::store::{Store, StoreError, with_own_timeout};
 use orbweb_protocol::collection::{CollectionKind, CollectionOp, End, ListOp, MemberOp};
 use orbweb_protocol::msgpack;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
@@ -50,6 +50,16 @@ struct HolderName(u64, Place);
 
 /// Moves a member that `removal` takes from its source. Returns false if another client has taken it first.
 pub(super) async fn move_member(
+    store: &Store,
+    places: [Place; 2],
+    member: &Bytes,
+    removal: CollectionOp,
+) -> Result<bool, Resp> {
+    // With the client's longer timeout, a step could still run after a sweep has completed the move.
+    with_own_timeout(move_with_holder(store, places, member, removal)).await
+}
+
+async fn move_with_holder(
     store: &Store,
     [source, target]: [Place; 2],
     member: &Bytes,

@@ -102,3 +102,42 @@ fn the_wait_ends_with_the_owner_and_holds_up_no_later_write() {
     assert!(matches!(mesh.replies[&write], Reply::Values(ValueReply::Executed(_))));
     assert_eq!(mesh.elements(follower), ["before", "after"]);
 }
+
+#[test]
+fn a_write_with_a_long_timeout_is_applied_once_after_a_cut() {
+    for (cut_ms, is_applied_before) in [(6_000, true), (30_000, false), (55_000, true)] {
+        let mut mesh = Mesh::new();
+        let all @ [owner, follower, requester] = mesh.roles();
+        mesh.write(requester, push(["before"]));
+
+        mesh.lose_if = Box::new(move |sent| {
+            sent.to == requester || sent.from == requester && !is_applied_before
+        });
+        let RequestKind::Operation(write) = operation(ValueRequest::Run(push(["during"]).into()))
+        else {
+            unreachable!()
+        };
+        let write = mesh.start_request(
+            requester,
+            alice(),
+            RequestKind::OperationWithTimeout(write, 60_000),
+        );
+        let read = Query::Values(ValueQuery::Read(key()));
+        let read =
+            mesh.start_request(requester, alice(), RequestKind::ReadWithTimeout(read, 60_000));
+        mesh.partitioned = vec![requester];
+        mesh.set_view(&[owner, follower]);
+        mesh.idle(cut_ms);
+
+        mesh.lose_if = Box::new(|_| false);
+        mesh.partitioned.clear();
+        mesh.set_view(&all);
+        mesh.run(3_000);
+        assert!(
+            matches!(mesh.replies[&write], Reply::Values(ValueReply::Executed(_))),
+            "after {cut_ms} ms"
+        );
+        assert!(matches!(mesh.replies[&read], Reply::Value(_)));
+        assert_eq!(mesh.elements(follower), ["before", "during"]);
+    }
+}

@@ -402,8 +402,8 @@ fn nodes_forget_the_operations_of_a_requester_that_is_gone() {
         slot_data.map(|slot_data| slot_data.expect("values").applied().last(requester) > 0)
     };
     mesh.kill(requester);
-    mesh.run(10_000);
-    assert_eq!(remembered(&mesh), [true; 2], "its requests may still be in flight");
+    mesh.run(70_000);
+    assert_eq!(remembered(&mesh), [true; 2], "it may be cut off, and retry its requests");
     mesh.run(10_000);
     assert_eq!(remembered(&mesh), [false; 2]);
 }

@@ -2,6 +2,7 @@
 //! proportional to the keys that are due, and callers can do it in steps.
 use super::ValueTable;
 use crate::data::user::RECORD_TTL_MIN_MS;
+use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::PurgedKey;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
@@ -14,10 +15,9 @@ pub const TOMBSTONE_TTL_MS: u64 = 2 * STALE_VALUES_MS;
 const DETECTION_MS: u64 = 5_000;
 
 impl ValueTable {
-    /// Drops old replies and recent changes.
-    pub fn expire_replies(&mut self, now: Millis) {
-        self.replies.expire(now);
-        self.expire_recent(now);
+    /// Drops old replies, except those for requesters that are away and may still retry.
+    pub fn expire_replies(&mut self, is_away: impl Fn(Incarnation) -> bool, now: Millis) {
+        self.replies.expire(is_away, now);
     }
 
     /// Before this time, no value, tombstone, reply or recent change expires.

@@ -36,7 +36,7 @@ impl ValueTable {
         recent.trim((self.bytes / SIZE_DIVISOR).clamp(BYTES_BOUNDS[0], BYTES_BOUNDS[1]));
     }
 
-    pub(super) fn expire_recent(&mut self, now: Millis) {
+    pub(crate) fn expire_recent(&mut self, now: Millis) {
         self.recent.take_if(|recent| {
             while recent.front().is_some_and(|(_, at)| now.since(*at) >= AGE_MS_MAX) {
                 recent.pop();

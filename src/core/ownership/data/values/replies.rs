@@ -4,20 +4,22 @@
 //!
 //! Replies are part of the table. If two tables are merged key by key, only the replies of the later one stay valid.
 //! The other operations are only known to have possibly run.
-use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
-use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
+use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX};
 use orbweb_protocol::value::ValueReply;
 
-/// How long a reply is cached. The operation's sender has timed out by then.
+/// How long a reply is cached. The operation's sender has got it by then, unless it is cut off.
 pub const REPLY_TTL_MS: u64 = 2 * PARKED_TIMEOUT_MS;
 
 #[derive(Clone, Debug)]
 struct CachedReply {
     reply: Option<ValueReply>,
     expires_at: Millis,
+    /// Whether it has outlived its TTL, because its requester was away.
+    is_extended: bool,
 }
 
 impl CachedReply {
@@ -69,7 +71,7 @@ impl ReplyCache {
         self.by_operation.iter().map(move |(operation, cached)| ReplySnapshot {
             operation: *operation,
             reply: cached.reply.clone(),
-            ttl_ms: cached.expires_at.since(now),
+            ttl_ms: cached.expires_at.since(now).min(REPLY_TTL_MS),
         })
     }
 
@@ -89,7 +91,11 @@ impl ReplyCache {
             self.remove_before(OperationId { number: lowest_pending, ..*operation });
             let reply = reply.as_ref().filter(|_| snapshot.epoch >= epoch);
             if reply.is_some() || !self.contains(*operation) {
-                let cached = CachedReply { reply: reply.cloned(), expires_at: now + *ttl_ms };
+                let cached = CachedReply {
+                    reply: reply.cloned(),
+                    expires_at: now + *ttl_ms,
+                    is_extended: false,
+                };
                 self.bytes += cached.memory_size();
                 self.bytes -=
                     self.by_operation.insert(*operation, cached).map_or(0, |it| it.memory_size());
@@ -104,8 +110,15 @@ impl ReplyCache {
             .remove_range(lower_bound..lowest_pending, |cached| self.bytes -= cached.memory_size());
     }
 
-    pub(super) fn expire(&mut self, now: Millis) {
-        self.by_operation.retain(|_, cached| cached.expires_at > now);
+    /// Drops old replies. A requester that is away may return and retry, so its replies are extended once.
+    pub(super) fn expire(&mut self, is_away: impl Fn(Incarnation) -> bool, now: Millis) {
+        self.by_operation.retain(|operation, cached| {
+            if cached.expires_at <= now && !cached.is_extended && is_away(operation.requester) {
+                cached.expires_at = cached.expires_at + REQUEST_TIMEOUT_MS_MAX;
+                cached.is_extended = true;
+            }
+            cached.expires_at > now
+        });
         self.recompute_size();
     }
 

@@ -127,7 +127,7 @@ fn a_reply_is_valid_until_a_later_owner_has_continued_without_it() {
                 && is_valid(&table, 2)
                 && table.is_size_consistent()
         );
-        table.expire_replies(Millis(1 + REPLY_TTL_MS));
+        table.expire_replies(|_| false, Millis(1 + REPLY_TTL_MS));
         assert!(table.is_empty());
     }
 }

@@ -8,10 +8,10 @@ use crate::slot::owned::OwnedSlot;
 use crate::slot::state::{Role, SlotState};
 use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues};
 use orbweb_protocol::peer::{Change, PurgedKey};
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::time::{Millis, REQUEST_TIMEOUT_MS_MAX};
 
 /// After a requester has been gone for this long, none of its operations is in flight or has a stored reply.
-const REQUESTER_EXPIRY_MS: u64 = REPLY_TTL_MS / 2 * 3;
+const REQUESTER_EXPIRY_MS: u64 = REQUEST_TIMEOUT_MS_MAX + REPLY_TTL_MS / 2 * 3;
 /// How often a slot extends the TTL of its tombstones while replicas are unreachable.
 const KEEP_TOMBSTONES_INTERVAL_MS: u64 = TOMBSTONE_TTL_MS / 8;
 
@@ -56,7 +56,15 @@ impl SlotState {
             cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
         let was_replica = (self.replica.0.as_deref_mut())
             .is_some_and(|it| std::mem::replace(&mut it.was_replica, is_replica));
+        let has_recent_rejoin = cx.node.departures.has_recent_rejoin(cx.now);
         let dropped = self.replica.update(&mut cx.node.memory.usage, |data| {
+            if let Some(values) = data.values.existing_mut() {
+                let is_away = |node| {
+                    (has_recent_rejoin || !cluster.view.contains(node))
+                        && !is_disabled(Rule::RememberMissingRequesters)
+                };
+                values.expire_replies(is_away, cx.now);
+            }
             data.expire(cx.now, is_owner);
             data.prune_requesters(|requester| cluster.is_live(requester));
             if was_replica && !is_replica {
