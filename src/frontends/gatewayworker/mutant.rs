@@ -17,4 +17,6 @@ orbweb_protocol::rules! {
     CloseReportedClients = "close-reported-clients",
     /// With `partition = "majority"`, a node in the minority sends no `onClose` for the clients of other nodes.
     MinorityReportsNobody = "minority-reports-nobody",
+    /// A peer gateway whose list of names turns out to be stale gets the messages that were skipped because of it.
+    SendSkippedMessages = "send-skipped-messages",
 }

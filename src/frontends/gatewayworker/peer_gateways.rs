@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{Directory, NameChange};
-use super::request::{ClientChange, PhpRequest};
+use super::request::{ClientChange, PhpRequest, Recipients};
 use super::roster::{Roster, Standing};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::reliable_channel::{
@@ -29,6 +29,7 @@ mod message;
 pub(super) mod model;
 mod pending_tags;
 mod routing;
+mod skipped;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,8 @@ use client_ids::IdAllocator;
 pub(super) use client_ids::block_of;
 pub(super) use message::{PeerMessage, WorkerStatus};
 use pending_tags::PendingNameHashes;
+use routing::hash_names;
+use skipped::SkippedMessages;
 
 /// With a larger backlog for a peer, the backlog is dropped and a full sync starts.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -59,6 +62,9 @@ impl NameHash {
         Self(xxh3_64_with_seed(name, 2))
     }
 }
+
+/// The recipients of a message. Most have one.
+type NameHashes = SmallVec<[NameHash; 1]>;
 
 /// A packet of the reliable channel to a peer gateway.
 pub(super) type PeerPacket = Packet<PeerMessage>;
@@ -92,6 +98,7 @@ struct PeerGateway {
     has_exited: bool,
     workers: WorkerStatus,
     pending_hashes: PendingNameHashes,
+    skipped: SkippedMessages,
 }
 
 impl PeerGateway {
@@ -154,6 +161,9 @@ impl PeerGateways {
         for (node, peer) in &mut self.peers {
             peer.has_exited = roster.has_exited(*node);
             let previous = std::mem::replace(&mut peer.standing, roster.standing(*node));
+            if peer.standing != previous {
+                peer.skipped.mark_stale(&mut peer.channel);
+            }
             match peer.standing {
                 standing if standing == previous => {}
                 Standing::Live => peer.channel.retransmit(),
@@ -189,8 +199,14 @@ impl PeerGateways {
                 let (workers, pending_hashes) =
                     (WorkerStatus::default(), PendingNameHashes::default());
                 let (channel, standing) = (ReliableChannel::new(0), Standing::Live);
-                let peer =
-                    PeerGateway { channel, standing, has_exited: false, workers, pending_hashes };
+                let peer = PeerGateway {
+                    channel,
+                    standing,
+                    has_exited: false,
+                    workers,
+                    pending_hashes,
+                    skipped: SkippedMessages::default(),
+                };
                 self.peers.insert(*node, peer);
                 self.start_full_sync(*node);
             }
@@ -220,6 +236,7 @@ impl PeerGateways {
         for chunk in hashes.chunks(NAME_HASHES_PER_MESSAGE) {
             peer.channel.push(PeerMessage::Names { added: chunk.to_vec(), removed: Vec::new() });
         }
+        peer.skipped.mark_stale(&mut peer.channel);
     }
 
     /// Allocates the ID of a new client.
@@ -297,24 +314,38 @@ impl PeerGateways {
         }
     }
 
-    /// Forwards a command to a peer.
-    pub(super) fn forward_command(
-        &mut self,
-        to: Incarnation,
-        request: &PhpRequest<'_>,
-        frame: Bytes,
-    ) {
+    /// Forwards a command to the peers whose clients it may affect.
+    pub(super) fn forward_command(&mut self, request: &PhpRequest<'_>, frame: &Bytes) {
+        let targets = self.command_targets(request);
+        for node in &targets {
+            self.forward_to(*node, request, frame.clone());
+        }
+
+        let names: NameHashes = match request {
+            _ if targets.len() == self.peers.len() => return,
+            PhpRequest::Send(Recipients::Users(users), _) => {
+                hash_names(users, NameHash::user).collect()
+            }
+            PhpRequest::Send(Recipients::Groups { groups, .. }, _) => {
+                hash_names(groups, NameHash::group).collect()
+            }
+            _ => return,
+        };
+        for (_, peer) in self.peers.iter_mut().filter(|(node, _)| !targets.contains(node)) {
+            peer.skipped.push(frame.clone(), names.clone());
+        }
+    }
+
+    fn forward_to(&mut self, to: Incarnation, request: &PhpRequest<'_>, frame: Bytes) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let seq = peer.channel.push(PeerMessage::Command(frame));
-        match request {
-            PhpRequest::Change(_, ClientChange::BindUser(user)) => {
-                peer.pending_hashes.add(seq, NameHash::user(user));
-            }
-            PhpRequest::Change(_, ClientChange::Join(group)) => {
-                peer.pending_hashes.add(seq, NameHash::group(group));
-            }
-            _ => {}
-        }
+        let joined = match request {
+            PhpRequest::Change(_, ClientChange::BindUser(user)) => NameHash::user(user),
+            PhpRequest::Change(_, ClientChange::Join(group)) => NameHash::group(group),
+            _ => return,
+        };
+        peer.pending_hashes.add(seq, joined);
+        peer.skipped.record_join(joined);
     }
 
     /// Whether messages are in flight and the peer has acknowledged none for some seconds.
@@ -333,6 +364,7 @@ impl PeerGateways {
             if peer.standing != Standing::Live && !is_reliable(*node) {
                 continue;
             }
+            peer.skipped.poll(&mut peer.channel, now);
             if peer.channel.is_lost(now, RETRANSMIT_TIMEOUT) && !is_reliable(*node) {
                 peer.channel.retransmit();
             }

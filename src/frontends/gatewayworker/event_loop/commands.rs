@@ -196,9 +196,7 @@ impl EventLoop {
                 connections.with_query.push(id);
             }
             Ok(command) => {
-                for peer in self.peers.command_targets(&command) {
-                    self.peers.forward_command(peer, &command, bytes.clone());
-                }
+                self.peers.forward_command(&command, &bytes);
                 if let PhpRequest::Send(recipients, message) = &command
                     && let Some(bridge) = &mut self.bridge
                 {

@@ -56,9 +56,7 @@ impl UserRouting {
             Bytes::from(php_frame(SEND_TO_UID, 0, 1, format!("[{user:?}]").as_bytes(), message));
         let parsed = Frame::parse(&frame).expect("a valid frame");
         let request = PhpRequest::parse(&parsed).expect("a valid command");
-        for peer in self.peers.command_targets(&request) {
-            self.peers.forward_command(peer, &request, frame.clone());
-        }
+        self.peers.forward_command(&request, &frame);
     }
 
     /// The peers that `isUidOnline` would ask.

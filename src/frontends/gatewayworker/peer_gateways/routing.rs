@@ -86,9 +86,12 @@ impl PeerGateways {
         )
     }
 
-    /// Includes all missing peers: they can't advertise the users and groups that they have gained meanwhile.
+    /// Includes the peers that are missing or silent: they can't advertise the users and groups that they have gained meanwhile.
     fn peers_that_may_have(&self, hashes: impl Iterator<Item = NameHash>) -> NodeList {
-        let missing = self.peers.iter().filter(|(_, peer)| peer.standing != Standing::Live);
+        let missing = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.standing != Standing::Live || peer.skipped.is_stale());
         deduplicated(
             self.peers_with_names(hashes).into_iter().chain(missing.map(|(node, _)| *node)),
         )
@@ -110,7 +113,7 @@ impl PeerGateways {
     }
 }
 
-fn hash_names<N: AsRef<[u8]>>(
+pub(super) fn hash_names<N: AsRef<[u8]>>(
     names: &[N],
     hash: fn(&[u8]) -> NameHash,
 ) -> impl Iterator<Item = NameHash> {

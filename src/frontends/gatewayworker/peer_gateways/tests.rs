@@ -20,6 +20,8 @@ struct Node {
     directory: Directory,
     /// The local clients, in connection order.
     clients: Vec<u32>,
+    /// The messages for its clients.
+    received: Vec<Vec<u8>>,
 }
 
 /// The packets in flight, each with its sender and receiver.
@@ -38,20 +40,20 @@ impl Cluster {
             let (mut peers, mut directory) = (PeerGateways::new(node(index)), Directory::default());
             peers.ids = IdAllocator::starting_at(index as u16 * 2 + 1);
             assert!(peers.set_nodes(&all, &mut directory).is_empty());
-            Node { peers, directory, clients: Vec::new() }
+            Node { peers, directory, clients: Vec::new(), received: Vec::new() }
         });
         Self { nodes: nodes.collect(), in_flight: Vec::new(), now: Instant::now() }
     }
 
     fn connect(&mut self, node_index: usize) {
-        let Node { peers, directory, clients } = &mut self.nodes[node_index];
+        let Node { peers, directory, clients, .. } = &mut self.nodes[node_index];
         let id = peers.allocate_id();
         directory.add(id);
         clients.push(id);
     }
 
     fn disconnect(&mut self, node_index: usize) {
-        let Node { peers, directory, clients } = &mut self.nodes[node_index];
+        let Node { peers, directory, clients, .. } = &mut self.nodes[node_index];
         if let Some(id) = clients.pop() {
             directory.remove(id);
             peers.release_id(id);
@@ -64,9 +66,7 @@ impl Cluster {
         let parsed = Frame::parse(&frame).expect("a frame");
         let request = PhpRequest::parse(&parsed).expect("a request");
         let Node { peers, .. } = &mut self.nodes[node_index];
-        for peer in peers.command_targets(&request) {
-            peers.forward_command(peer, &request, frame.clone());
-        }
+        peers.forward_command(&request, &frame);
         self.execute(node_index, &frame);
     }
 
@@ -74,6 +74,10 @@ impl Cluster {
         let parsed = Frame::parse(frame).expect("a frame");
         if let Ok(PhpRequest::Change(client, change)) = PhpRequest::parse(&parsed) {
             self.nodes[node_index].directory.change(client, change).expect("allowed");
+        } else if let Ok(PhpRequest::Send(recipients, message)) = PhpRequest::parse(&parsed) {
+            let Node { directory, received, .. } = &mut self.nodes[node_index];
+            received
+                .extend(directory.recipients(&recipients).iter().map(|_| message.body.to_vec()));
         }
     }
 
@@ -97,8 +101,8 @@ impl Cluster {
     }
 
     fn run_until_stable(&mut self) {
-        for _ in 0..20 {
-            self.now += std::time::Duration::from_millis(300);
+        for _ in 0..60 {
+            self.now += Duration::from_millis(100);
             for node_index in 0..COUNT {
                 self.flush(node_index);
             }
@@ -237,4 +241,54 @@ fn the_queue_for_a_missing_peer_is_bounded() {
             assert_eq!(peers.bytes() > half.len(), is_kept, "{has_exited}, {is_low_on_memory}");
         }
     }
+}
+
+#[test]
+fn a_client_that_joins_during_a_cut_gets_the_messages_from_then_on() {
+    let mut cluster = Cluster::new();
+    cluster.connect(1);
+    cluster.run_until_stable();
+    let send = |cluster: &mut Cluster, text: &[u8], is_cut: bool| {
+        cluster.submit(0, php_frame(22, 0, 1, br#"{"group":["room"]}"#, text));
+        for _ in 0..4 {
+            cluster.now += Duration::from_millis(50);
+            (0..COUNT).for_each(|node| cluster.flush(node));
+            cluster.in_flight.retain(|_| !is_cut);
+            while !cluster.in_flight.is_empty() {
+                cluster.deliver(0);
+            }
+        }
+    };
+
+    send(&mut cluster, b"0", false);
+    cluster.submit(1, php_frame(JOIN, cluster.nodes[1].clients[0], 1, b"room", b""));
+    for text in [b"1", b"2", b"3"] {
+        send(&mut cluster, text, true);
+    }
+    send(&mut cluster, b"4", false);
+    cluster.run_until_stable();
+
+    assert_eq!(cluster.nodes[1].received, [b"1", b"2", b"3", b"4"]);
+    assert_eq!(
+        cluster.targets_and_members(0, "room")[0],
+        [1].into(),
+        "the third node is skipped again"
+    );
+}
+
+#[test]
+fn a_cut_does_not_move_a_message_behind_a_later_join_of_its_sender() {
+    let mut cluster = Cluster::new();
+    cluster.connect(1);
+    cluster.run_until_stable();
+    let message = |text| php_frame(22, 0, 1, br#"{"group":["room"]}"#, text);
+
+    cluster.submit(0, message(b"1"));
+    cluster.submit(0, php_frame(JOIN, cluster.nodes[1].clients[0], 1, b"room", b""));
+    cluster.submit(0, message(b"2"));
+    cluster.flush(0);
+    cluster.in_flight.clear();
+
+    cluster.run_until_stable();
+    assert_eq!(cluster.nodes[1].received, [b"2"]);
 }
