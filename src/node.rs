@@ -410,7 +410,7 @@ impl<L: Listener> Node<L> {
         };
         let workers_port_closed = async {
             if let Some(gatewayworker) = &self.gatewayworker {
-                gatewayworker.close_workers_port().await;
+                gatewayworker::close_workers_port(gatewayworker).await;
             }
         };
         let _timed_out =

@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 use super::certificates::clients::CertificateFiles;
 use super::environment::listen;
 use super::forwarder::Forwarder;
+use super::handover;
 use super::shards::{Shard, ShardMailboxes};
 use super::shared::SharedHandles;
 use orbweb_config::{self as config, Config, HostPort, ListenerConfig, ListenerProtocol};
@@ -18,7 +19,7 @@ use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gatewayworker::bridge::{BridgeConfig, BridgeContext};
 use orbweb_gatewayworker::{
     Cluster, Dependencies, Framing, GatewayWorker, GatewayWorkerSettings, ListenerSettings, Pings,
-    ServingNode, Sockets,
+    ServingNode, Sockets, SuspendedConnection,
 };
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
@@ -27,6 +28,9 @@ use orbweb_transport::{DirectLink, DirectLinkConfig};
 
 /// The maximum number of new direct links that wait to be picked up.
 const PENDING_DIRECT_LINKS_MAX: usize = 64;
+
+/// Names the connections of PHP processes in a handover. Other releases rely on it.
+const HANDOVER_PROTOCOL: &str = "gatewayworker";
 
 /// The bound sockets and the settings of the GatewayWorker frontend.
 pub(super) struct GatewayWorkerSetup {
@@ -68,6 +72,7 @@ impl GatewayWorkerSetup {
         let sockets = Sockets {
             clients,
             workers: bind("gatewayworker.workers_listen", config.workers_listen)?,
+            inherited: inherited_connections(config.workers_listen),
         };
         let settings = GatewayWorkerSettings {
             node_address: advertised_workers_address(config, sockets.workers.local_addr()?, mesh)?,
@@ -140,6 +145,24 @@ impl GatewayWorkerSetup {
         };
         let started = GatewayWorker::start(self.settings, self.sockets, dependencies);
         started.context("cannot serve GatewayWorker applications")
+    }
+}
+
+/// The connections that the previous process has suspended, unless workers must now use another address.
+fn inherited_connections(address: SocketAddr) -> Vec<SuspendedConnection> {
+    let handover = handover::current();
+    if handover.is_inherited(&config::PortAddress::Tcp(address)) {
+        handover.take_streams(HANDOVER_PROTOCOL)
+    } else {
+        Vec::new()
+    }
+}
+
+/// Closes the port for PHP processes. If the node restarts, their connections stay open.
+pub(super) async fn close_workers_port(gatewayworker: &GatewayWorker) {
+    let handover = handover::current();
+    for (stream, input) in gatewayworker.close_workers_port(handover.keeps_listeners()).await {
+        handover.suspend_stream(HANDOVER_PROTOCOL, stream, input);
     }
 }
 

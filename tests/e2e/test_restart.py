@@ -11,10 +11,11 @@ import subprocess
 
 import pytest
 from harness import assert_timing, cluster, eventually
-from harness.gatewayworker import CALLER, COUNT, SECRET, frame, gateways
+from harness.gatewayworker import CALLER, COUNT, SECRET, SEND_TO_ONE, Browser, Worker, frame, gateways
 from harness.node import BINARY, Node, clean_environment, free_port
 from harness.redis import RedisClient, RedisError, redis_cluster, request
 from harness.restarts import long_lived_client, restart_in_place
+from harness.waiting import DEADLINE_S
 from harness.workerman import apps, frames
 
 
@@ -111,6 +112,27 @@ async def test_a_gateway_client_that_connects_during_a_restart_is_served() -> No
         writer.write(frame(CALLER, body=f'{{"secret_key":"{SECRET}"}}') + frame(COUNT))
         assert await reader.read(1)
         writer.close()
+
+
+async def test_a_worker_reaches_clients_of_other_nodes_through_a_restart() -> None:
+    async with (
+        gateways(2, one_address=True, peers=True) as c,
+        Worker.connect(c[0].php_workers, 1, [c[0].php_workers]) as worker,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        page = await Browser.dial(c[1].php_clients)
+        _, client = await worker.clients.get()
+
+        restart, count = asyncio.create_task(restart_in_place(c[0])), 0
+        while not restart.done():
+            worker.gateways[0].write(frame(SEND_TO_ONE, client, body=str(count)))
+            assert await page.next() == str(count)
+            count += 1
+        await restart
+
+        page.send("echo")
+        assert await page.next() == "echo"
+        page.close()
 
 
 async def test_a_node_keeps_running_if_its_next_process_would_not_start(tmp_path: pathlib.Path) -> None:

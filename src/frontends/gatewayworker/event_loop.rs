@@ -39,6 +39,7 @@ mod close_reports;
 mod commands;
 mod direct_links;
 pub(super) mod drain;
+pub(super) mod handover;
 mod handshake;
 mod membership;
 mod peer_gateways;

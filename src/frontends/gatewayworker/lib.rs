@@ -66,7 +66,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use announce::announce;
 use bridge::{Bridge, BridgeConfig, BridgeContext};
 use event_loop::{
-    EventLoop, EventLoopRef, Services, drain, flush_after_turns, peers_synced,
+    EventLoop, EventLoopRef, Services, drain, flush_after_turns, handover, peers_synced,
     receive_from_state_machines, run_turn, send_backup_updates, serve_client, serve_direct_link,
     serve_php_connection, watch_for_dead_nodes, watch_missing_nodes,
 };
@@ -82,6 +82,7 @@ use register::GatewayAddresses;
 
 pub use backup::{Cluster, ServingNode};
 pub use envelope::NodeTransport;
+pub use event_loop::handover::SuspendedConnection;
 pub use framing::Framing;
 pub use peer_gateways::model::UserRouting;
 pub use register::GATEWAYS_MAX;
@@ -116,6 +117,8 @@ pub struct Sockets {
     pub clients: Vec<(std::net::TcpListener, ListenerSettings)>,
     /// For PHP processes.
     pub workers: std::net::TcpListener,
+    /// The connections of PHP processes that the node's previous process has suspended.
+    pub inherited: Vec<SuspendedConnection>,
 }
 
 /// The components of the node that this frontend uses.
@@ -152,7 +155,7 @@ enum ThreadCommand {
     /// Closes all clients within the given time, and signals when that is done.
     Drain(Duration, oneshot::Sender<()>),
     /// Stops accepting PHP processes, and signals when their last commands are done.
-    CloseWorkersPort(oneshot::Sender<()>),
+    CloseWorkersPort { restarts: bool, done: oneshot::Sender<Vec<SuspendedConnection>> },
     /// Applies new bridge settings.
     Reconfigure(Box<BridgeConfig>),
 }
@@ -195,11 +198,12 @@ impl GatewayWorker {
     }
 
     /// Stops accepting PHP processes, and returns when the commands of the connected ones have reached their nodes.
-    pub async fn close_workers_port(&self) {
+    /// If the node `restarts`, returns their connections for its next process.
+    pub async fn close_workers_port(&self, restarts: bool) -> Vec<SuspendedConnection> {
         let (done, closed) = oneshot::channel();
         // An error means that the thread has exited.
-        let _closed = self.commands.send(ThreadCommand::CloseWorkersPort(done)).await;
-        let _closed = closed.await;
+        let _closed = self.commands.send(ThreadCommand::CloseWorkersPort { restarts, done }).await;
+        closed.await.unwrap_or_default()
     }
 
     /// Applies new settings for the channels that groups map to. Has no effect if the bridge was off at startup.
@@ -225,6 +229,7 @@ impl GatewayWorker {
 struct Listeners {
     clients: Vec<(TcpListener, ListenerSettings)>,
     workers: TcpListener,
+    inherited: Vec<SuspendedConnection>,
 }
 
 /// Builds the thread's runtime, and registers the listeners for clients and PHP processes with it.
@@ -240,6 +245,7 @@ fn build_runtime(sockets: Sockets, linger: Duration) -> io::Result<(LocalRuntime
     let listeners = Listeners {
         clients: clients.collect::<io::Result<_>>()?,
         workers: listen(sockets.workers)?,
+        inherited: sockets.inherited,
     };
     drop(runtime_guard);
     Ok((runtime, listeners))
@@ -247,7 +253,7 @@ fn build_runtime(sockets: Sockets, linger: Duration) -> io::Result<(LocalRuntime
 
 async fn serve(
     settings: GatewayWorkerSettings,
-    Listeners { clients, workers }: Listeners,
+    Listeners { clients, workers, inherited }: Listeners,
     Dependencies {
         local_node,
         admission,
@@ -292,7 +298,7 @@ async fn serve(
         .into_iter()
         .map(|(socket, settings)| listen_for_clients(&event_loop, socket, settings))
         .collect();
-    let worker_listener = accept_workers(workers, event_loop.clone());
+    let worker_listener = accept_workers(workers, inherited, event_loop.clone());
     let worker_listener =
         tasks::local::spawn_background("GatewayWorker worker listener", worker_listener)
             .abort_handle();
@@ -337,9 +343,9 @@ async fn serve(
                     }
                     tasks::local::spawn_background("GatewayWorker drain", drain::close_all(event_loop.clone(), period, done));
                 }
-                Some(ThreadCommand::CloseWorkersPort(done)) => {
+                Some(ThreadCommand::CloseWorkersPort { restarts, done }) => {
                     worker_listener.abort();
-                    tasks::local::spawn_background("GatewayWorker last commands", drain::finish_commands(event_loop.clone(), done));
+                    tasks::local::spawn_background("GatewayWorker last commands", drain::finish_commands(event_loop.clone(), restarts, done));
                 }
                 None => return,
             },
@@ -405,7 +411,15 @@ async fn run_periodically(
 }
 
 /// Accepts PHP processes once this node knows its peers. Before that, their commands would reach only local clients.
-async fn accept_workers(listener: TcpListener, event_loop: EventLoopRef) {
+async fn accept_workers(
+    listener: TcpListener,
+    inherited: Vec<SuspendedConnection>,
+    event_loop: EventLoopRef,
+) {
     let _timed_out = timeout(JOIN_TIMEOUT, peers_synced(&event_loop)).await;
+    for connection in inherited {
+        // An error means that the PHP process has disconnected meanwhile.
+        let _closed = handover::resume(&event_loop, connection);
+    }
     accept(listener, event_loop, serve_php_connection).await;
 }

@@ -111,7 +111,11 @@ fn fixture_with_cluster(
     let (framing, pings) = (Framing::WebSocketText, Pings::default());
     let mut listener = ListenerSettings { port: clients.port(), framing, pings, certificate: None };
     change(&mut settings, &mut listener);
-    let sockets = Sockets { clients: vec![(client_socket, listener)], workers: worker_socket };
+    let sockets = Sockets {
+        clients: vec![(client_socket, listener)],
+        workers: worker_socket,
+        inherited: Vec::new(),
+    };
     let (cluster, cluster_rx) = watch::channel(cluster);
     let (envelopes, envelope_rx) = mpsc::unbounded_channel();
     let transport = Arc::new(TestTransport { local_node, envelopes, network: network.clone() });

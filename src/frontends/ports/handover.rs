@@ -8,7 +8,7 @@ mod queue;
 mod tests;
 
 use std::io;
-use std::net::Shutdown;
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,7 +55,7 @@ pub(super) struct SuspendedConnection {
 
 /// The state of a suspended connection. The next process may be another release, so fields are encoded with their
 /// names, and a new one needs a default.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct SavedConnection {
     pub(super) protocol: String,
     pub(super) address: String,
@@ -69,7 +69,7 @@ pub(super) struct SavedConnection {
 }
 
 /// The state that a protocol has saved for a suspended connection.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SavedSession(Bytes);
 
 impl SavedSession {
@@ -132,7 +132,7 @@ impl Handover {
     }
 
     /// Whether the listening socket of this address comes from the previous process.
-    pub(super) fn is_inherited(&self, address: &PortAddress) -> bool {
+    pub fn is_inherited(&self, address: &PortAddress) -> bool {
         lock(&self.0.listeners).iter().any(|it| it.address == *address && it.is_inherited)
     }
 
@@ -177,6 +177,20 @@ impl Handover {
         let listeners = lock(&self.0.listeners);
         let sockets = listeners.iter().filter_map(|it| it.socket.as_ref());
         sockets.map(|socket| socket.try_clone().map(OwnedFd::from)).collect()
+    }
+
+    /// Passes on a connection that no port serves. Its only state is `input`, which the next process reads first.
+    pub fn suspend_stream(&self, protocol: &str, stream: TcpStream, input: Bytes) {
+        let saved =
+            SavedConnection { protocol: protocol.to_owned(), input, ..SavedConnection::default() };
+        self.suspend(SuspendedConnection { socket: stream.into(), saved });
+    }
+
+    /// The connections that the previous process passed to [`Self::suspend_stream`], in the same order.
+    pub fn take_streams(&self, protocol: &str) -> Vec<(TcpStream, Bytes)> {
+        let mut inherited = lock(&self.0.inherited);
+        let connections = inherited.extract_if(.., |it| it.saved.protocol == protocol);
+        connections.map(|it| (it.socket.into(), it.saved.input)).collect()
     }
 
     pub(super) fn suspend(&self, connection: SuspendedConnection) {

@@ -37,6 +37,7 @@ async def gateways(
     proxies: str = "",
     file: str = "",
     only_quic: bool = False,
+    peers: bool = False,
     **more: str,
 ) -> AsyncIterator[Cluster]:
     """Nodes that serve GatewayWorker clients and workers.
@@ -44,8 +45,9 @@ async def gateways(
     `more` are settings of `gatewayworker`. In single-address mode, a worker reaches only its local node, as if each
     node had its own machine. `proxies` are trusted proxies. `file` is a configuration fragment.
     With `only_quic`, the nodes' TCP ports for peers are taken, so they have no direct links.
+    With `peers`, the first node has seeds, too.
     """
-    async with cluster(size, start=False, more=file) as c, contextlib.AsyncExitStack() as taken:
+    async with cluster(size, start=False, peers=peers, more=file) as c, contextlib.AsyncExitStack() as taken:
         common = f"127.0.0.1:{free_port()}"
         for node in c:
             node.php_clients, node.php_workers = free_port(), free_port()

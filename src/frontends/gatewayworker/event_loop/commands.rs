@@ -26,6 +26,11 @@ const READ_ALL_BYTES: usize = 2 * FRAME_BYTES_MAX;
 
 /// Serves a newly connected PHP process.
 pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAddr) {
+    start(event_loop, socket, from);
+}
+
+/// Starts to read from a connection, and returns its ID.
+pub(super) fn start(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAddr) -> u64 {
     configure_socket(&socket);
     let socket = Rc::new(Stream::Plain(socket));
     let id = run_turn(event_loop, |event_loop| {
@@ -36,6 +41,7 @@ pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAd
     if let Some(connection) = event_loop.borrow_mut().php_connections.by_id.get_mut(&id) {
         connection.reader = Some(reader);
     }
+    id
 }
 
 /// Reads from a connection until EOF.
@@ -120,6 +126,7 @@ impl EventLoop {
             match connection.next_frame() {
                 Ok(None) => return,
                 Ok(Some(line)) if line.starts_with(b"{") => {
+                    connection.remember_hello(&line);
                     self.php_connections.handle_register_line(id, &line, &mut self.writes);
                 }
                 Ok(Some(frame)) => self.handle_frame(id, frame),
@@ -174,6 +181,9 @@ impl EventLoop {
         let Some(connection) = connections.by_id.get_mut(&id) else { return };
         let is_hello =
             matches!(request, Ok(PhpRequest::WorkerHello(_) | PhpRequest::GatewayClientHello(_)));
+        if is_hello {
+            connection.remember_hello(&bytes);
+        }
         if !connection.authenticated && !is_hello {
             let reason = || "received a command before the secret key".to_owned();
             return connections.refuse(id, PhpErrorKind::WrongSecret, reason, writes);

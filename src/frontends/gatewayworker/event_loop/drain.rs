@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backup::backup_synced;
 use super::clients::ClientState;
+use super::handover::SuspendedConnection;
 use super::{EventLoop, EventLoopRef, flush_all, run_turn, wait_until};
 use crate::router::Route;
 use crate::worker_probes::{PROBE_TIMEOUT, Progress};
@@ -69,13 +70,24 @@ pub(crate) async fn close_all(
 }
 
 /// Lets the commands of the PHP processes that are connected reach their clients. A GatewayClient gets no
-/// acknowledgement, so it can't repeat them.
-pub(crate) async fn finish_commands(event_loop: EventLoopRef, done: oneshot::Sender<()>) {
+/// acknowledgement, so it can't repeat them. If the node `restarts`, the connections are suspended.
+pub(crate) async fn finish_commands(
+    event_loop: EventLoopRef,
+    restarts: bool,
+    done: oneshot::Sender<Vec<SuspendedConnection>>,
+) {
     sleep(LAST_COMMAND_TIME).await;
+    flush_all(&event_loop);
+    let suspended = if restarts {
+        run_turn(&event_loop, EventLoop::suspend_php_connections)
+    } else {
+        Vec::new()
+    };
+
     let sent = event_loop.borrow().peers.queued_counts();
     let are_acked = wait_until(&event_loop, |event_loop| event_loop.peers.have_acked(&sent));
     let _timed_out = timeout(LAST_COMMANDS_TIMEOUT, are_acked).await;
-    let _sent = done.send(());
+    let _sent = done.send(suspended);
 }
 
 impl EventLoop {

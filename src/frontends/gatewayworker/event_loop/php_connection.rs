@@ -25,7 +25,9 @@ pub(super) struct PhpConnection {
     pub(super) from: SocketAddr,
     pub(super) connected_at: Instant,
     pub(super) output: WriteBuffer,
-    input: BytesMut,
+    pub(super) input: BytesMut,
+    /// The frame or line with which the process has identified itself.
+    hello: Vec<u8>,
     /// Whether it has presented the secret key, or none is configured.
     pub(super) authenticated: bool,
     /// Set if this is the persistent connection of a worker.
@@ -48,6 +50,7 @@ impl PhpConnection {
             connected_at: Instant::now(),
             output,
             input: BytesMut::new(),
+            hello: Vec::new(),
             authenticated,
             worker: None,
             wants_addresses: false,
@@ -56,6 +59,19 @@ impl PhpConnection {
             eof: false,
             reader: None,
         }
+    }
+
+    pub(super) fn remember_hello(&mut self, hello: &[u8]) {
+        if self.hello.is_empty() && hello.len() <= HELLO_BYTES_MAX {
+            self.hello = hello.to_vec();
+        }
+    }
+
+    /// The input that puts a new connection into the state of this one. So the next process checks the secret key again.
+    pub(super) fn input_to_replay(&self) -> Bytes {
+        [&self.hello, self.pending_query.as_deref().unwrap_or_default(), &self.input]
+            .concat()
+            .into()
     }
 
     /// Whether it can be closed once all output is written.

@@ -278,9 +278,19 @@ impl PhpConnections {
 
     /// Closes a connection at once.
     pub(super) fn close(&mut self, id: u64, writes: &mut PendingWrites) {
+        let Some(connection) = self.remove(id, writes) else { return };
+        connection.output.shutdown();
+        if let Some(address) = self.addresses.remove(id) {
+            tracing::info!(parent: &span::connection(connection.from), %address, "gatewayworker.gateway_left");
+            self.broadcast_addresses(writes);
+        }
+    }
+
+    /// Stops serving a connection, and leaves its socket open.
+    pub(super) fn remove(&mut self, id: u64, writes: &mut PendingWrites) -> Option<PhpConnection> {
         self.unauthenticated.remove(id);
         self.congested.remove(&id);
-        let Some(mut connection) = self.by_id.remove(&id) else { return };
+        let mut connection = self.by_id.remove(&id)?;
         self.readiness.deregister(connection.output.socket.tcp());
         writes.account(&mut connection.output.accounted_bytes, 0);
         if let Some(worker) = &connection.worker {
@@ -289,14 +299,10 @@ impl PhpConnections {
             self.router.remove_worker(worker, id);
             tracing::info!(parent: &span::connection(connection.from), %worker, "gatewayworker.worker_left");
         }
-        if let Some(address) = self.addresses.remove(id) {
-            tracing::info!(parent: &span::connection(connection.from), %address, "gatewayworker.gateway_left");
-            self.broadcast_addresses(writes);
-        }
-        connection.output.shutdown();
-        if let Some(reader) = connection.reader {
+        if let Some(reader) = &connection.reader {
             reader.abort();
         }
+        Some(connection)
     }
 
     /// Whether a connection's backlog is almost empty.
