@@ -98,15 +98,6 @@ impl PortSockets {
         }
         orbweb_runtime::metrics::register(registry, deps.ports.clone());
         let unserved = self.listeners.iter().filter_map(PortListener::time_unserved).min();
-        tasks.spawn_background(
-            "open ports",
-            open_when_possible(
-                deps.ports.clone(),
-                deps.node_context.clone(),
-                deps.cluster_state.clone(),
-                unserved.and_then(|time| Instant::now().checked_sub(time)),
-            ),
-        );
         if let Some((files, certificate)) = self.certificate {
             let ports = deps.ports.clone();
             let watcher = async move { files.watch(certificate, || ports.reloaded()).await };
@@ -121,6 +112,18 @@ impl PortSockets {
         unassigned
             .serve(PortProtocol::GlobalData, || Arc::new(GlobalDataService::new(store.clone())));
         unassigned.serve(PortProtocol::Redis, || redis_service(deps, registry));
+
+        // The inherited subscribers are restored by now, so they miss nothing that is published from here on.
+        bus.resume();
+        tasks.spawn_background(
+            "open ports",
+            open_when_possible(
+                deps.ports.clone(),
+                deps.node_context.clone(),
+                deps.cluster_state.clone(),
+                unserved.and_then(|time| Instant::now().checked_sub(time)),
+            ),
+        );
     }
 }
 

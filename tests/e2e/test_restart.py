@@ -41,7 +41,7 @@ async def test_phpredis_fails_no_request_in_a_rolling_upgrade(tmp_path: pathlib.
         assert_timing(all(outcome.longest_ms < 1000 for outcome in outcomes), outcomes)
 
 
-async def test_a_redis_connection_keeps_its_state_and_a_subscriber_can_reconnect() -> None:
+async def test_a_redis_connection_keeps_its_state_and_its_subscriptions() -> None:
     async with redis_cluster(2, peers=True, args=["--set=redis.password=sesame"]) as c:
         ports = [c[0].redis_port] * 5 + [c[1].redis_port]
         client, stale, blocked, subscriber, stranger, remote = [await RedisClient.connect(port) for port in ports]
@@ -55,12 +55,12 @@ async def test_a_redis_connection_keeps_its_state_and_a_subscriber_can_reconnect
         unfinished = request("GET", "a")
         client.writer.write(unfinished[:-4])
 
-        restart = asyncio.create_task(restart_in_place(c[0]))
-        assert await subscriber.read_to_end() == b""
-        # At once, as `workerman/redis` does. After a refusal, it would wait for 5 s.
-        subscriber = await RedisClient.connect(c[0].redis_port)
-        assert await subscriber.pipeline([["AUTH", "sesame"], ["SUBSCRIBE", "news"]]) == ["OK", [b"subscribe", b"news", 1]]
+        restart, count = asyncio.create_task(restart_in_place(c[0])), 0
+        while not restart.done():
+            await remote("PUBLISH", "news", count)
+            count += 1
         await restart
+        assert [await subscriber.next() for _ in range(count)] == [[b"message", b"news", b"%d" % n] for n in range(count)]
 
         client.writer.write(unfinished[-4:])
         assert (await client.next(), await client("EXEC")) == ("QUEUED", [2, b"2"])
@@ -73,7 +73,7 @@ async def test_a_redis_connection_keeps_its_state_and_a_subscriber_can_reconnect
         assert await stranger("GET", "a") == RedisError("NOAUTH Authentication required.")
 
 
-async def test_workermans_clients_keep_their_queues_and_a_subscriber_is_closed() -> None:
+async def test_workermans_clients_keep_their_queues_and_their_subscriptions() -> None:
     async with cluster(2, start=False, peers=True) as c:
         for node in c:
             node.args += workerman_ports()
@@ -86,7 +86,8 @@ async def test_workermans_clients_keep_their_queues_and_a_subscriber_is_closed()
             await remote.run("Client::enqueue('jobs', 'before');")
             await eventually(lambda: local.emitted == ["before"])
             await restart_in_place(c[0])
-            assert await subscriber.next() is None
+            await remote.run("Client::publish('news', 'after');")
+            assert b"after" in await subscriber.next()
             assert await local.run("return $g->increment('n');") == 2
             await remote.run("Client::enqueue('jobs', 'after');")
             await eventually(lambda: local.emitted == ["before", "after"])

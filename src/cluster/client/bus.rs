@@ -7,6 +7,7 @@
 //! The [`router`] makes the decisions, without a clock or I/O. This file wraps it in a lock for the frontends and
 //! the links. `bridge.rs` optionally bridges the bus to one channel namespace.
 mod bridge;
+mod handover;
 mod message;
 mod metrics;
 mod queue;
@@ -30,14 +31,15 @@ use orbweb_runtime::tasks::lock;
 
 use bridge::BridgeQueue;
 pub use bridge::{BridgedNamespace, BridgedSpace, ChannelOptionsLookup};
+pub use handover::SavedSubscriber;
 pub use message::{
     BusError, BusMessage, BusSpace, BusTopic, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, PatternSyntax,
     TopicKind,
 };
 use queue::SubscriberQueues;
 pub use queue::{BusDelivery, DisconnectReason};
-pub use router::BusMembers;
 use router::Router;
+pub use router::{BusMembers, PROTOCOL_OF_BUS_HANDOVER};
 pub use subscriber::BusSubscriber;
 
 /// A handle to the node's bus. Clones share the same state. All waits are cancel-safe and bounded in time.

@@ -24,4 +24,6 @@ orbweb_protocol::rules! {
     BusKeepsSuspected = "bus-keeps-suspected",
     /// Neither publishers nor subscribers wait long for a stalled node.
     BusSkipsStalledNodes = "bus-skips-stalled-nodes",
+    /// The next process of a node gets the messages that were queued for the previous one.
+    BusResumesQueues = "bus-resumes-queues",
 }

@@ -53,6 +53,13 @@ impl<W> Packet<W> {
     }
 }
 
+/// How far an endpoint has received the messages of its peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReceivePosition {
+    generation: u64,
+    count: u64,
+}
+
 /// One endpoint of a reliable, ordered channel. `T` is a time of the caller's clock.
 #[derive(Debug)]
 pub struct ReliableChannel<W, T> {
@@ -153,6 +160,17 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
     /// How many messages have been queued in this generation.
     pub fn queued(&self) -> u64 {
         self.acked + self.unacked.len() as u64
+    }
+
+    /// How far this endpoint has received. It has acknowledged no more.
+    pub fn position(&self) -> ReceivePosition {
+        ReceivePosition { generation: self.received.0, count: self.received.1 }
+    }
+
+    /// The messages that a peer at this position lacks. `None` if some of them may have been dropped.
+    pub fn messages_after(&self, position: ReceivePosition) -> Option<impl Iterator<Item = &W>> {
+        let received = usize::try_from(position.count.checked_sub(self.acked)?).ok()?;
+        (position.generation == self.generation).then(|| self.unacked.iter().skip(received))
     }
 
     /// Whether the peer's initial state has arrived completely.

@@ -99,7 +99,12 @@ impl<S: PortService> Acceptor<S> {
             let error = ConnectionError::Revoked;
             return entry.record_refusal(error.reason(), error);
         }
-        match self.service.resume(&saved.session, &entry) {
+        let mut state = self.service.resume(&saved.session, &entry);
+        if let Some(subscriber) = &saved.subscriber {
+            state =
+                state.and_then(|state| self.service.resume_subscriber(state, subscriber, &entry));
+        }
+        match state {
             Some(state) => {
                 self.admit(accepted.socket, entry, Some(Resumption { input: saved.input, state }));
             }

@@ -7,12 +7,12 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
-use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -23,6 +23,11 @@ use super::PortProtocol;
 use super::listener::{bind_socket, is_socket_file, local_address};
 use orbweb_config::PortAddress;
 use orbweb_runtime::tasks::lock;
+
+/// Follows the protocol's name for a subscriber. Release 0.5 would resume it without its subscriptions, and now closes it.
+const SUBSCRIBER_SUFFIX: &str = " subscriber";
+/// Beyond this size of all saved subscribers, further ones are closed. Each has its own copy of a shared message.
+const SUBSCRIBER_BYTES_MAX: usize = 64 << 20;
 
 /// The sockets that this process has inherited, or will pass on. Clones share the same state. The default keeps none.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +41,19 @@ struct Inner {
     inherited: Mutex<Vec<SuspendedConnection>>,
     /// The connections for the next process.
     suspended: Mutex<Vec<SuspendedConnection>>,
+    subscribers: Mutex<Vec<SuspendedSubscriber>>,
+}
+
+/// A connection for the next process whose subscriptions collect messages until this process ends.
+pub(super) struct SuspendedSubscriber {
+    pub(super) connection: SuspendedConnection,
+    pub(super) save: Box<dyn FnOnce() -> Option<SavedSession> + Send>,
+}
+
+impl fmt::Debug for SuspendedSubscriber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.connection.fmt(f)
+    }
 }
 
 #[derive(Debug)]
@@ -66,6 +84,8 @@ pub(super) struct SavedConnection {
     /// The beginning of the next request.
     pub(super) input: Bytes,
     pub(super) session: SavedSession,
+    #[serde(default)]
+    pub(super) subscriber: Option<SavedSession>,
 }
 
 /// The state that a protocol has saved for a suspended connection.
@@ -142,7 +162,11 @@ impl Handover {
     }
 
     pub(super) fn take_inherited(&self, protocol: PortProtocol) -> Vec<SuspendedConnection> {
-        lock(&self.0.inherited).extract_if(.., |it| it.saved.protocol == protocol.name()).collect()
+        lock(&self.0.inherited)
+            .extract_if(.., |it| {
+                it.saved.protocol.trim_end_matches(SUBSCRIBER_SUFFIX) == protocol.name()
+            })
+            .collect()
     }
 
     /// Closes the inherited connections of ports that this process doesn't serve.
@@ -170,6 +194,7 @@ impl Handover {
         self.0.has_successor.store(false, Ordering::Relaxed);
         lock(&self.0.listeners).clear();
         lock(&self.0.suspended).clear();
+        lock(&self.0.subscribers).clear();
     }
 
     /// Returns new descriptors of the listening sockets, for the next process.
@@ -197,10 +222,28 @@ impl Handover {
         lock(&self.0.suspended).push(connection);
     }
 
+    pub(super) fn suspend_subscriber(&self, subscriber: SuspendedSubscriber) {
+        lock(&self.0.subscribers).push(subscriber);
+    }
+
     /// Returns one descriptor that holds all suspended connections for the next process, or `None` if there are none.
     /// Closing it closes them.
     pub fn take_suspended(&self) -> io::Result<Option<OwnedFd>> {
-        let connections = std::mem::take(&mut *lock(&self.0.suspended));
+        let mut connections = std::mem::take(&mut *lock(&self.0.suspended));
+        let mut bytes = 0;
+        for SuspendedSubscriber { mut connection, save } in
+            std::mem::take(&mut *lock(&self.0.subscribers))
+        {
+            if bytes < SUBSCRIBER_BYTES_MAX
+                && let Some(subscriber) = save()
+            {
+                bytes += subscriber.0.len();
+                connection.saved.protocol += SUBSCRIBER_SUFFIX;
+                connection.saved.subscriber = Some(subscriber);
+                connections.push(connection);
+            }
+        }
+
         if connections.is_empty() {
             return Ok(None);
         }

@@ -17,6 +17,17 @@ pub trait PortService: Send + Sync + 'static {
     /// Restores the state that the protocol passed to [`BufferedSocket::suspend`]. `None` closes the connection.
     fn resume(&self, saved: &SavedSession, entry: &ConnectionEntry) -> Option<Self::Resumed>;
 
+    /// Adds the subscriptions that the protocol passed to [`BufferedSocket::suspend_subscriber`]. `None` closes the
+    /// connection.
+    fn resume_subscriber(
+        &self,
+        _resumed: Self::Resumed,
+        _subscriber: &SavedSession,
+        _entry: &ConnectionEntry,
+    ) -> Option<Self::Resumed> {
+        None
+    }
+
     /// Serves one connection, which is closed when this returns. The caller counts and logs an error.
     fn serve(
         self: Arc<Self>,

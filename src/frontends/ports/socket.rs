@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::connection_state::{ClientIdentity, ConnectionState};
 use super::entry::BUFFER_BYTES;
-use super::handover::{SavedConnection, SavedSession, SuspendedConnection};
+use super::handover::{SavedConnection, SavedSession, SuspendedConnection, SuspendedSubscriber};
 use super::listener::PortSocket;
 use super::{ConnectionEntry, ConnectionError, Ports};
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
@@ -198,25 +198,49 @@ impl BufferedSocket {
     /// protocol calls this last, between two requests. It has no effect unless the node restarts, all output is
     /// written, and the connection has no TLS.
     pub fn suspend(&mut self, session: &impl Serialize) {
-        let handover = &self.ports.0.handover;
+        if let Some(connection) = self.detach(session) {
+            self.ports.0.handover.suspend(connection);
+        }
+    }
+
+    /// Like [`Self::suspend`], for a subscriber. `save` runs when the node has stopped, because other connections may
+    /// publish until then. If it returns `None`, the connection is closed.
+    pub fn suspend_subscriber<T: Serialize>(
+        &mut self,
+        session: &impl Serialize,
+        save: impl FnOnce() -> Option<T> + Send + 'static,
+    ) {
+        if let Some(connection) = self.detach(session) {
+            let save = Box::new(|| SavedSession::encode(&save()?));
+            self.ports.0.handover.suspend_subscriber(SuspendedSubscriber { connection, save });
+        }
+    }
+
+    /// Whether the node restarts, and the connection is intact.
+    pub fn can_suspend(&self) -> bool {
         let is_healthy = self.is_flushed() && self.check_aborted().is_ok();
-        if !(self.closing_reported && is_healthy && handover.has_successor()) {
-            return;
+        self.closing_reported && is_healthy && self.ports.0.handover.has_successor()
+    }
+
+    fn detach(&mut self, session: &impl Serialize) -> Option<SuspendedConnection> {
+        if !self.can_suspend() {
+            return None;
         }
-        let socket = self.inner.plain().and_then(|socket| socket.try_clone().ok());
-        if let Some((socket, session)) = socket.zip(SavedSession::encode(session)) {
-            let ClientIdentity { name, library, key } = &*lock(&self.state.identity);
-            let saved = SavedConnection {
-                protocol: self.state.protocol.name().to_owned(),
-                address: self.state.address.clone(),
-                name: name.clone(),
-                library: library.clone(),
-                key_hash: key.as_ref().map(|key| Bytes::copy_from_slice(&key.hash)),
-                input: self.input.split().freeze(),
-                session,
-            };
-            handover.suspend(SuspendedConnection { socket, saved });
-        }
+
+        let socket = self.inner.plain()?.try_clone().ok()?;
+        let session = SavedSession::encode(session)?;
+        let ClientIdentity { name, library, key } = &*lock(&self.state.identity);
+        let saved = SavedConnection {
+            protocol: self.state.protocol.name().to_owned(),
+            address: self.state.address.clone(),
+            name: name.clone(),
+            library: library.clone(),
+            key_hash: key.as_ref().map(|key| Bytes::copy_from_slice(&key.hash)),
+            input: self.input.split().freeze(),
+            session,
+            subscriber: None,
+        };
+        Some(SuspendedConnection { socket, saved })
     }
 
     fn has_unwritten(&self) -> bool {

@@ -11,6 +11,7 @@ use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
 use super::session::suspend::SavedRedisSession;
 use super::session::{RedisSession, RequestOutcome};
+use orbweb_client::bus::BusSubscriber;
 use orbweb_client::store::with_own_timeout;
 use orbweb_ports::{
     BufferedSocket, ConnectionEntry, ConnectionError, PortConnection, PortService, RejectReason,
@@ -32,11 +33,23 @@ const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
 const INLINE_REPLY_BYTES_MAX: usize = 16 << 20;
 
 impl PortService for RedisService {
-    type Resumed = Option<Box<SavedRedisSession>>;
+    type Resumed = Option<Box<(SavedRedisSession, Option<BusSubscriber>)>>;
 
     fn resume(&self, saved: &SavedSession, entry: &ConnectionEntry) -> Option<Self::Resumed> {
-        let saved: Box<SavedRedisSession> = saved.decode()?;
-        saved.has_same_rights(entry).then_some(Some(saved))
+        let saved: SavedRedisSession = saved.decode()?;
+        saved.has_same_rights(entry).then(|| Some(Box::new((saved, None))))
+    }
+
+    fn resume_subscriber(
+        &self,
+        resumed: Self::Resumed,
+        subscriber: &SavedSession,
+        entry: &ConnectionEntry,
+    ) -> Option<Self::Resumed> {
+        let (session, _) = *resumed?;
+        let subscriber =
+            self.context.bus.restore(subscriber.decode()?, entry.unread_bytes_max())?;
+        Some(Some(Box::new((session, Some(subscriber)))))
     }
 
     async fn serve(
@@ -46,8 +59,10 @@ impl PortService for RedisService {
     ) -> Result<(), ConnectionError> {
         with_own_timeout(async move {
             let mut connection = RedisConnection::new(self, connection);
-            if let Some(saved) = resumed {
-                connection.session.restore(*saved);
+            if let Some(resumed) = resumed {
+                let (saved, subscriber) = *resumed;
+                connection.session.restore(saved);
+                connection.session.subscriptions.restore(subscriber);
             }
             let result = connection.serve().await;
             connection.session.subscriptions.clear().await;
@@ -313,8 +328,14 @@ impl RedisConnection {
     /// Ends a connection whose requests are all answered. If the node restarts, its next process continues it.
     async fn close_or_suspend(&mut self) -> Result<(), ConnectionError> {
         self.socket.flush().await?;
-        if let Some(saved) = self.session.save().filter(|_| !self.reader.is_skipping()) {
-            self.socket.suspend(&saved);
+        if self.reader.is_skipping() || !self.socket.can_suspend() {
+            return Ok(());
+        }
+
+        let saved = self.session.save();
+        match self.session.subscriptions.take() {
+            Some(subscriber) => self.socket.suspend_subscriber(&saved, || subscriber.save()),
+            None => self.socket.suspend(&saved),
         }
         Ok(())
     }

@@ -66,6 +66,17 @@ impl RedisSubscriptions {
         self.subscriber.as_ref()
     }
 
+    /// Takes the subscriptions, for the node's next process.
+    pub(super) fn take(&mut self) -> Option<BusSubscriber> {
+        self.subscriber.take()
+    }
+
+    /// Continues the subscriptions of the previous process.
+    pub(super) fn restore(&mut self, subscriber: Option<BusSubscriber>) {
+        self.has_stale_messages = subscriber.is_some();
+        self.subscriber = subscriber;
+    }
+
     /// Subscribes to each name and writes a confirmation for it.
     pub(super) async fn subscribe(
         &mut self,

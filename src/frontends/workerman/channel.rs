@@ -46,16 +46,25 @@ impl PortService for ChannelService {
     /// Long, because a rejected PHP script would never notice. Other clients don't block while they wait.
     const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-    type Resumed = SavedQueues;
+    type Resumed = (SavedQueues, Option<BusSubscriber>);
 
-    fn resume(&self, saved: &SavedSession, _: &ConnectionEntry) -> Option<SavedQueues> {
-        saved.decode()
+    fn resume(&self, saved: &SavedSession, _: &ConnectionEntry) -> Option<Self::Resumed> {
+        Some((saved.decode()?, None))
+    }
+
+    fn resume_subscriber(
+        &self,
+        (queues, _): Self::Resumed,
+        subscriber: &SavedSession,
+        entry: &ConnectionEntry,
+    ) -> Option<Self::Resumed> {
+        Some((queues, Some(self.bus.restore(subscriber.decode()?, entry.unread_bytes_max())?)))
     }
 
     async fn serve(
         self: Arc<Self>,
         connection: PortConnection,
-        queues: SavedQueues,
+        (queues, subscriber): Self::Resumed,
     ) -> Result<(), ConnectionError> {
         let PortConnection { socket, entry } = connection;
         let mut client = ChannelClient {
@@ -64,7 +73,7 @@ impl PortService for ChannelService {
             socket,
             frames: FrameReader::default(),
             outcome: None,
-            subscriber: None,
+            subscriber,
             needs_sync: false,
             deliveries: Vec::new(),
             producer: JobProducer::new(&self.store, &entry, &self.memory),
@@ -185,11 +194,16 @@ impl ChannelClient<'_> {
     }
 
     /// Passes the connection to the next process if the node restarts: after a reconnect, the PHP client wouldn't watch
-    /// its queues again. But a subscriber misses events during the restart, and only a closed connection shows that.
+    /// its queues again, and would miss events.
     fn suspend(&mut self) {
-        let count = |it: &BusSubscriber| it.count(BusSpace::Workerman, TopicKind::Name);
-        if self.subscriber.as_ref().map_or(0, count) == 0 && !self.frames.is_skipping() {
-            self.socket.suspend(&self.worker.save());
+        if self.frames.is_skipping() || !self.socket.can_suspend() {
+            return;
+        }
+
+        let queues = self.worker.save();
+        match self.subscriber.take_if(|it| it.count(BusSpace::Workerman, TopicKind::Name) > 0) {
+            Some(subscriber) => self.socket.suspend_subscriber(&queues, || subscriber.save()),
+            None => self.socket.suspend(&queues),
         }
     }
 

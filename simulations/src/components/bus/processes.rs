@@ -93,8 +93,12 @@ impl BusNode {
         self.expected.remove(&other);
         self.exited.extend(has_exited.then_some(other));
         let exited = self.exited.clone();
-        let members =
-            BusMembers { peers: self.peers.clone(), exited, is_complete: self.expected.is_empty() };
+        let members = BusMembers {
+            peers: self.peers.clone(),
+            exited,
+            is_complete: self.expected.is_empty(),
+            resumable_as: None,
+        };
         self.router.set_members(&members, now);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use slab::Slab;
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -25,7 +26,7 @@ const ENTRY_OVERHEAD_BYTES: usize = size_of::<BusDelivery>();
 const RETAINED_CAPACITY: usize = 256;
 
 /// A message queued for one subscriber.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BusDelivery {
     /// Its bytes are shared with the other subscribers' queues.
     pub message: BusMessage,

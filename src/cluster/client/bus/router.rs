@@ -4,6 +4,7 @@
 //! Each node sends its subscriber count for each topic to all peers, so a publisher can count receivers without a
 //! query. A *sync round* is a request to all peers that is ordered after everything sent before it. An acknowledgement
 //! shows that both nodes have the same subscription state.
+mod handover;
 mod members;
 mod pattern_index;
 mod peer;
@@ -25,6 +26,8 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryBudget;
 
+use handover::Handover;
+pub use handover::{Checkpoint, PROTOCOL_OF_BUS_HANDOVER};
 pub use members::BusMembers;
 use members::{DISCOVERY_TIMEOUT, FormerPeer};
 use peer::BusPeer;
@@ -63,6 +66,7 @@ pub struct Router {
     /// Until when this node waits to discover all members; `None` once discovery is over.
     discovery_deadline: Option<Instant>,
     startup_buffer: StartupBuffer,
+    handover: Handover,
     /// The last sync round that was started; 0 until the bus is first used.
     round: u64,
     /// The last sync round that all peers have acknowledged.
@@ -86,6 +90,7 @@ impl Router {
             former_peers: BTreeMap::new(),
             discovery_deadline: Some(now + DISCOVERY_TIMEOUT),
             startup_buffer: StartupBuffer::new(now),
+            handover: Handover::default(),
             round: 0,
             synced_round: 0,
             last_generation: 0,

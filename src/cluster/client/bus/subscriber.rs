@@ -13,8 +13,8 @@ use super::{Bus, BusDelivery, BusError, BusSpace, BusTopic, DisconnectReason, To
 
 /// The subscriptions and queued messages of one connection. Dropping it removes the subscriptions.
 pub struct BusSubscriber {
-    bus: Bus,
-    key: SubscriberKey,
+    pub(super) bus: Bus,
+    pub(super) key: SubscriberKey,
     queue: Arc<SubscriberQueue>,
     /// Indexed by topic space and kind.
     topics: [[BTreeSet<Bytes>; TopicKind::ALL.len()]; BusSpace::ALL.len()],

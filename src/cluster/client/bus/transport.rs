@@ -51,9 +51,10 @@ impl Bus {
     }
 
     fn poll_packets(&self) -> (Vec<(Incarnation, BusPacket)>, bool) {
-        let mut state = self.state();
+        let state = &mut *self.state();
+        state.router.expire_resume(Instant::now(), &mut state.queues);
         let packets = state.router.poll_packets(Instant::now());
-        self.update_capacity(&state);
+        self.update_capacity(state);
         self.update_synced_round(&state.router);
         (packets, state.router.has_pending_work())
     }

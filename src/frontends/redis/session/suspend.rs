@@ -30,9 +30,9 @@ impl SavedRedisSession {
 }
 
 impl RedisSession {
-    /// Returns `None` for a subscriber. It misses messages during the restart, and only a closed connection shows that.
-    pub(crate) fn save(&self) -> Option<SavedRedisSession> {
-        self.subscriptions.subscriber().is_none().then(|| SavedRedisSession {
+    /// The subscriptions are saved separately.
+    pub(crate) fn save(&self) -> SavedRedisSession {
+        SavedRedisSession {
             is_resp3: self.version == RespVersion::Three,
             database: self.database,
             rights: self.rights,
@@ -40,7 +40,7 @@ impl RedisSession {
             is_read_only: self.is_read_only,
             fails_over: self.fails_over,
             transaction: self.transaction.save(),
-        })
+        }
     }
 
     pub(crate) fn restore(&mut self, saved: SavedRedisSession) {

@@ -14,7 +14,7 @@ pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A missing peer whose process isn't known to have exited has failed after this time.
 pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long messages are buffered for a missing peer. It may only be stalled or partitioned.
-const MISSING_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const MISSING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of expired peers to remember, so that no message of a returning peer is processed twice.
 const FORMER_PEERS_MAX: usize = 1_024;
 
@@ -27,12 +27,14 @@ pub struct BusMembers {
     pub exited: BTreeSet<Incarnation>,
     /// Whether this node has no reason to expect further members.
     pub is_complete: bool,
+    /// This process, if all members would pass their queues for it on to its successor.
+    pub resumable_as: Option<Incarnation>,
 }
 
 /// A peer that has been missing for too long. Neither messages nor subscriptions are kept for it.
 #[derive(Debug)]
 pub(super) struct FormerPeer {
-    peer: BusPeer,
+    pub(super) peer: BusPeer,
     /// The number of messages that this node had published when the peer expired.
     published: u64,
 }
@@ -40,6 +42,7 @@ pub(super) struct FormerPeer {
 impl Router {
     /// Updates the set of peers.
     pub fn set_members(&mut self, members: &BusMembers, now: Instant) {
+        self.handover.resumable_as = members.resumable_as;
         self.startup_buffer.expire(now);
         for (node, peer) in &mut self.peers {
             match members.peers.contains(node) {
@@ -52,7 +55,10 @@ impl Router {
         }
         for node in &members.peers {
             if !self.peers.contains_key(node) {
-                let peer = self.connect_peer(*node, now);
+                let mut peer = self.connect_peer(*node, now);
+                if let Some(request) = self.handover.request_for(*node) {
+                    peer.send(request);
+                }
                 self.peers.insert(*node, peer);
             }
         }
@@ -69,12 +75,17 @@ impl Router {
         };
         self.synced_round < self.round
             || !self.startup_buffer.is_empty()
+            || self.handover.deadline.is_some()
             || self.peers.values().any(has_pending_work)
     }
 
     /// Advances the timers and returns the packets that are due. Call it after each change, and periodically while
     /// [`Self::has_pending_work`] is true.
     pub fn poll_packets(&mut self, now: Instant) -> Vec<(Incarnation, BusPacket)> {
+        if self.handover.is_frozen {
+            return Vec::new();
+        }
+
         self.discovery_deadline.take_if(|deadline| now >= *deadline);
         self.startup_buffer.expire(now);
         self.expire_missing_peers(now);
@@ -90,6 +101,9 @@ impl Router {
                 self.last_generation += 1;
                 self.backlog_drops += u64::from(peer.reset(self.last_generation));
                 peer.open(&self.table);
+                if let Some(request) = self.handover.request_for(*node) {
+                    peer.send(request);
+                }
             }
             if peer.missing_since.is_none() {
                 packets.extend(peer.poll_packets(self.round, now).map(|packet| (*node, packet)));

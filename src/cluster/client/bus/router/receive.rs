@@ -20,6 +20,9 @@ impl Router {
         now: Instant,
         local: &mut impl LocalSubscribers,
     ) {
+        if self.handover.is_frozen {
+            return;
+        }
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let event = peer.channel.handle_packet(packet.0, now);
         if event.peer_lost_state {
@@ -27,6 +30,10 @@ impl Router {
             self.backlog_drops += u64::from(peer.reset(self.last_generation));
         }
         peer.open(&self.table);
+        if event.peer_reset || event.peer_lost_state {
+            // The reset may have dropped the request for a queue, or its response.
+            self.finish_resume(from, false, local);
+        }
         for peer_message in event.messages {
             self.handle_message(from, peer_message, now, local);
         }
@@ -51,10 +58,8 @@ impl Router {
                     peer.send_snapshot(LossReport::default(), &self.table);
                 }
                 if dropped_messages && !is_disabled(Rule::BusReportsGaps) {
-                    tracing::warn!(node = %from, "bus.messages_missed");
-                    for key in self.table.local_subscribers() {
-                        local.report_gap(key);
-                    }
+                    self.finish_resume(from, true, local);
+                    self.report_gap(from, local);
                 }
             }
             PeerMessage::Count { space, kind, name, subscribers } => {
@@ -70,6 +75,12 @@ impl Router {
             PeerMessage::SnapshotEnd => {}
             PeerMessage::SyncRequest(round) => peer.send_sync_ack(round),
             PeerMessage::SyncAck(round) => peer.handle_sync_ack(round.min(self.round)),
+            PeerMessage::Resume { predecessor, position } => {
+                self.handle_resume(from, predecessor, position)
+            }
+            PeerMessage::Resumed { is_complete } => self.finish_resume(from, is_complete, local),
+            PeerMessage::Broadcast(_) | PeerMessage::Early { .. } if self.handover.awaits(from) => {
+            }
             PeerMessage::Broadcast(message) => {
                 _ = self.deliver(&message.tracked(&self.memory), local)
             }
@@ -83,6 +94,14 @@ impl Router {
             PeerMessage::Anycast { message, hops_left } => {
                 self.handle_anycast(&message.tracked(&self.memory), hops_left, local);
             }
+        }
+    }
+
+    /// Disconnects all subscribers, because messages of a node are lost.
+    pub(super) fn report_gap(&self, node: Incarnation, local: &mut impl LocalSubscribers) {
+        tracing::warn!(%node, "bus.messages_missed");
+        for key in self.table.local_subscribers() {
+            local.report_gap(key);
         }
     }
 

@@ -15,8 +15,8 @@ impl LocalSubscribers for Received {
         self.0.push(String::from_utf8_lossy(message.payload()).into_owned());
     }
 
-    fn report_gap(&mut self, key: SubscriberKey) {
-        panic!("{key:?} was notified of a gap");
+    fn report_gap(&mut self, _: SubscriberKey) {
+        self.0.push("gap".to_owned());
     }
 }
 
@@ -24,6 +24,7 @@ impl LocalSubscribers for Received {
 struct Pair {
     publisher: Router,
     subscriber: Router,
+    subscriber_node: Incarnation,
     received: Received,
     now: Instant,
 }
@@ -35,17 +36,24 @@ impl Pair {
             [(); 2].map(|()| Router::new(MemoryBudget::default(), now));
         let topic = BusTopic::name(BusSpace::Redis, b"news");
         subscriber.subscribe(SubscriberKey(0), topic, now).expect("capacity for a subscription");
-        Self { publisher, subscriber, received: Received::default(), now }
+        Self {
+            publisher,
+            subscriber,
+            subscriber_node: SUBSCRIBER,
+            received: Received::default(),
+            now,
+        }
     }
 
     /// Each node learns that the other one is a member.
     fn discover(&mut self) {
         let members = |other| BusMembers {
             peers: [other].into(),
+            resumable_as: Some(self.subscriber_node),
             is_complete: true,
             ..BusMembers::default()
         };
-        self.publisher.set_members(&members(SUBSCRIBER), self.now);
+        self.publisher.set_members(&members(self.subscriber_node), self.now);
         self.subscriber.set_members(&members(PUBLISHER), self.now);
     }
 
@@ -61,7 +69,12 @@ impl Pair {
                 self.subscriber.handle_packet(PUBLISHER, packet, self.now, &mut self.received);
             }
             for (_, packet) in self.subscriber.poll_packets(self.now) {
-                self.publisher.handle_packet(SUBSCRIBER, packet, self.now, &mut self.received);
+                self.publisher.handle_packet(
+                    self.subscriber_node,
+                    packet,
+                    self.now,
+                    &mut self.received,
+                );
             }
         }
     }
@@ -109,4 +122,58 @@ fn the_subscriber_of_a_missing_node_counts_and_is_served_until_the_node_fails() 
     assert_eq!(pair.publisher.subscriber_count(topic), 1);
     pair.publisher.set_members(&BusMembers { exited: [SUBSCRIBER].into(), ..alone }, pair.now);
     assert_eq!(pair.publisher.subscriber_count(topic), 0, "its process has exited");
+}
+
+/// The messages that a subscriber gets if its node is away for this long in a restart.
+fn received_through_restart(downtime: Duration) -> Vec<String> {
+    let mut pair = Pair::new();
+    pair.discover();
+    pair.exchange();
+    pair.publish(b"unacknowledged");
+    pair.exchange();
+    let checkpoint = pair.subscriber.freeze().expect("all nodes support it");
+    pair.publish(b"in flight");
+    pair.exchange();
+
+    pair.publisher.set_members(&BusMembers::default(), pair.now);
+    pair.publish(b"away");
+    pair.now += downtime;
+    pair.exchange();
+
+    pair.subscriber = Pair::new().subscriber;
+    pair.subscriber_node = Incarnation(3);
+    pair.subscriber.inherit(checkpoint);
+    pair.subscriber.resume(pair.now);
+    pair.discover();
+    pair.publish(b"back");
+    pair.exchange();
+    pair.publish(b"resumed");
+    pair.exchange();
+    pair.received.0
+}
+
+#[test]
+fn a_subscriber_gets_each_message_once_through_a_restart() {
+    assert_eq!(
+        received_through_restart(Duration::from_secs(1)),
+        ["unacknowledged", "in flight", "away", "back", "resumed"]
+    );
+}
+
+#[test]
+fn a_subscriber_is_closed_if_a_restart_outlasts_its_queue() {
+    assert_eq!(received_through_restart(members::MISSING_TIMEOUT)[..2], ["unacknowledged", "gap"]);
+}
+
+#[test]
+fn a_subscriber_is_closed_if_a_peer_exits_with_its_queue() {
+    let mut pair = Pair::new();
+    pair.discover();
+    pair.exchange();
+
+    let mut successor = Pair::new().subscriber;
+    successor.inherit(pair.subscriber.freeze().expect("all nodes support it"));
+    successor.resume(pair.now);
+    successor.expire_resume(pair.now + members::FAILURE_TIMEOUT, &mut pair.received);
+    assert_eq!(pair.received.0, ["gap"]);
 }

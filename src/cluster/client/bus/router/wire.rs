@@ -4,8 +4,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::bus::{BusMessage, BusSpace, TopicKind};
+use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::msgpack;
-use orbweb_protocol::reliable_channel::{ChannelMessage, Packet};
+use orbweb_protocol::reliable_channel::{ChannelMessage, Packet, ReceivePosition};
 
 /// A message on the reliable channel between two buses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,6 +33,12 @@ pub(super) enum PeerMessage {
     /// A message for one subscriber. A receiver that has none left forwards it, until the hop limit is reached.
     #[serde(rename = "One")]
     Anycast { message: BusMessage, hops_left: u8 },
+
+    // Version 7.
+    /// The sender has inherited the subscribers of a process, and requests the messages that it didn't get.
+    Resume { predecessor: Incarnation, position: ReceivePosition },
+    /// The response to `PeerMessage::Resume`. If the sender has all those messages, they follow.
+    Resumed { is_complete: bool },
 }
 
 /// The data that the sender lost when it reset the reliable channel.
@@ -116,13 +123,28 @@ mod tests {
         ] {
             channel.push(peer_message);
         }
+        assert_golden(channel, include_str!("../../../../../tests/fixtures/golden/bus-4.txt"));
+    }
+
+    #[test]
+    fn packets_of_a_handover_match_the_golden_file() {
+        let mut channel = ReliableChannel::new(1);
+        channel.push(PeerMessage::Resume {
+            predecessor: Incarnation(3),
+            position: channel.position(),
+        });
+        channel.push(PeerMessage::Resumed { is_complete: true });
+        assert_golden(channel, include_str!("../../../../../tests/fixtures/golden/bus-7.txt"));
+    }
+
+    fn assert_golden(mut channel: ReliableChannel<PeerMessage, Instant>, golden: &str) {
         let packet = BusPacket(channel.next_packet(Instant::now()).unwrap());
         let bytes = packet.encode().unwrap();
         let mut hex = String::new();
         for byte in &bytes {
             write!(hex, "{byte:02x}").unwrap();
         }
-        assert_eq!(hex, include_str!("../../../../../tests/fixtures/golden/bus-4.txt").trim());
+        assert_eq!(hex, golden.trim());
         assert_eq!(BusPacket::decode(&bytes).unwrap(), packet);
     }
 
