@@ -21,6 +21,7 @@ mod provenance;
 mod refusal;
 mod registry;
 mod relay;
+mod run_clock;
 mod send;
 mod socket;
 mod stats;
@@ -91,6 +92,7 @@ pub struct PeersConfig {
     /// The secrets and certificates with which this node authenticates.
     pub credentials: NodeCredentials,
     /// A link that receives nothing for this long is closed. If the peer's timeout is shorter, that one applies.
+    /// Stalls of this process don't count.
     pub idle_timeout: Duration,
     /// Whether links use BBR as their congestion control, instead of CUBIC.
     pub uses_bbr: bool,

@@ -16,6 +16,7 @@ use quinn::{
 const LOG: &str = "orbweb::peers::transport";
 use ring::hmac;
 
+use super::run_clock::RunClock;
 use super::socket::MeshSocket;
 use super::tls::{Tls, first_eight_bytes};
 use super::{PeersConfig, PeersError};
@@ -96,7 +97,8 @@ pub(super) fn endpoint(
     client.transport_config(transport);
     let names = [config.cluster.as_bytes(), config.node.name.as_str().as_bytes()];
     let settings = endpoint_config(&config.credentials.secret, &names);
-    let dialler = Dialler { endpoint_config: settings.clone(), client };
+    let runtime = Arc::new(RunClock::new(runtime, config.idle_timeout / KEEPALIVES_PER_TIMEOUT));
+    let dialler = Dialler { endpoint_config: settings.clone(), client, runtime: runtime.clone() };
     let mut endpoint = Endpoint::new_with_abstract_socket(settings, Some(server), socket, runtime)
         .map_err(PeersError::Socket)?;
     endpoint.set_default_client_config(dialler.client.clone());
@@ -107,13 +109,14 @@ pub(super) fn endpoint(
 pub(super) struct Dialler {
     endpoint_config: EndpointConfig,
     client: ClientConfig,
+    runtime: Arc<dyn Runtime>,
 }
 
 impl Dialler {
     /// Creates an endpoint on an ephemeral port. It runs until its connections are closed.
     pub(super) fn endpoint(&self, ip: IpAddr) -> io::Result<Endpoint> {
         let socket = Arc::new(MeshSocket::new(UdpSocket::bind((ip, 0))?, |_| ())?);
-        let (settings, runtime) = (self.endpoint_config.clone(), Arc::new(quinn::TokioRuntime));
+        let (settings, runtime) = (self.endpoint_config.clone(), self.runtime.clone());
         let mut endpoint = Endpoint::new_with_abstract_socket(settings, None, socket, runtime)?;
         endpoint.set_default_client_config(self.client.clone());
         Ok(endpoint)

@@ -357,6 +357,21 @@ async fn a_silent_node_is_lost_after_the_idle_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stalls_of_a_node_do_not_count_towards_its_idle_timeout() {
+    let secret = Secret::generate();
+    let [a, mut b] = mesh(["a", "b"], &secret).await;
+    a.socket.disconnect();
+    for _ in 0..3 {
+        tokio::time::advance(Duration::from_secs(2)).await;
+    }
+
+    let resumed = Instant::now();
+    assert_eq!(b.wait_for_down(&a.id).await, LinkCloseReason::IdleTimeout);
+    let waited = resumed.elapsed();
+    assert!((500..1_500).contains(&waited.as_millis()), "{waited:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_restarted_at_once_on_its_address_is_linked_again_at_once() {
     let secret = Secret::generate();
     let [mut a, mut b] = ["a", "b"].map(|name| node(name, &secret));
