@@ -22,6 +22,13 @@ async function call(method, params) {
 
 const publish = (channel, data) => call("publish", { channel, data, idempotency_key: randomUUID() });
 
+// Sends "@name message" to the inboxes of that user and of the sender.
+async function sendPrivate(user, text) {
+  const to = /^@(\w{1,30}) .{1,500}$/.exec(text)?.[1];
+  if (to) await call("send", { users: [to, user], data: { from: user, text }, idempotency_key: randomUUID() });
+  return Boolean(to);
+}
+
 // Publishes word by word, as a language model would.
 async function streamAnswer(user) {
   const channel = `answer:${randomUUID()}#${user}`;
@@ -37,11 +44,9 @@ const hooks = {
     if (!user) return { disconnect: { code: 4501, reason: "log in first" } };
     return { result: { user, channels: ["chat:lobby"] } };
   },
-  async publish({ user, data }) {
+  publish({ user, data }) {
     const text = String(data.text ?? "").trim();
     if (!text || text.length > 500) return { error: { code: 400, message: "the message must have 1 to 500 characters" } };
-    const to = /^@(\w{1,30}) /.exec(text)?.[1];
-    if (to) await call("send", { users: [to], data: { from: user, text }, idempotency_key: randomUUID() });
     return { result: { data: { from: user, text } } };
   },
   async events({ events }) {
@@ -66,6 +71,10 @@ createServer(async (request, response) => {
   if (request.url === "/ask" && user) {
     streamAnswer(user).catch(console.error);
     return response.writeHead(204).end();
+  }
+  if (request.url === "/send") {
+    const isSent = user && (await sendPrivate(user, body.toString()).catch(console.error));
+    return response.writeHead(isSent ? 204 : 400).end();
   }
   if (request.url === "/login") {
     const [cookie, name] = [randomUUID(), new URLSearchParams(body.toString()).get("name")];

@@ -33,6 +33,17 @@ function publish(string $channel, array $data): void
     call('publish', ['channel' => $channel, 'data' => $data, 'idempotency_key' => random_id()]);
 }
 
+/** Sends "@name message" to the inboxes of that user and of the sender. */
+function send_private(?string $user, string $text): bool
+{
+    if ($user === null || !preg_match('/^@(\w{1,30}) .{1,500}$/Du', $text, $to)) {
+        return false;
+    }
+    $message = ['from' => $user, 'text' => $text];
+    call('send', ['users' => [$to[1], $user], 'data' => $message, 'idempotency_key' => random_id()]);
+    return true;
+}
+
 /** Publishes word by word, as a language model would. */
 function stream_answer(string $user): void
 {
@@ -73,11 +84,7 @@ function handle_publish(array $request): array
     if ($text === '' || strlen($text) > 500) {
         return ['error' => ['code' => 400, 'message' => 'the message must have 1 to 500 characters']];
     }
-    $message = ['from' => $request['user'], 'text' => $text];
-    if (preg_match('/^@(\w{1,30}) /', $text, $to)) {
-        call('send', ['users' => [$to[1]], 'data' => $message, 'idempotency_key' => random_id()]);
-    }
-    return ['result' => ['data' => $message]];
+    return ['result' => ['data' => ['from' => $request['user'], 'text' => $text]]];
 }
 
 function handle_events(array $events): array
@@ -93,6 +100,8 @@ function handle_events(array $events): array
 $path = parse_url($_SERVER['REQUEST_URI'], PHP_URL_PATH);
 if ($path === '/ask' && ($user = logged_in_user()) !== null) {
     stream_answer($user);
+} elseif ($path === '/send') {
+    http_response_code(send_private(logged_in_user(), file_get_contents('php://input')) ? 204 : 400);
 } elseif ($path === '/login' && preg_match('/^\w{1,30}$/D', $_POST['name'] ?? '')) {
     session_start();
     $_SESSION['name'] = $_POST['name'];

@@ -35,6 +35,13 @@ def publish(channel: str, data: dict) -> None:
     call("publish", channel=channel, data=data, idempotency_key=secrets.token_hex())
 
 
+def send_private(user: str, text: str) -> bool:
+    """Sends "@name message" to the inboxes of that user and of the sender."""
+    if to := re.fullmatch(r"@(\w{1,30}) .{1,500}", text):
+        call("send", users=[to[1], user], data={"from": user, "text": text}, idempotency_key=secrets.token_hex())
+    return to is not None
+
+
 def stream_answer(user: str) -> None:
     """Publishes word by word, as a language model would."""
     channel = f"answer:{secrets.token_hex(8)}#{user}"
@@ -54,10 +61,7 @@ def handle_hook(hook: str, request: dict, user: str | None) -> dict:
         text = str(request["data"].get("text", "")).strip()
         if not 0 < len(text) <= 500:
             return {"error": {"code": 400, "message": "the message must have 1 to 500 characters"}}
-        message = {"from": request["user"], "text": text}
-        if to := re.match(r"@(\w{1,30}) ", text):
-            call("send", users=[to[1]], data=message, idempotency_key=secrets.token_hex())
-        return {"result": {"data": message}}
+        return {"result": {"data": {"from": request["user"], "text": text}}}
     for event in request["events"]:  # the hook "events"
         if event["type"] in ("online", "offline"):
             publish("chat:lobby", {"from": "server", "text": f"{event['user']} is {event['type']}"})
@@ -75,6 +79,8 @@ class Handler(BaseHTTPRequestHandler):
         if self.path == "/ask" and user:
             self.reply(204, b"")
             return stream_answer(user)
+        if self.path == "/send":
+            return self.reply(204 if user and send_private(user, body.decode()) else 400, b"")
         if self.path == "/login":
             cookie, name = secrets.token_urlsafe(), parse_qs(body.decode()).get("name", [""])[0]
             if not re.fullmatch(r"\w{1,30}", name):

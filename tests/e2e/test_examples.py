@@ -127,9 +127,11 @@ async def test_a_session_follows_its_user_across_devices_reloads_and_a_kill(lang
         ann, bob = [await logged_in(browser, site, name) for name in ("ann", "bob")]
         laptop, phone = await open_page(ann, site, 1), await open_page(await logged_in(browser, site, "ann"), site, 0)
         await expect(laptop.locator("#members")).to_have_text("ann, ann")
-        await laptop.fill("#text", "@bob Call me")
-        await laptop.press("#text", "Enter")
-        await expect(phone.locator("#messages")).to_contain_text("ann: @bob Call me")
+        await expect(laptop.locator("#me")).to_have_text("ann")
+        for text, shown_in in (("@bob Call me", "#inbox"), ("Hello", "#messages")):
+            await laptop.fill("#text", text)
+            await laptop.press("#text", "Enter")
+            await expect(phone.locator(shown_in)).to_contain_text(f"ann: {text}")
 
         await laptop.click("#ask")
         await expect_words(phone, 400)
@@ -142,8 +144,9 @@ async def test_a_session_follows_its_user_across_devices_reloads_and_a_kill(lang
             await expect(page.locator("#answer")).to_have_text(ANSWER)
 
         late = await open_page(bob, site, 1)
-        await expect(late.locator("#messages")).to_contain_text("ann to you: @bob Call me")
         for page in (laptop, phone, late):
             await expect(page.locator("#members")).to_have_text("ann, ann, bob")
+            await expect(page.locator("#inbox li")).to_have_text(["ann: @bob Call me"])
+            await expect(page.locator("#messages li", has_text="ann:")).to_have_text(["ann: Hello"])
         SCREENSHOTS.mkdir(parents=True, exist_ok=True)
         await laptop.screenshot(path=SCREENSHOTS / f"chat-{language}.png")
