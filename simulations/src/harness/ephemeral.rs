@@ -150,9 +150,12 @@ impl<E: Endpoints> EphemeralWorkload<E> {
             let index = self.add_publication(me, channel);
             let body = wire::publish(protocol, channel, index);
             let path = wire::api_path(protocol, &body, (self.wall_clock)());
-            let is_acknowledged =
-                http::post(&self.endpoints, self.node, &path, &body).await.is_ok();
-            self.log.borrow_mut().publications[index].is_acknowledged = is_acknowledged;
+            let attempts = if wire::has_key(protocol, index) { 2 } else { 1 };
+            for _ in 0..attempts {
+                let is_acknowledged =
+                    http::post(&self.endpoints, self.node, &path, &body).await.is_ok();
+                self.log.borrow_mut().publications[index].is_acknowledged |= is_acknowledged;
+            }
         }
     }
 

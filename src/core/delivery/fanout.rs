@@ -3,6 +3,7 @@
 //! 1. The publisher's node numbers the publication and keeps it (`fanout/publisher.rs`). It sends it to the owner of the
 //!    epoch that it has promised, and sends it again whenever that promise changes.
 //! 2. The owner relays it to each node that may have subscribers (`fanout/relay.rs`). So all see one order.
+//!    If it has an idempotency key, the owner replicates that first.
 //! 3. Each of these nodes delivers it, unless another owner has relayed it before (`fanout/duplicates.rs`).
 //! 4. When all have acknowledged it, the owner *confirms* it, and the publisher's node drops it.
 //!
@@ -18,8 +19,10 @@ use crate::event::{Action, Event, Reply, Request, RequestId, RequestKind};
 use crate::router::Router;
 use duplicates::Duplicates;
 use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_ownership::fanout::{FanoutRequest, KeyState};
 use orbweb_ownership::output::Output;
 use orbweb_ownership::owner::Ownership;
+use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{
     FanoutMessage, NumberedPublication, OperationBody, PROTOCOL_OF_RELIABLE_FANOUT, PeerFrame,
@@ -27,7 +30,7 @@ use orbweb_protocol::peer::{
 use orbweb_protocol::reliable_channel::Packet;
 use orbweb_protocol::time::Millis;
 use peers::Peers;
-use publisher::Publisher;
+use publisher::{Acknowledgement, Publisher};
 use relay::Relay;
 
 /// How long a publisher's node keeps an unconfirmed publication. It outlasts an owner's wait for a missing node.
@@ -37,6 +40,12 @@ const ROUND_MS: u64 = 200;
 /// The bounds of [`Fanout::bytes_max`].
 const BYTES_MIN: usize = 4 << 20;
 const BYTES_MAX: usize = 128 << 20;
+
+/// A publication with an idempotency key is kept as long as that key. An owner may have logged the key, and then
+/// discards each retry.
+fn ttl_ms(has_key: bool) -> u64 {
+    if has_key { IDEMPOTENCY_TTL_MS } else { PUBLICATION_TTL_MS }
+}
 
 /// The parts of a node that the fan-out needs to handle one event.
 pub(crate) struct Context<'a> {
@@ -100,14 +109,14 @@ impl Fanout {
             return Some(request);
         }
 
-        let (message, waits_for_owner) = match request.kind {
-            RequestKind::Operation(OperationBody::Publish { message, key: None }) => {
-                (message, false)
+        let (message, acknowledgement) = match request.kind {
+            RequestKind::Operation(OperationBody::Publish { message, key }) => {
+                (message, key.map_or(Acknowledgement::Queued, Acknowledgement::KeyCommitted))
             }
-            RequestKind::Fanout(message) => (message, true),
+            RequestKind::Fanout(message) => (message, Acknowledgement::Relayed),
             _ => return Some(request),
         };
-        self.publish(request.id, request.channel, message, waits_for_owner, cx);
+        self.publish(request.id, request.channel, message, acknowledgement, cx);
         None
     }
 
@@ -133,13 +142,21 @@ impl Fanout {
 
     fn handle_message(&mut self, from: Incarnation, message: FanoutMessage, cx: &mut Context<'_>) {
         match message {
-            FanoutMessage::Publish { term, needs_reply, publication } => {
-                self.accept(from, term, needs_reply, publication, cx)
+            FanoutMessage::Publish { term, needs_reply, key, publication } => {
+                let request = FanoutRequest {
+                    publisher: from,
+                    term,
+                    sequence: cx.ownership.requests_received(),
+                    publication,
+                    key: key.map(KeyState::Unchecked),
+                };
+                self.accept(request, needs_reply, cx)
             }
             FanoutMessage::Deliver { publisher, publication } => {
                 self.deliver(publisher, publication, cx)
             }
             FanoutMessage::Accepted(number) => self.publisher.acknowledge(number, cx),
+            FanoutMessage::Refused(number, code) => self.publisher.refuse(from, number, code, cx),
             FanoutMessage::Confirmed(numbers) => self.publisher.confirm(from, &numbers, cx),
         }
     }

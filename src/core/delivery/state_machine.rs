@@ -143,11 +143,14 @@ impl StateMachine {
         }
         loop {
             self.flush(&mut out, now, actions);
-            if may_advance {
+            if may_advance || self.fanout.has_due_keys(&self.ownership) {
                 self.with_fanout(now, &mut out, actions, Fanout::advance);
             }
             self.ownership.flush(now, &mut out);
-            if out.frames.is_empty() && !self.ownership.needs_flush() {
+            if out.frames.is_empty()
+                && !self.ownership.needs_flush()
+                && !self.fanout.has_due_keys(&self.ownership)
+            {
                 break;
             }
         }

@@ -135,7 +135,9 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
                     ensure(publication.number < COUNTER_MAX, InvalidFrame::OutOfRange)?;
                     check_slot(publication.slot, &publication.channel)
                 }
-                FanoutMessage::Accepted(_) | FanoutMessage::Confirmed(_) => Ok(()),
+                FanoutMessage::Accepted(_)
+                | FanoutMessage::Confirmed(_)
+                | FanoutMessage::Refused(..) => Ok(()),
             })
         }
         PeerFrame::Fenced { slots: promised }

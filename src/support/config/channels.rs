@@ -25,7 +25,7 @@ declare_settings! {
     #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Namespace in "" {
-        /// How many publications each channel retains. 0 = no history: a publication is delivered at most once, which
+        /// How many publications each channel retains. 0 = no history: a publication reaches only connected clients, which
         /// is fastest. Requires `history_ttl`.
         pub history_size: u32 = 0 =>
             allowed("a whole number from 0 to 100000"), check(|n| *n <= HISTORY_SIZE_MAX);

@@ -55,12 +55,20 @@ pub(super) fn subscribe(protocol: Protocol, channel: usize) -> String {
     command.to_string()
 }
 
+/// Whether a publication has an idempotency key.
+pub(super) fn has_key(protocol: Protocol, index: usize) -> bool {
+    protocol == Protocol::ServerApi && index.is_multiple_of(2)
+}
+
 /// A client's command, or the body of a backend's request.
 pub(super) fn publish(protocol: Protocol, channel: usize, index: usize) -> String {
     let params = json!({ "channel": format!("{NAMESPACE}:{channel}"), "data": [index] });
     let channel = channel.to_string();
     let command = match protocol {
         Protocol::Centrifuge => json!({ "id": index + 1, "publish": params }),
+        Protocol::ServerApi if has_key(protocol, index) => {
+            json!({ "channel": params["channel"], "data": [index], "idempotency_key": index.to_string() })
+        }
         Protocol::ServerApi => params,
         Protocol::Pusher => json!({ "event": "client-said", "channel": channel, "data": [index] }),
         Protocol::PusherApi => {

@@ -1,8 +1,9 @@
 //! A node with subscribers discards the publications that a previous owner has already relayed.
 use std::collections::BTreeMap;
 
-use super::{Context, PUBLICATION_TTL_MS, ROUND_MS};
+use super::{Context, ROUND_MS};
 use crate::mutant::{Rule, is_disabled};
+use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::NumberedPublication;
@@ -55,7 +56,7 @@ impl Duplicates {
     /// Drops the numbers that no publisher will send again.
     pub(super) fn expire(&mut self, cx: &Context<'_>) {
         self.0.retain(|publisher, Delivered { lowest_pending, last_numbers, last_arrival_at }| {
-            let is_idle = cx.now.since(*last_arrival_at) > PUBLICATION_TTL_MS;
+            let is_idle = cx.now.since(*last_arrival_at) > IDEMPOTENCY_TTL_MS;
             if is_idle && let Some(highest) = last_numbers.values().max() {
                 *lowest_pending = (highest + 1).max(*lowest_pending);
             }

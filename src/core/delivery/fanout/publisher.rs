@@ -3,7 +3,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Context, Fanout, PUBLICATION_TTL_MS, ROUND_MS};
+use super::{Context, Fanout, ROUND_MS, ttl_ms};
 use crate::event::{Reply, RequestId};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
@@ -14,6 +14,16 @@ use orbweb_protocol::peer::{FanoutMessage, Lane, NumberedPublication, PeerFrame,
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
 
 const ACKNOWLEDGED: Reply = Reply::Published { position: None, copies: 0 };
+
+/// The step after which a publisher gets its reply.
+pub(super) enum Acknowledgement {
+    /// This node has queued the publication.
+    Queued,
+    /// The owner has relayed it.
+    Relayed,
+    /// The owner has committed this idempotency key, and relayed the publication unless it is a duplicate.
+    KeyCommitted(Arc<str>),
+}
 
 /// The unconfirmed publications of this node's clients.
 #[derive(Debug, Default)]
@@ -29,9 +39,12 @@ pub(super) struct Publisher {
 #[derive(Debug)]
 struct PendingPublication {
     publication: NumberedPublication,
+    key: Option<Arc<str>>,
     published_at: Millis,
     /// The epoch to whose owner it was last sent.
     sent_in: Option<Epoch>,
+    /// Whether any owner may have its idempotency key.
+    has_sent_key: bool,
     /// The request, until it has its reply.
     request: Option<RequestId>,
     /// When to suspect that this node has missed a claim.
@@ -39,13 +52,13 @@ struct PendingPublication {
 }
 
 impl Fanout {
-    /// Takes a publication of a local client. With `waits_for_owner`, the reply follows the owner's.
+    /// Takes a publication of a local client.
     pub(super) fn publish(
         &mut self,
         request: RequestId,
         channel: Channel,
         message: Arc<Message>,
-        waits_for_owner: bool,
+        acknowledgement: Acknowledgement,
         cx: &mut Context<'_>,
     ) {
         // A new owner must get the earlier publications first.
@@ -62,7 +75,7 @@ impl Fanout {
 
         // A node that is cut off, or that knows no owner, acknowledges nothing by itself.
         let epoch = current_epoch(slot, cx);
-        let replies_now = !waits_for_owner
+        let replies_now = matches!(acknowledgement, Acknowledgement::Queued)
             && epoch.is_some()
             && cx.ownership.cluster_state().serving.is_allowed();
         if replies_now {
@@ -71,8 +84,13 @@ impl Fanout {
 
         let pending = PendingPublication {
             publication,
+            key: match acknowledgement {
+                Acknowledgement::KeyCommitted(key) => Some(key),
+                Acknowledgement::Queued | Acknowledgement::Relayed => None,
+            },
             published_at: cx.now,
             sent_in: None,
+            has_sent_key: false,
             request: (!replies_now).then_some(request),
             compare_at: cx.now + 2 * ROUND_MS,
         };
@@ -114,11 +132,13 @@ impl Fanout {
         let pending =
             self.publisher.pending.get_mut(&number).expect("sending one confirms no other");
         pending.sent_in = Some(epoch);
+        pending.has_sent_key = pending.key.is_some();
 
         let age_ms = cx.now.since(pending.published_at);
         let message = FanoutMessage::Publish {
             term: epoch.term,
             needs_reply: pending.request.is_some(),
+            key: pending.key.clone(),
             publication: NumberedPublication {
                 lowest_pending,
                 age_ms,
@@ -142,15 +162,30 @@ impl Publisher {
     /// Drops the publications that `owner` has confirmed.
     pub(super) fn confirm(&mut self, owner: Incarnation, numbers: &[u64], cx: &mut Context<'_>) {
         for number in numbers {
-            // A replaced owner may not have known all subscribers.
-            if let Entry::Occupied(entry) = self.pending.entry(*number)
-                && entry.get().was_sent_to(owner)
-            {
-                let pending = entry.remove();
-                self.bytes -= pending.publication.size_bytes();
-                if let Some(request) = pending.request {
-                    cx.reply(request, ACKNOWLEDGED);
-                }
+            self.complete(owner, *number, ACKNOWLEDGED, cx);
+        }
+    }
+
+    /// Drops a publication that `owner` has refused.
+    pub(super) fn refuse(
+        &mut self,
+        owner: Incarnation,
+        number: u64,
+        code: ErrorCode,
+        cx: &mut Context<'_>,
+    ) {
+        self.complete(owner, number, Reply::Failed(code), cx);
+    }
+
+    fn complete(&mut self, owner: Incarnation, number: u64, reply: Reply, cx: &mut Context<'_>) {
+        // A replaced owner may not have known all subscribers.
+        if let Entry::Occupied(entry) = self.pending.entry(number)
+            && entry.get().was_sent_to(owner)
+        {
+            let pending = entry.remove();
+            self.bytes -= pending.publication.size_bytes();
+            if let Some(request) = pending.request {
+                cx.reply(request, reply);
             }
         }
     }
@@ -170,6 +205,18 @@ impl Publisher {
     /// Drops the publications that have waited too long. Returns how many of them were acknowledged.
     pub(super) fn expire(&mut self, cx: &mut Context<'_>) -> u64 {
         let now = cx.now;
+
+        // These outlive their requests: see `ttl_ms`.
+        for pending in self
+            .pending
+            .values_mut()
+            .filter(|pending| pending.has_sent_key && now >= pending.deadline())
+        {
+            if let Some(request) = pending.request.take() {
+                cx.reply(request, Reply::Failed(ErrorCode::Internal));
+            }
+        }
+
         let mut dropped = 0;
         for (_, pending) in self.pending.extract_if(.., |_, pending| now >= pending.deadline()) {
             self.bytes -= pending.publication.size_bytes();
@@ -230,7 +277,11 @@ impl PendingPublication {
     fn deadline(&self) -> Millis {
         // Requests expire in rounds, and their error must precede the SDK's timeout.
         self.published_at
-            + if self.request.is_some() { OWNER_TIMEOUT_MS - ROUND_MS } else { PUBLICATION_TTL_MS }
+            + if self.request.is_some() {
+                OWNER_TIMEOUT_MS - ROUND_MS
+            } else {
+                ttl_ms(self.key.is_some())
+            }
     }
 }
 

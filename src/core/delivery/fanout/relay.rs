@@ -3,19 +3,24 @@ use std::collections::{BTreeMap, VecDeque};
 
 use smallvec::SmallVec;
 
-use super::{Context, Fanout, PUBLICATION_TTL_MS};
+use super::{Context, Fanout, ttl_ms};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::fanout::{FanoutRequest, FanoutRoute};
-use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_ownership::fanout::{FanoutRequest, FanoutRoute, KeyState};
+use orbweb_ownership::owner::Ownership;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{FanoutMessage, Lane, NumberedPublication, PeerFrame};
 use orbweb_protocol::time::Millis;
 
 /// The publications that this node has got as an owner, and not confirmed yet.
 #[derive(Debug, Default)]
 pub(super) struct Relay {
-    /// Those that wait for a claim or a lease, in order of arrival.
-    waiting: BTreeMap<Slot, VecDeque<Incoming>>,
+    /// Those that wait for a claim, a lease or a commit, in order of arrival.
+    waiting: BTreeMap<Channel, VecDeque<Incoming>>,
     waiting_bytes: usize,
+    /// While some have idempotency keys: the count of this node's commits at which they may be ready.
+    keys_due_at_commit: Option<u64>,
     relayed: Vec<Relayed>,
     relayed_bytes: usize,
     bytes_since_confirmation: usize,
@@ -42,61 +47,86 @@ impl Fanout {
     /// Relays a publication that has just arrived, or queues it.
     pub(super) fn accept(
         &mut self,
-        publisher: Incarnation,
-        term: u64,
+        request: FanoutRequest,
         needs_reply: bool,
-        publication: NumberedPublication,
         cx: &mut Context<'_>,
     ) {
-        let slot = publication.slot;
-        let incoming = Incoming {
-            request: FanoutRequest {
-                publisher,
-                term,
-                sequence: cx.ownership.requests_received(),
-                publication,
-            },
-            needs_reply,
-            expires_at: cx.now + PUBLICATION_TTL_MS,
-        };
-
-        if self.relay.waiting.contains_key(&slot) || !self.try_relay(&incoming, cx) {
-            let bytes = self.relay.waiting_bytes + incoming.request.publication.size_bytes();
-            if bytes > self.bytes_max {
-                // A later copy would arrive behind newer publications, and look like a duplicate. So a publisher that has
-                // its acknowledgement must not send one.
-                if !needs_reply {
-                    self.dropped += 1;
-                    self.send(
-                        publisher,
-                        FanoutMessage::Confirmed(vec![incoming.request.publication.number]),
-                        cx,
-                    );
-                }
-                return;
-            }
-            self.relay.waiting_bytes = bytes;
-            self.relay.waiting.entry(slot).or_default().push_back(incoming);
+        let expires_at = cx.now + ttl_ms(request.key.is_some());
+        let incoming = Incoming { request, needs_reply, expires_at };
+        if self.relay.waiting.contains_key(&incoming.request.publication.channel)
+            || !self.try_relay(&incoming, cx)
+        {
+            self.enqueue(incoming, cx);
         }
+    }
+
+    fn enqueue(&mut self, incoming: Incoming, cx: &mut Context<'_>) {
+        let FanoutRequest { publisher, publication, key, .. } = &incoming.request;
+        let bytes = self.relay.waiting_bytes + publication.size_bytes();
+
+        // If an earlier owner has logged its key, no retry can replace it. Its publisher's limit bounds these.
+        let may_be_logged = key.is_some() && publication.age_ms > 0;
+        if bytes > self.bytes_max && !may_be_logged {
+            // A later copy would arrive behind newer publications, and look like a duplicate. So none may follow.
+            self.dropped += u64::from(!incoming.needs_reply);
+            return self.send(
+                *publisher,
+                FanoutMessage::Refused(publication.number, ErrorCode::TooManyRequests),
+                cx,
+            );
+        }
+
+        if key.is_some() {
+            self.relay.keys_due_at_commit = Some(0);
+        }
+        self.relay.waiting_bytes = bytes;
+        self.relay.waiting.entry(publication.channel.clone()).or_default().push_back(incoming);
+    }
+
+    /// Whether a commit may have released a publication with an idempotency key.
+    pub(crate) fn has_due_keys(&self, ownership: &Ownership) -> bool {
+        self.relay
+            .keys_due_at_commit
+            .is_some_and(|due| ownership.counters().changes_committed >= due)
     }
 
     /// Relays the queued publications whose slots are ready.
     pub(super) fn relay_waiting(&mut self, cx: &mut Context<'_>) {
+        self.relay.keys_due_at_commit = None;
         if self.relay.waiting.is_empty() {
             return;
         }
 
         let mut waiting = std::mem::take(&mut self.relay.waiting);
         waiting.retain(|_, queue| {
-            while let Some(first) = queue.front()
-                && (cx.now >= first.expires_at || self.try_relay(first, cx))
-            {
-                self.relay.waiting_bytes -= first.request.publication.size_bytes();
-                queue.pop_front();
-            }
+            self.relay_queue(queue, cx);
             !queue.is_empty()
         });
         self.relay.waiting = waiting;
+    }
+
+    fn relay_queue(&mut self, queue: &mut VecDeque<Incoming>, cx: &mut Context<'_>) {
+        while let Some(first) = queue.front() {
+            // The keys of a backlog are logged together, so that they share one round trip.
+            if matches!(first.request.key, Some(KeyState::Unchecked(_))) {
+                for incoming in queue.iter_mut().filter(|incoming| cx.now < incoming.expires_at) {
+                    if !cx.ownership.check_fanout_key(&mut incoming.request, cx.now, cx.out) {
+                        break;
+                    }
+                }
+            }
+
+            let first = &queue[0];
+            if cx.now < first.expires_at && !self.try_relay(first, cx) {
+                if first.request.key.is_some() {
+                    self.relay.keys_due_at_commit =
+                        Some(cx.ownership.counters().changes_committed + 1);
+                }
+                return;
+            }
+            self.relay.waiting_bytes -= first.request.publication.size_bytes();
+            queue.pop_front();
+        }
     }
 
     /// Returns false if the publication must wait.
@@ -106,6 +136,10 @@ impl Fanout {
             FanoutRoute::Relay(nodes) => nodes,
             FanoutRoute::Wait => return false,
             FanoutRoute::Obsolete => return true,
+            FanoutRoute::Refuse(code) => {
+                self.send(publisher, FanoutMessage::Refused(publication.number, code), cx);
+                return true;
+            }
         };
         if let Some(counter) = &mut cx.counter {
             counter.count(&publication.channel);

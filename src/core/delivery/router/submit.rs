@@ -23,8 +23,8 @@ impl Operations {
         if let OperationBody::Publish { message, key } = &body
             && !to.options.is_stream()
         {
+            // A member has release 0.5, which doesn't support `fanout.rs`. Delivery is at most once.
             if key.is_none() {
-                // A member has release 0.5, which doesn't support `fanout.rs`. Delivery is at most once.
                 let (channel, message) = (to.channel, message.clone());
                 let Some(owner) = preferred_owner else {
                     return context.fail(id, ErrorCode::Internal);

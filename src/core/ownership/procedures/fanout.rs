@@ -1,11 +1,17 @@
 //! Decides when an owner may relay a publication without history, and to which nodes. The delivery state machine
 //! carries it (`delivery/fanout.rs`).
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::state::{Role, SlotState};
 use crate::slot::subscribers::RequesterNodes;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Epoch, Incarnation};
+use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{NumberedPublication, PeerFrame, SlotEpoch};
 use orbweb_protocol::time::Millis;
 
@@ -20,6 +26,32 @@ pub struct FanoutRequest {
     pub sequence: u64,
     /// Its slot is valid.
     pub publication: NumberedPublication,
+    /// `None` if it has no idempotency key.
+    pub key: Option<KeyState>,
+}
+
+impl FanoutRequest {
+    /// The identity under which the slot stores its key. With it, the next owner recognises a resent copy.
+    fn operation(&self) -> OperationId {
+        let hash = xxh3_128_with_seed(&self.publisher.0.to_le_bytes(), self.publication.number);
+        OperationId { requester: Incarnation(hash), number: 0 }
+    }
+}
+
+/// The progress of a publication's idempotency key.
+#[derive(Debug)]
+pub enum KeyState {
+    /// The owner hasn't looked it up yet.
+    Unchecked(Arc<str>),
+    /// The slot has the key.
+    Logged {
+        /// The key is safe once the replication log is committed up to this index.
+        index: u64,
+        /// Whether another publication has used it first.
+        is_duplicate: bool,
+    },
+    /// The slot has no capacity for it.
+    Refused(ErrorCode),
 }
 
 /// The decision for a [`FanoutRequest`].
@@ -31,6 +63,8 @@ pub enum FanoutRoute {
     Wait,
     /// The epoch has ended. The publisher will send the publication to the next owner.
     Obsolete,
+    /// Its publisher gets this error.
+    Refuse(ErrorCode),
 }
 
 impl Ownership {
@@ -42,6 +76,41 @@ impl Ownership {
     /// A number that grows whenever this node changes a promise.
     pub fn promise_generation(&self) -> u64 {
         self.slots.generation()
+    }
+
+    /// Looks up an unchecked idempotency key, and logs it if it is new. Returns false if this node can't do so now.
+    pub fn check_fanout_key(
+        &mut self,
+        request: &mut FanoutRequest,
+        now: Millis,
+        out: &mut Output,
+    ) -> bool {
+        let Some(KeyState::Unchecked(key)) = &request.key else { return true };
+        let NumberedPublication { slot, ref channel, .. } = request.publication;
+        self.detect_stall(now);
+        let Some(mut owned) = self.slots.owned_in(slot, request.term) else { return false };
+        let cx = &mut self.node.context(now, out);
+        if !owned.state.accepts_operations(slot, cx)
+            || !owned.state.accepts_changes()
+            || cx.node.cluster.required_replicas() == 0
+        {
+            return false;
+        }
+
+        let operation = request.operation();
+        let first = owned.open_data(cx.node).operation_of_key(channel, key, now);
+        if first.is_none() {
+            if let Some(code) = owned.check_key_capacity(cx.node) {
+                request.key = Some(KeyState::Refused(code));
+                return true;
+            }
+            owned.propose_key(channel.clone(), key.clone(), operation, cx);
+        }
+
+        let is_duplicate = first.is_some_and(|first| first != operation);
+        cx.node.counters.duplicate_operations += u64::from(is_duplicate);
+        request.key = Some(KeyState::Logged { index: owned.log_or_open(cx).last(), is_duplicate });
+        true
     }
 
     /// Decides whether to relay a publication now. Requests a lease if only that is missing.
@@ -73,6 +142,21 @@ impl Ownership {
             || is_disabled(Rule::RelayAfterLease);
         if !is_confirmed || self.node.cluster.required_replicas() == 0 {
             return FanoutRoute::Wait;
+        }
+
+        match request.key {
+            Some(KeyState::Unchecked(_)) => return FanoutRoute::Wait,
+            Some(KeyState::Refused(code)) => return FanoutRoute::Refuse(code),
+            // If the key died with this node, the backend's retry would be delivered, too.
+            Some(KeyState::Logged { index, .. })
+                if owner.log.as_ref().is_some_and(|log| log.committed() < index) =>
+            {
+                return FanoutRoute::Wait;
+            }
+            Some(KeyState::Logged { is_duplicate: true, .. }) => {
+                return FanoutRoute::Relay(RequesterNodes::default());
+            }
+            Some(KeyState::Logged { .. }) | None => {}
         }
 
         let mut recipients = owner.requesters(&request.publication.channel);

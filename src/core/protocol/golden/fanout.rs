@@ -19,11 +19,13 @@ pub(super) fn frames() -> Vec<PeerFrame> {
     sender.push(FanoutMessage::Publish {
         term: 3,
         needs_reply: true,
+        key: Some("key-1".into()),
         publication: publication.clone(),
     });
     sender.push(FanoutMessage::Deliver { publisher: NODE, publication });
     sender.push(FanoutMessage::Accepted(300));
     sender.push(FanoutMessage::Confirmed(vec![200, 300]));
+    sender.push(FanoutMessage::Refused(301, ErrorCode::NoMemory));
 
     vec![
         PeerFrame::Reliable(sender.next_packet(Duration::ZERO).expect("a packet")),

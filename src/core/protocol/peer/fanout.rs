@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::channel::Channel;
+use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Slot};
 use crate::message::{Message, PUBLICATION_OVERHEAD_BYTES};
 use crate::reliable_channel::ChannelMessage;
@@ -46,6 +47,8 @@ pub enum FanoutMessage {
         term: u64,
         /// Whether the publisher waits for `Accepted`.
         needs_reply: bool,
+        /// The idempotency key. The receiver relays only the first publication with it.
+        key: Option<Arc<str>>,
         /// The sender keeps it until it is `Confirmed`.
         publication: NumberedPublication,
     },
@@ -60,6 +63,8 @@ pub enum FanoutMessage {
     Accepted(u64),
     /// No node is waiting for the publications with these numbers any more.
     Confirmed(Vec<u64>),
+    /// The owner has no capacity for the idempotency key of the publication with this number.
+    Refused(u64, ErrorCode),
 }
 
 impl ChannelMessage for FanoutMessage {
@@ -68,7 +73,7 @@ impl ChannelMessage for FanoutMessage {
             Self::Publish { publication, .. } | Self::Deliver { publication, .. } => {
                 publication.size_bytes()
             }
-            Self::Accepted(_) => size_of::<Self>(),
+            Self::Accepted(_) | Self::Refused(..) => size_of::<Self>(),
             Self::Confirmed(numbers) => size_of::<Self>() + size_of_val(&numbers[..]),
         }
     }

@@ -29,7 +29,7 @@ impl Mesh {
     #[track_caller]
     fn assert_published(&mut self, number: u64) {
         let reply = self.replies.remove(&number);
-        assert!(matches!(reply, Some(Reply::Published { copies: 2.., .. })), "{reply:?}");
+        assert!(matches!(reply, Some(Reply::Published { .. })), "{reply:?}");
     }
 }
 
@@ -61,9 +61,40 @@ fn a_publication_is_delivered_once_per_key_even_after_the_owner_dies() {
         assert_eq!(mesh.take_publications(), [(third, "2".to_owned())]);
 
         let slot_data = mesh.machines[&follower].ownership().slot_data(room().slot(SLOTS));
-        let stream = slot_data.and_then(|slot_data| slot_data.stream(&room())).expect("a stream");
-        assert!(stream.is_empty(), "only the keys are stored");
+        assert!(slot_data.expect("the keys").stream(&room()).is_none(), "only the keys are stored");
     }
+}
+
+#[test]
+fn a_publication_is_neither_delivered_nor_acknowledged_before_its_key_is_replicated() {
+    let (mut mesh, [owner, _, third]) = Mesh::with_room(2);
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    let both = [owner, third].map(|node| mesh.publish_idempotent(node, "1", "k"));
+    assert_eq!(mesh.take_publications(), []);
+    assert!(!both.iter().any(|number| mesh.replies.contains_key(number)));
+
+    mesh.deliver_dropped();
+    for number in both {
+        mesh.assert_published(number);
+    }
+    assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
+}
+
+#[test]
+fn a_publication_whose_key_outlives_its_owner_arrives_also_after_a_timeout() {
+    let (mut mesh, [owner, follower, third]) = Mesh::with_room(2);
+    mesh.lose_if = Box::new(move |sent| {
+        sent.to == owner && matches!(sent.frame, PeerFrame::Replicated { .. })
+    });
+    let first = mesh.publish_idempotent(follower, "1", "k");
+    mesh.run(OPERATION_TIMEOUT_MS);
+    assert_eq!(mesh.replies.remove(&first), Some(Reply::Failed(ErrorCode::Internal)));
+
+    mesh.kill(owner);
+    let retry = mesh.publish_idempotent(third, "1", "k");
+    mesh.run(1_000);
+    mesh.assert_published(retry);
+    assert_eq!(mesh.take_publications(), [(third, "1".to_owned())]);
 }
 
 #[test]
@@ -204,5 +235,5 @@ fn a_node_configured_without_history_does_not_truncate_it() {
         RequestKind::Operation(OperationBody::Publish { message, key }),
     );
     mesh.run(100);
-    assert_eq!(mesh.history_len(owner), Ok(2));
+    assert_eq!(mesh.history_len(owner), Ok(1));
 }

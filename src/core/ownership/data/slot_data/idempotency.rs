@@ -367,7 +367,10 @@ impl SlotData {
         now: Millis,
     ) {
         self.invalidate_digest();
-        self.applied.record(operation);
+        // The publications of `procedures/fanout.rs` have no place among their requester's operations.
+        if operation.number > 0 {
+            self.applied.record(operation);
+        }
         self.keys.record(channel, Some(key), operation, NOT_STORED, 0, now);
     }
 

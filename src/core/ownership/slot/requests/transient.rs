@@ -1,12 +1,12 @@
 //! Transient publications: those with an idempotency key that skip their channel's history. The owner logs only the
 //! key, and delivers the publication when the key is committed: once, and after all earlier publications. If the slot
 //! moves before that, the old owner delivers it at once. After a network partition, the new owner may not know the key,
-//! and the publication is then delivered twice. If the owner dies at that moment, subscribers may miss it, like any
-//! ephemeral publication.
+//! and the publication is then delivered twice. If the owner dies at that moment, subscribers may miss it.
 use std::sync::Arc;
 
 use super::operations::{DedupResult, SequencedOperation};
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::log::Waiters;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use orbweb_protocol::channel::Channel;
@@ -70,9 +70,7 @@ impl OwnedSlot<'_> {
         if let Some(code) = self.check_key_capacity(cx.node) {
             return Some(Outcome::Failed(code));
         }
-        let range = Some(self.next_range()).filter(|_| !is_disabled(Rule::KeysAreCompared));
-        let waiters =
-            self.propose(Change::IdempotencyKey { channel, key, operation: id, range }, cx);
+        let waiters = self.propose_key(channel, key, id, cx);
         waiters.operations.push(id);
         waiters.transient = Some(message);
         let log = self.log_or_open(cx);
@@ -80,8 +78,20 @@ impl OwnedSlot<'_> {
         None
     }
 
+    /// Logs the idempotency key of a publication that no stream stores.
+    pub(crate) fn propose_key(
+        &mut self,
+        channel: Channel,
+        key: Arc<str>,
+        operation: OperationId,
+        cx: &mut SlotContext<'_>,
+    ) -> &mut Waiters {
+        let range = Some(self.next_range()).filter(|_| !is_disabled(Rule::KeysAreCompared));
+        self.propose(Change::IdempotencyKey { channel, key, operation, range }, cx)
+    }
+
     /// Returns the error for a publication with a new idempotency key, or `None` if there is capacity.
-    pub(super) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
+    pub(crate) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
         let full = !self.open_data(node).idempotency_keys().has_capacity();
         let full = full.then_some(ErrorCode::TooManyRequests);
         full.or_else(|| self.state.check_capacity(self.id, true, node))
