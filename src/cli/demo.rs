@@ -176,6 +176,7 @@ impl Demo {
         let DemoSetup { log_dir: dir, api_key, .. } = &self.setup;
         let first = self.nodes.first().map_or_else(String::new, DemoNode::url);
         writeln!(out, "\nlogs    {}", dir.display())?;
+        writeln!(out, "admin   {first}/admin (log in with the API key below)")?;
         let program = std::env::args_os().next().unwrap_or_else(|| "orbweb".into());
         let program = program.to_string_lossy();
         writeln!(out, "status  {program} status --node {first} --api-key {api_key}")?;
