@@ -220,8 +220,9 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
             if self.in_flight == 0 {
                 self.last_progress = Some(now);
             }
-            bytes += message.bytes();
-            self.in_flight_bytes += message.bytes();
+            let message_bytes = message.bytes();
+            bytes += message_bytes;
+            self.in_flight_bytes += message_bytes;
             self.in_flight += 1;
             messages.push(message.clone());
         }
@@ -297,11 +298,12 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
         while self.acked < count
             && let Some(message) = self.unacked.pop_front()
         {
+            let bytes = message.bytes();
             self.acked += 1;
-            self.unacked_bytes -= message.bytes();
+            self.unacked_bytes -= bytes;
             if self.in_flight > 0 {
                 self.in_flight -= 1;
-                self.in_flight_bytes -= message.bytes();
+                self.in_flight_bytes -= bytes;
             }
             self.last_progress = Some(now);
         }

@@ -40,6 +40,7 @@ pub(super) struct Publisher {
 struct PendingPublication {
     publication: NumberedPublication,
     key: Option<Arc<str>>,
+    bytes: usize,
     published_at: Millis,
     /// The epoch to whose owner it was last sent.
     sent_in: Option<Epoch>,
@@ -68,8 +69,8 @@ impl Fanout {
         let number = self.publisher.last_number + 1;
         let publication =
             NumberedPublication { number, lowest_pending: 0, age_ms: 0, slot, channel, message };
-        let bytes = self.publisher.bytes + publication.size_bytes();
-        if bytes > self.bytes_max {
+        let bytes = publication.size_bytes();
+        if self.publisher.bytes + bytes > self.bytes_max {
             return cx.reply(request, Reply::Failed(ErrorCode::TooManyRequests));
         }
 
@@ -88,6 +89,7 @@ impl Fanout {
                 Acknowledgement::KeyCommitted(key) => Some(key),
                 Acknowledgement::Queued | Acknowledgement::Relayed => None,
             },
+            bytes,
             published_at: cx.now,
             sent_in: None,
             has_sent_key: false,
@@ -96,7 +98,7 @@ impl Fanout {
         };
         self.publisher.pending.insert(number, pending);
         self.publisher.last_number = number;
-        self.publisher.bytes = bytes;
+        self.publisher.bytes += bytes;
         if let Some(epoch) = epoch {
             self.send_pending(number, epoch, cx);
         }
@@ -183,7 +185,7 @@ impl Publisher {
             && entry.get().was_sent_to(owner)
         {
             let pending = entry.remove();
-            self.bytes -= pending.publication.size_bytes();
+            self.bytes -= pending.bytes;
             if let Some(request) = pending.request {
                 cx.reply(request, reply);
             }
@@ -219,7 +221,7 @@ impl Publisher {
 
         let mut dropped = 0;
         for (_, pending) in self.pending.extract_if(.., |_, pending| now >= pending.deadline()) {
-            self.bytes -= pending.publication.size_bytes();
+            self.bytes -= pending.bytes;
             match pending.request {
                 Some(request) => cx.reply(request, Reply::Failed(ErrorCode::Internal)),
                 None => dropped += 1,
