@@ -165,7 +165,10 @@ impl World {
         if self.disks.syncs.is_multiple_of(REREAD_EVERY) && is_healthy && self.disk_checks_enabled {
             let DataDirContents { on_disk: recovered, corrupt: damaged, .. } =
                 DataDirContents::read(&self.disks.by_node[&number])?;
-            anyhow::ensure!(damaged.is_empty() || self.power.had_outage(), "damaged: {damaged:?}");
+            anyhow::ensure!(
+                damaged.is_empty() || self.power.had_outage(),
+                "I14: a disk that counts as healthy is damaged: {damaged:?}"
+            );
             disks::check(&recovered, &writer.machine, self.config.slots)?;
             self.outcome.mark("disk reread", 1);
         }
