@@ -18,6 +18,8 @@ pub(super) enum Start {
     Last,
     /// Where the subscription began, according to the user's record or to `late_start.rs`.
     Stored(Position),
+    /// The same, for a client whose own position was lost.
+    Rewound(Position),
     /// When the connect reply reported the subscription, in Unix milliseconds.
     ReportedAt(u64),
     /// At the client's position in its inbox, or else with the first message that no device has received.
@@ -64,11 +66,31 @@ impl SubscribeParams {
     pub(super) fn recover(&self) -> Recover {
         match (self.start, self.from) {
             (Start::Last, _) => Recover::Last,
-            (Start::Stored(position), Recover::No) => Recover::Since(position),
+            (Start::Stored(position), Recover::No) | (Start::Rewound(position), _) => {
+                Recover::Since(position)
+            }
             (Start::Unread, Recover::No) => Recover::Unread(None),
             (Start::Unread, Recover::From(position)) => Recover::Unread(Some(position)),
             (Start::Client | Start::Stored(_) | Start::ReportedAt(_) | Start::Unread, from) => from,
         }
+    }
+
+    /// Returns to where a stored subscription began, if the client's position is in an empty stream that the owner doesn't
+    /// know. Each side of a split brain creates its own. Returns whether the subscription must be requested again.
+    pub(super) fn rewind_if_lost(&mut self, subscribed: &Subscribed) -> bool {
+        let (Start::Stored(start), Recover::From(Position { epoch, offset: 0 })) =
+            (self.start, self.from)
+        else {
+            return false;
+        };
+
+        let is_recovered = subscribed.recovered || subscribed.replay.is_some();
+        let is_lost = !is_recovered
+            && subscribed.position.is_some_and(|latest| latest.epoch != epoch && latest.offset > 0);
+        if is_lost {
+            self.start = Start::Rewound(start);
+        }
+        is_lost
     }
 
     /// Applies the limit of recovery and the subscription's filter to the owner's response.

@@ -189,6 +189,12 @@ impl Session {
             effects.needs_retry = true;
             return self.complete_server_side(None, ctx, effects);
         };
+        if params.rewind_if_lost(&subscribed) {
+            subscription.state = SubscriptionState::NotReady { params: params.clone() };
+            effects.needs_retry |= self.request_server_side(&channel, None, ctx, effects).is_err();
+            return;
+        }
+
         let namespace = ctx.rules.namespace(&channel);
         let recoverable =
             namespace.is_some_and(|it| can_recover(subscription.grant.as_deref(), &it));
