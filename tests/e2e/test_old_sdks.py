@@ -20,7 +20,7 @@ def version(request: pytest.FixtureRequest) -> str:
     return request.param
 
 
-async def test_an_inbox_that_had_no_owner_at_connect_delivers_later(version: str) -> None:
+async def test_an_old_sdk_repeats_a_connect_whose_inbox_has_no_owner(version: str) -> None:
     async with cluster(3) as c:
         await c.settled()
         owner = c.named(await c[0].owner("alice"))
@@ -38,9 +38,10 @@ async def test_an_inbox_that_had_no_owner_at_connect_delivers_later(version: str
                 other.pause()
                 owner.kill()
                 await relay.restore()
+                await gateway.wait_for_log('client.refused cause="session"')
+                other.resume()
                 await newcomer.events.next("connected")
                 await alice.events.count(2, "connected")
-                other.resume()
                 await gateway.publish_until_acknowledged(INBOX, {"number": 1})
                 for client in (alice, newcomer):
                     await client.events.next("publication", channel=INBOX, data=1)

@@ -292,6 +292,15 @@ impl ConnectionQuota {
         Ok(())
     }
 
+    /// Stops counting the connection for its user, whose connect has failed.
+    pub(crate) fn release_user(&mut self) {
+        if let Some(handles) = &mut self.0
+            && let Some(usage) = handles.user.take()
+        {
+            handles.tracker.release(usage);
+        }
+    }
+
     /// Counts a command against the limits of the client's user and address.
     pub fn count_command(&self) -> Result<(), LimitExceeded> {
         let Some(handles) = &self.0 else { return Ok(()) };

@@ -9,4 +9,8 @@ orbweb_protocol::rules! {
     ReceiptNeedsPong = "receipt-needs-pong",
     /// A reconnecting client gets a stored subscription from the position at which it began.
     StartStoredSubscription = "start-stored-subscription",
+    /// A connect succeeds only with the user's record, and a response for each server-side subscription.
+    ConnectNeedsOwners = "connect-needs-owners",
+    /// A sign-in is confirmed only with the user's record.
+    SignInNeedsRecord = "sign-in-needs-record",
 }

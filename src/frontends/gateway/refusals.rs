@@ -92,6 +92,8 @@ causes! {
     NotAvailable = "not_available",
     /// No GatewayWorker worker is connected.
     NoWorker = "no_worker",
+    /// The owner of a user's record or of a server-side subscription didn't serve in time.
+    Session = "session",
     /// No connect command arrived in time.
     Stale = "stale",
     /// The client is a slow consumer.

@@ -36,7 +36,6 @@ mod hook_fields;
 mod hook_state;
 mod hooks;
 mod identity;
-mod late_start;
 mod one_way;
 mod publish;
 mod recovery;
@@ -107,6 +106,8 @@ enum Phase {
     New,
     Connecting(Box<Connecting>),
     Connected,
+    /// A connected client of a dialect has named its user, and gets this confirmation with the user's record.
+    SigningIn(Box<Bytes>),
     /// The connect command failed with an error reply. The session ignores the commands that were pipelined with it.
     Failed,
 }
@@ -166,7 +167,12 @@ impl Session {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        matches!(self.phase, Phase::Connected)
+        matches!(self.phase, Phase::Connected | Phase::SigningIn(_))
+    }
+
+    /// Whether commands must wait for the confirmation of a sign-in.
+    pub(super) fn is_signing_in(&self) -> bool {
+        matches!(self.phase, Phase::SigningIn(_))
     }
 
     /// Whether the client has authenticated, or doesn't need to.

@@ -120,7 +120,11 @@ class RecoveringClient:
         async with await Raw.dial(node.ws, open_timeout=DIAL_S) as raw:
             try:
                 self._raw, self.session = raw, self.session + 1
-                await raw.connect(token=token(self.name))
+                reply = await raw.call(connect={"token": token(self.name)})
+                if "error" in reply:
+                    # An SDK connects again after a temporary error.
+                    assert reply["error"].get("temporary"), reply
+                    return
                 self.node = node
                 await self._subscribe(*self.channels)
                 async for message in raw.messages():

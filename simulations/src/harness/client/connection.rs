@@ -333,6 +333,9 @@ impl<'a, D: Endpoints> Connection<'a, D> {
                     .log(format_args!("client {client}: temporary error subscribing to {channel}"));
                 self.resubscribe.push((Instant::now() + RESUBSCRIBE_DELAY, channel));
             }
+            (PendingCommand::Connect, Some(error)) if error.temporary => {
+                return Err(format!("the connect failed with {}", error.code));
+            }
             (_, Some(error)) => return Err(format!("permanent error: {}", error.code)),
         }
         Ok(())
@@ -344,8 +347,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         RefMut::map(history, |history| history.attributes.entry(client).or_default())
     }
 
-    /// Handles the connect reply, in which the server subscribes the client to its inbox. If the client has no position
-    /// in the inbox, the server subscribes it later.
+    /// Handles the connect reply, in which the server subscribes the client to its inbox.
     fn handle_connected(&mut self, reply: Connected) -> Result<(), CloseReason> {
         // Like the SDKs, forget the position of an inbox that the reply omits.
         let is_retained = |channel: &Channel| {

@@ -189,6 +189,11 @@ impl OwnedSlot<'_> {
         cx.out.send_all(&requesters, Lane::Data, PeerFrame::UserChanged { slot: self.id, channel });
     }
 
+    /// Whether only missing nodes may have acknowledged changes of records.
+    pub(super) fn may_miss_records(&self, cx: &SlotContext<'_>) -> bool {
+        self.state.may_miss_data(cx.now)
+    }
+
     /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node
     /// doesn't have.
     pub(super) fn user_state(
@@ -196,6 +201,10 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         cx: &SlotContext<'_>,
     ) -> Result<UserState, ErrorCode> {
+        if channel.inbox_user().is_some() && self.may_miss_records(cx) {
+            return Err(ErrorCode::Internal);
+        }
+
         let (parts, now) = (state_parts(cx.node), cx.now);
         match self.data().and_then(|data| known_user_state(data, channel, parts, now)) {
             Some(state) => Ok(state),
@@ -203,7 +212,7 @@ impl OwnedSlot<'_> {
                 Err(ErrorCode::Internal)
             }
             None if channel.status_user().is_some() => Ok(UserState::Status(Status::Unknown)),
-            None if channel.inbox_user().is_some() => Ok(UserState::Subscriptions(Vec::new())),
+            None if channel.inbox_user().is_some() => Ok(empty_user_state(cx)),
             None => Ok(UserState::None),
         }
     }
@@ -221,6 +230,11 @@ pub(super) fn known_user_state(
         return Some(UserState::Status(record.status(now)));
     }
     data.user(channel).filter(|_| channel.inbox_user().is_some()).map(|record| record.state(parts))
+}
+
+/// The state of a user without a record.
+pub(super) fn empty_user_state(cx: &SlotContext<'_>) -> UserState {
+    UserRecord::new(cx.now).state(state_parts(cx.node))
 }
 
 /// The parts of a user's state that requesters get.

@@ -14,8 +14,8 @@ use orbweb_protocol::codes::DisconnectCode;
 use orbweb_runtime::log::span;
 use orbweb_runtime::rate_limit::Rate;
 
-/// After this timeout, the shard replies to a connect command with the subscriptions that are ready. SDKs wait 5 s.
-const CONNECT_WAIT_TICKS: u64 = 3 * TICKS_PER_SECOND;
+/// After this timeout, a connect or sign-in that still waits for an owner fails. SDKs wait 5 s.
+const CONNECT_WAIT_TICKS: u64 = 4 * TICKS_PER_SECOND;
 
 /// The default burst of commands for one connection.
 pub const COMMANDS_BURST: u32 = 2 * COMMANDS_PER_SECOND;
@@ -78,6 +78,7 @@ impl<S> Connection<S> {
             if self.session.hooks.has_response() {
                 processed.has_uncounted = true;
             } else if !self.session.requests.has_capacity(limits)
+                || self.session.is_signing_in()
                 || !self.is_within_command_rate(now, limits)
             {
                 (processed.has_uncounted, processed.bytes) = (true, start);
@@ -114,7 +115,9 @@ impl<S> Connection<S> {
                 Err(parse_error) => self.session.handle_malformed(parse_error, context, effects),
             }
         }
-        if self.session.is_connecting() && self.deadlines.connect == 0 {
+
+        let awaits_owners = self.session.is_connecting() || self.session.is_signing_in();
+        if awaits_owners && self.deadlines.connect == 0 {
             self.deadlines =
                 Deadlines { connect: now + CONNECT_WAIT_TICKS, close: 0, ..self.deadlines };
             self.arm_timer(wheel, rules);
@@ -160,6 +163,7 @@ impl<S> Connection<S> {
     pub(crate) fn can_resume(&self, now: u64, limits: &ClientLimits) -> bool {
         let has_pending = !self.deferred.is_empty() && !self.session.hooks.has_queued();
         let is_ready = has_pending
+            && !self.session.is_signing_in()
             && !self.has_too_many_unread_replies()
             && self.session.requests.is_at_most_half_full(limits);
         is_ready && self.is_within_command_rate(now, limits)

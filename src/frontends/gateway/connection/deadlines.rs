@@ -13,7 +13,7 @@ pub(crate) struct Deadlines {
     pub(crate) armed: u64,
     /// When to close the connection because no connect command has arrived, or to drop it if it is already closing.
     pub(crate) close: u64,
-    /// When to reply to the connect command with the subscriptions that are ready.
+    /// When a connect or sign-in fails that still waits for an owner.
     pub(crate) connect: u64,
     pub(crate) ping: u64,
     pub(crate) pong: u64,
@@ -73,8 +73,7 @@ impl<S> Connection<S> {
     /// Schedules the session's next attempt at subscriptions that weren't ready.
     pub(crate) fn schedule_retry(&mut self, now: u64) {
         if !self.closing {
-            let needs_retry =
-                self.session.is_connected() && self.session.subscriptions.needs_retry();
+            let needs_retry = self.session.subscriptions.needs_retry();
             self.deadlines.retry = if needs_retry { now + RETRY_TICKS } else { 0 };
         }
     }

@@ -41,6 +41,7 @@ impl Cause {
             Self::Permission => "the configuration doesn't permit the operation",
             Self::NotAvailable => "the method or feature isn't available",
             Self::NoWorker => "no worker of GatewayWorker is connected",
+            Self::Session => "its user's session wasn't available in time",
             Self::Stale => "it sent no connect command in time",
             Self::Slow => "it read too slowly",
             Self::Silent => "it didn't respond to a ping",
@@ -92,6 +93,7 @@ impl Cause {
             }
             Self::NotAvailable => "If high: an application needs an option that is off",
             Self::NoWorker => "If nonzero: start the PHP workers",
+            Self::Session => "If it lasts: nodes are missing, or out of memory",
             Self::Stale => "If high: clients open connections and don't use them",
             Self::Slow => "If high: too much is sent to clients on slow networks",
             Self::Silent => "Normal for phones that lose their network",

@@ -2,7 +2,6 @@
 //! user's record. The server API can suppress a channel for one connection.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
 
 use crate::token::Grant;
@@ -26,16 +25,12 @@ struct AssignedChannels {
     by_record: BTreeSet<Channel>,
     /// Channels that the record lists but the server API has suppressed.
     suppressed_in_record: BTreeSet<Channel>,
-    /// The client's positions in channels that the record may list. Kept until the record arrives.
-    client_positions: BTreeMap<Channel, Recover>,
 }
 
 impl Assignments {
     /// Adds a channel that the token lists.
     pub(super) fn add_from_token(&mut self, channel: Channel, grant: Option<Box<Grant>>) {
-        let assigned = self.0.get_or_insert_default();
-        assigned.client_positions.remove(&channel);
-        assigned.by_token.insert(channel, grant);
+        self.0.get_or_insert_default().by_token.insert(channel, grant);
     }
 
     /// Adds a channel that a one-way client has requested.
@@ -51,26 +46,6 @@ impl Assignments {
             .as_ref()
             .is_some_and(|it| it.by_token.contains_key(channel) && !it.requested.contains(channel));
         by_token || self.is_in_record(channel)
-    }
-
-    /// Stores the client's positions in channels that its user's record may list.
-    pub(super) fn set_client_positions(&mut self, client_positions: BTreeMap<Channel, Recover>) {
-        if let Some(assigned) = self.inner_mut(client_positions.is_empty()) {
-            assigned.client_positions = client_positions;
-        }
-    }
-
-    /// The stored client positions, until the record arrives.
-    pub(super) fn client_positions(&self) -> Option<&BTreeMap<Channel, Recover>> {
-        self.0.as_ref().map(|assigned| &assigned.client_positions)
-    }
-
-    /// Removes and returns the stored client positions.
-    pub(super) fn take_client_positions(&mut self) -> BTreeMap<Channel, Recover> {
-        self.0
-            .as_mut()
-            .map(|assigned| std::mem::take(&mut assigned.client_positions))
-            .unwrap_or_default()
     }
 
     /// Applies a new token that lists `channels`. Removes the suppressed channels from `channels`, and returns those
@@ -179,13 +154,8 @@ mod tests {
     #[test]
     fn a_client_without_assigned_channels_allocates_nothing() {
         let mut it = Assignments::default();
-        it.set_client_positions(BTreeMap::new());
         assert_eq!(sync_token(&mut it, &[]), ["", ""]);
-        assert!(
-            it.take_client_positions().is_empty()
-                && it.sync_with_record(&[]).is_empty()
-                && it.0.is_none()
-        );
+        assert!(it.sync_with_record(&[]).is_empty() && it.0.is_none());
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Handles the connect command: starts the server-side subscriptions and builds the connect reply. `identity.rs`
 //! authenticates the client.
+//!
+//! The reply needs the user's record, and the owner's response to each subscription. If one of them is missing at the
+//! deadline, the command fails with a temporary error.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,10 +12,11 @@ use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_centrifuge::{ClientReply, ConnectResult, Content, Push, SubscribeResult};
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use orbweb_protocol::message::Message;
 use orbweb_protocol::user::USER_SUBSCRIPTIONS_MAX;
 
+use super::assignments::Assignments;
 use super::control::ConnectionMetadata;
 use super::one_way::{requested_start, start_position};
 use super::server_side::ServerSideResult;
@@ -20,6 +24,7 @@ use super::subscribe::{recovery_position, split_for_frame};
 use super::{
     CommandRefusal, Context, Effects, Phase, RefusalCode, Session, SubscriptionState, limit_refusal,
 };
+use crate::mutant::{Rule, is_disabled};
 use crate::refusals::Cause;
 use crate::rules::VERSION;
 use crate::token::hook_results::ConnectHookResult;
@@ -32,8 +37,10 @@ pub(super) struct Connecting {
     id: u32,
     /// Data from the connect hook for the client; empty = none.
     data: Bytes,
-    /// The number of subscriptions that wait for a reply from the state machines.
-    pub(super) pending: usize,
+    /// Set until the user's record arrives: the client's positions in the channels that it may list.
+    pub(super) awaits_record: Option<BTreeMap<Channel, Recover>>,
+    /// The latest reason why an owner has refused a subscription.
+    pub(super) error: ErrorCode,
     /// The subscriptions that have started, for the connect reply.
     pub(super) ready: Vec<ServerSideResult>,
     /// Channels that a one-way client requested but may not subscribe to.
@@ -71,10 +78,11 @@ impl Session {
             let code = if by_backend { ErrorCode::Internal } else { ErrorCode::TokenExpired };
             CommandRefusal::with_cause(code, reason, Cause::TokenClaim)
         })?;
-        // A client without an inbox has no record that could list more channels.
-        if channels.first().is_some_and(|(first, _)| first.inbox_user().is_some()) {
-            self.assignments.set_client_positions(client_positions(request, &channels, ctx));
-        }
+
+        // A client without an inbox has no record.
+        let has_inbox = channels.first().is_some_and(|(first, _)| first.inbox_user().is_some());
+        let awaits_record = has_inbox.then(|| client_positions(request, &channels, ctx));
+
         self.info.user = claims.user.into();
         let acquired = self.quota.acquire_for_user(&self.info.user);
         acquired.map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
@@ -85,10 +93,17 @@ impl Session {
         if let Some(address) = &self.address {
             self.metadata.session = address.session;
         }
-        let (pending, ready, refused) = (0, Vec::new(), Vec::new());
-        let connecting =
-            Connecting { id, data, pending, ready, refused, wants_last: false, attributes: None };
-        self.phase = Phase::Connecting(Box::new(connecting));
+        self.phase = Phase::Connecting(Box::new(Connecting {
+            id,
+            data,
+            awaits_record,
+            error: ErrorCode::Internal,
+            ready: Vec::new(),
+            refused: Vec::new(),
+            wants_last: false,
+            attributes: None,
+        }));
+
         for (channel, grant) in channels {
             let grant = grant.into_non_default();
             if channel.inbox_user().is_none() {
@@ -107,26 +122,58 @@ impl Session {
         if effects.wire.is_unidirectional() && !by_backend {
             self.subscribe_requested(request, ctx, effects)?;
         }
-        self.finish_connect_if_ready(ctx, effects);
+        self.continue_connect(ctx, effects);
         Ok(())
     }
 
-    pub(super) fn finish_connect_if_ready(&mut self, ctx: Context<'_>, effects: &mut Effects) {
-        if matches!(&self.phase, Phase::Connecting(connecting) if connecting.pending == 0) {
+    /// Continues a connect whose requests all have their replies: requests the remaining subscriptions, or else replies.
+    pub(super) fn continue_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        let Phase::Connecting(connecting) = &self.phase else { return };
+
+        // The inbox is active before its record has added the stored subscriptions.
+        let states = || self.subscriptions.all.iter().map(|(_, subscription)| &subscription.state);
+        if connecting.awaits_record.is_none()
+            && states().all(|state| *state == SubscriptionState::Active)
+        {
             self.finish_connect(ctx, effects);
+        } else if self.requests.is_empty() {
+            self.retry_not_ready(ctx, effects);
         }
     }
 
-    /// Sends the connect reply with the subscriptions that are ready. SDKs forget omitted subscriptions and their
-    /// positions, so the reply reports pending ones as recovered with nothing missed. The session pushes the missed
-    /// publications later. A pending subscription without a position is reported as started, and later gets the
-    /// publications from now on.
-    pub(crate) fn finish_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+    /// Fails the connect or sign-in that is still waiting, if there is one. The client's SDK tries again.
+    pub(crate) fn handle_connect_timeout(&mut self, ctx: Context<'_>, effects: &mut Effects) {
+        let (id, code) = match &self.phase {
+            Phase::Connecting(_) if is_disabled(Rule::ConnectNeedsOwners) => {
+                return self.finish_connect(ctx, effects);
+            }
+            Phase::Connecting(connecting) => (connecting.id, RefusalCode::Error(connecting.error)),
+            // These clients sign in again only after a reconnect.
+            Phase::SigningIn(_) => (0, DisconnectCode::ServerError.into()),
+            Phase::New | Phase::Connected | Phase::Failed => return,
+        };
+
+        let reason = "the user's session, or one of its channels, isn't available yet";
+        let refusal = CommandRefusal::with_cause(code, reason, Cause::Session);
+        refusal.record(&ctx.rules.refusals, &self.info);
+        effects.refuse(id, refusal);
+
+        // The client may repeat its command on this connection.
+        self.phase = Phase::Failed;
+        self.subscriptions.remove_all(self.info.client, ctx, effects);
+        self.assignments = Assignments::default();
+        self.quota.release_user();
+        self.knows_record = false;
+        self.pushed_attributes = 0;
+    }
+
+    /// Sends the connect reply.
+    fn finish_connect(&mut self, ctx: Context<'_>, effects: &mut Effects) {
         let Phase::Connecting(connecting) = std::mem::replace(&mut self.phase, Phase::Connected)
         else {
-            return;
+            unreachable!("only a connect command gets this reply");
         };
-        self.start_pending_from_now(ctx);
+
         // A one-way client may receive its missed publications as ordinary pushes.
         let is_reconnect =
             self.sse_cursor.as_ref().is_some_and(|sse_cursor| sse_cursor.is_reconnect());
@@ -150,24 +197,7 @@ impl Session {
             };
             subs.push((ready.channel.as_str(), result));
         }
-        for (channel, subscription) in self.subscriptions.all.iter() {
-            let from = match &subscription.state {
-                SubscriptionState::NotReady { params }
-                | SubscriptionState::Pending { params, .. } => params.from,
-                _ => continue,
-            };
-            // Python SDKs before 0.7 ignore a subscription that is announced later.
-            let started = || (channel.as_str(), SubscribeResult::default());
-            subs.push(provisional_result(channel, from).unwrap_or_else(started));
-        }
-        // The user's record hasn't arrived yet, and may list these channels.
-        let client_positions = self.assignments.client_positions();
-        subs.extend(
-            client_positions
-                .into_iter()
-                .flatten()
-                .filter_map(|(channel, from)| provisional_result(channel, *from)),
-        );
+
         let address = self.address.take();
         let result = ConnectResult {
             client: self.info.client,
@@ -186,6 +216,7 @@ impl Session {
             connecting.id,
             &ClientReply::Connect(result),
         );
+
         for (channel, publications) in remaining {
             effects.push_all(channel, publications, Content::Full);
         }
@@ -193,11 +224,9 @@ impl Session {
             effects.push_attributes(&self.info.user, attributes);
         }
         for (channel, refusal) in &connecting.refused {
-            // The user's record may have subscribed the client to this channel, or may still do so.
-            let may_be_assigned = self.subscriptions.all.get(channel).is_some()
-                || client_positions
-                    .is_some_and(|client_positions| client_positions.contains_key(channel));
-            if let (false, RefusalCode::Error(code)) = (may_be_assigned, refusal.code) {
+            // The user's record may have subscribed the client to this channel.
+            let is_assigned = self.subscriptions.all.get(channel).is_some();
+            if let (false, RefusalCode::Error(code)) = (is_assigned, refusal.code) {
                 refusal.record(&ctx.rules.refusals, &self.info);
                 let (channel, reason) = (channel.as_str(), &*refusal.reason);
                 effects.push(&Push::Refused { channel, code, reason });
@@ -205,22 +234,6 @@ impl Session {
         }
         effects.connected = true;
     }
-}
-
-/// The result for a pending subscription: it reports that the client missed nothing. `None` if the client has no
-/// position in the channel.
-fn provisional_result(
-    channel: &Channel,
-    from: Recover,
-) -> Option<(&str, SubscribeResult<'static>)> {
-    let Recover::From(position) = from else { return None };
-    let result = SubscribeResult {
-        position: Some(position),
-        was_recovering: true,
-        recovered: true,
-        ..SubscribeResult::default()
-    };
-    Some((channel.as_str(), result))
 }
 
 /// The client's positions in all channels except its server-side ones.

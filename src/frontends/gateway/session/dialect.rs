@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::assignments::Assignments;
 use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
@@ -92,7 +93,7 @@ impl Session {
                     })
             }
             ClientAction::SignIn { user, info, reply: response } => {
-                self.sign_in(user, info, ctx, effects).map(|()| effects.push_raw(&response))
+                self.sign_in(user, info, response, ctx, effects)
             }
         };
         let Err(refusal) = result else { return };
@@ -158,21 +159,24 @@ impl Session {
         Ok(())
     }
 
-    /// Associates the client with a user. The client then receives the messages sent to that user.
+    /// Associates the client with a user. The client gets the `confirmation` once it receives the user's messages.
     fn sign_in(
         &mut self,
         user: Arc<str>,
         info: Bytes,
+        confirmation: Vec<u8>,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
         if self.info.user == user {
+            effects.push_raw(&confirmation);
             return Ok(());
         }
         if !self.info.user.is_empty() {
             let reason = "the client is already signed in as another user";
             return Err(CommandRefusal::new(DisconnectCode::PermissionDenied, reason));
         }
+
         ctx.check_user_id_len(&user)?;
         self.quota
             .acquire_for_user(&user)
@@ -180,9 +184,23 @@ impl Session {
         ctx.check_memory(info.len())?;
         self.info.user = user;
         self.info.conn_info = ctx.rules.memory.track_client_bytes(info);
-        if let Ok(inbox) = Channel::inbox(&self.info.user) {
+
+        self.phase = Phase::SigningIn(Box::new(confirmation.into()));
+        let inbox = Channel::inbox(&self.info.user).ok();
+        if inbox.is_none() || is_disabled(Rule::SignInNeedsRecord) {
+            self.confirm_sign_in(effects);
+        }
+        if let Some(inbox) = inbox {
             self.start_server_side(&inbox, None, Recover::No, Start::Client, ctx, effects);
         }
         Ok(())
+    }
+
+    /// Sends the confirmation of a sign-in, if the client waits for one.
+    pub(super) fn confirm_sign_in(&mut self, effects: &mut Effects) {
+        if let Phase::SigningIn(confirmation) = &self.phase {
+            effects.push_raw(confirmation);
+            self.phase = Phase::Connected;
+        }
     }
 }

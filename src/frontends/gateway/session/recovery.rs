@@ -16,12 +16,10 @@ pub(super) enum Start {
     Client,
     /// With the last publication, unless the client has it.
     Last,
-    /// Where the subscription began, according to the user's record or to `late_start.rs`.
+    /// Where the subscription began, according to the user's record.
     Stored(Position),
     /// The same, for a client whose own position was lost.
     Rewound(Position),
-    /// When the connect reply reported the subscription, in Unix milliseconds.
-    ReportedAt(u64),
     /// At the client's position in its inbox, or else with the first message that no device has received.
     Unread,
 }
@@ -71,7 +69,7 @@ impl SubscribeParams {
             }
             (Start::Unread, Recover::No) => Recover::Unread(None),
             (Start::Unread, Recover::From(position)) => Recover::Unread(Some(position)),
-            (Start::Client | Start::Stored(_) | Start::ReportedAt(_) | Start::Unread, from) => from,
+            (Start::Client | Start::Stored(_) | Start::Unread, from) => from,
         }
     }
 

@@ -6,9 +6,8 @@ use crate::rules::Rules;
 use orbweb_centrifuge::{Content, Push, SubscribeResult};
 use orbweb_delivery::event::{Recover, Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::codes::DisconnectCode;
+use orbweb_protocol::peer::Subscribed;
 
-use super::late_start::LateStart;
 use super::recovery::Recovery;
 use super::subscribe::REPLACED;
 use super::subscription::{can_recover, has_expiry};
@@ -23,31 +22,21 @@ use crate::token::Grant;
 #[derive(Debug)]
 pub(super) struct ServerSideResult {
     pub(super) channel: Channel,
-    pub(super) from: Recover,
     pub(super) recovery: Recovery,
     pub(super) data: Bytes,
 }
 
 impl ServerSideResult {
-    /// Notifies the client of a subscription that became ready after the connect reply.
-    fn send_late(&self, effects: &mut Effects) {
-        let channel = self.channel.as_str();
-        let Recovery { position, recovered, ref publications, .. } = self.recovery;
-        let is_announced = match self.from {
-            Recover::From(_) if !recovered => {
-                // The connect reply wrongly reported that the client had missed nothing.
-                effects.close = Some(DisconnectCode::InsufficientState);
-                return;
-            }
-            Recover::From(from) => position.is_some_and(|it| it.epoch == from.epoch),
-            _ => false,
+    /// Notifies the client of a subscription that has started after the connect reply.
+    fn push(&self, effects: &mut Effects) {
+        let Recovery { position, ref publications, .. } = self.recovery;
+        let result = SubscribeResult {
+            position,
+            data: &self.data,
+            publications,
+            ..SubscribeResult::default()
         };
-        if !is_announced {
-            let data = &*self.data;
-            let result =
-                SubscribeResult { position, data, publications, ..SubscribeResult::default() };
-            effects.push(&Push::Subscribe { channel, result });
-        }
+        effects.push(&Push::Subscribe { channel: self.channel.as_str(), result });
         effects.push_all(&self.channel, publications, Content::Full);
     }
 }
@@ -73,10 +62,9 @@ impl Session {
         let state = SubscriptionState::NotReady { params };
         let subscription = ClientSubscription { state, kind: SubscriptionKind::ServerSide, grant };
         self.subscriptions.all.insert(channel.clone(), subscription);
-        if self.request_server_side(channel, None, ctx, effects).is_err() {
-            effects.needs_retry = true;
-        } else if let Phase::Connecting(connecting) = &mut self.phase {
-            connecting.pending += 1;
+
+        effects.needs_retry |= self.request_server_side(channel, ctx, effects).is_err();
+        if let Phase::Connecting(connecting) = &mut self.phase {
             connecting.wants_last |= start == Start::Last;
         }
     }
@@ -110,28 +98,20 @@ impl Session {
         rules.offline_messages && self.dialect.is_none() && channel.inbox_user().is_some()
     }
 
-    /// Makes the pending subscriptions that would start with their owner's response start at the current time.
-    pub(super) fn start_pending_from_now(&mut self, ctx: Context<'_>) {
-        for (channel, ClientSubscription { state, grant, .. }) in &mut self.subscriptions.all {
-            if let SubscriptionState::NotReady { params }
-            | SubscriptionState::Pending { params, .. } = state
-                && params.recover() == Recover::No
-                && self.dialect.is_none()
-                && ctx.rules.namespace(channel).is_some_and(|it| can_recover(grant.as_deref(), &it))
-            {
-                params.start = Start::ReportedAt(ctx.unix_ms);
-            }
-        }
-    }
-
-    /// Requests a server-side subscription that isn't ready, or sends a `read` that must precede it.
+    /// Requests a server-side subscription that isn't ready.
     fn request_server_side(
         &mut self,
         channel: &Channel,
-        read: Option<RequestKind>,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
+        // The record may revoke the token. Until it arrives, the client must not appear in any channel.
+        let awaits_record =
+            matches!(&self.phase, Phase::Connecting(it) if it.awaits_record.is_some());
+        if awaits_record && !self.is_own_inbox(channel) {
+            return Ok(());
+        }
+
         let namespace = namespace_of(channel, ctx)?;
         let attempt = self.subscriptions.next_attempt();
         let subscription =
@@ -139,11 +119,11 @@ impl Session {
         let SubscriptionState::NotReady { params } = &subscription.state else {
             unreachable!("the subscription was requested already: {subscription:?}");
         };
-        let request_kind = read.unwrap_or_else(|| RequestKind::Subscribe {
+        let request_kind = RequestKind::Subscribe {
             client: self.info.client,
             info: subscription.presence_info(&self.info, &namespace),
             recover: params.recover(),
-        });
+        };
         let expected_reply = Some(ExpectedReply::ServerSide { channel: channel.clone(), attempt });
         let (channel, options) = (channel.clone(), namespace.options());
         let outbound = OutboundRequest { channel, options, kind: request_kind, expected_reply };
@@ -160,47 +140,63 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
+        let is_own_inbox = self.is_own_inbox(&channel);
         let Some(subscription) = self.subscriptions.all.get_mut(&channel) else { return };
-        let SubscriptionState::Pending { attempt: current, params } = &mut subscription.state
-        else {
-            return;
+        let mut params = match &subscription.state {
+            SubscriptionState::Pending { attempt: current, params } if *current == attempt => {
+                params.clone()
+            }
+            _ => return,
         };
 
-        if *current != attempt {
-            return;
-        }
-        if let Start::ReportedAt(time_ms) = params.start
-            && let Some(next) = LateStart::after(&reply, time_ms)
-        {
-            let read = match next {
-                LateStart::Read(read) => Some(read),
-                LateStart::Subscribe(start) => {
-                    params.start = start;
-                    None
+        match reply {
+            // An owner of release 0.5 may respond without the record.
+            Reply::Subscribed(subscribed)
+                if !is_own_inbox || subscribed.user.channels().is_some() =>
+            {
+                if params.rewind_if_lost(&subscribed) {
+                    subscription.state = SubscriptionState::NotReady { params };
+                    effects.needs_retry |=
+                        self.request_server_side(&channel, ctx, effects).is_err();
+                } else {
+                    self.activate_server_side(channel, &params, subscribed, ctx, effects);
                 }
-            };
-            subscription.state = SubscriptionState::NotReady { params: params.clone() };
-            effects.needs_retry |= self.request_server_side(&channel, read, ctx, effects).is_err();
-            return;
+            }
+            failure => {
+                subscription.state = SubscriptionState::NotReady { params };
+                effects.needs_retry = true;
+                if let (Phase::Connecting(connecting), Reply::Failed(code)) =
+                    (&mut self.phase, failure)
+                    && code.is_temporary()
+                {
+                    connecting.error = code;
+                }
+            }
         }
-        let Reply::Subscribed(mut subscribed) = reply else {
-            // The subscription isn't ready, or its outcome is unknown. The client keeps its position until the retry.
-            subscription.state = SubscriptionState::NotReady { params: params.clone() };
-            effects.needs_retry = true;
-            return self.complete_server_side(None, ctx, effects);
-        };
-        if params.rewind_if_lost(&subscribed) {
-            subscription.state = SubscriptionState::NotReady { params: params.clone() };
-            effects.needs_retry |= self.request_server_side(&channel, None, ctx, effects).is_err();
-            return;
-        }
+    }
 
+    fn is_own_inbox(&self, channel: &Channel) -> bool {
+        channel.inbox_user().is_some() && Channel::inbox(&self.info.user).as_ref() == Ok(channel)
+    }
+
+    /// Starts the deliveries of a subscription, and adds its result to the connect reply or pushes it.
+    fn activate_server_side(
+        &mut self,
+        channel: Channel,
+        params: &SubscribeParams,
+        mut subscribed: Subscribed,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let subscription =
+            self.subscriptions.all.get_mut(&channel).expect("the caller has the subscription");
         let namespace = ctx.rules.namespace(&channel);
         let recoverable =
             namespace.is_some_and(|it| can_recover(subscription.grant.as_deref(), &it));
         subscribed.position.take_if(|_| !recoverable);
-        let (from, user) = (params.from, std::mem::take(&mut subscribed.user));
+        let user = std::mem::take(&mut subscribed.user);
         let recovery = params.recovery(subscribed, &channel, &self.info.user, ctx);
+
         effects.subscribed.push(NewSubscription {
             channel: channel.clone(),
             kind: SubscriptionKind::ServerSide,
@@ -209,18 +205,20 @@ impl Session {
         });
         subscription.state = SubscriptionState::Active;
         let data = subscription.data(&user);
-        let is_own_inbox = Channel::inbox(&self.info.user).as_ref() == Ok(&channel);
+
+        let is_own_inbox = self.is_own_inbox(&channel);
         if is_own_inbox {
             self.apply_subscriptions(&user, ctx, effects);
             if effects.close.is_some() {
                 return;
             }
+            self.confirm_sign_in(effects);
+            if self.is_connecting() {
+                self.retry_not_ready(ctx, effects);
+            }
         }
-        // After the connect reply, a gap closes the connection. The client must reconnect with its old position, so
-        // that it learns about the gap.
-        let is_late_gap =
-            matches!(from, Recover::From(_)) && !recovery.recovered && !self.is_connecting();
-        if let Some(reached) = recovery.reached.filter(|_| !is_late_gap) {
+
+        if let Some(reached) = recovery.reached {
             if let Some(sse_cursor) = &mut self.sse_cursor {
                 sse_cursor.insert(&channel, reached);
             }
@@ -228,30 +226,16 @@ impl Session {
                 effects.inbox_position = Some(reached);
             }
         }
-        self.complete_server_side(
-            Some(ServerSideResult { channel, from, recovery, data }),
-            ctx,
-            effects,
-        );
+
+        let result = ServerSideResult { channel, recovery, data };
+        match &mut self.phase {
+            Phase::Connecting(connecting) => connecting.ready.push(result),
+            _ => result.push(effects),
+        }
         if is_own_inbox {
             self.apply_attributes(&user, ctx, effects);
         }
-    }
-
-    /// Adds the result of a server-side subscription to the connect reply, or pushes it if that reply was already sent.
-    fn complete_server_side(
-        &mut self,
-        ready: Option<ServerSideResult>,
-        ctx: Context<'_>,
-        effects: &mut Effects,
-    ) {
-        if let Phase::Connecting(connecting) = &mut self.phase {
-            connecting.pending -= 1;
-            connecting.ready.extend(ready);
-            self.finish_connect_if_ready(ctx, effects);
-        } else if let Some(late) = ready {
-            late.send_late(effects);
-        }
+        self.continue_connect(ctx, effects);
     }
 
     /// Retries the server-side subscriptions that weren't ready.
@@ -261,7 +245,7 @@ impl Session {
             // The clients of a dialect request these subscriptions themselves, so rate limits apply.
             let is_limited =
                 self.dialect.is_some() && self.quota.count_subscription(channel.as_str()).is_err();
-            if is_limited || self.request_server_side(&channel, None, ctx, effects).is_err() {
+            if is_limited || self.request_server_side(&channel, ctx, effects).is_err() {
                 effects.needs_retry = true;
             }
         }

@@ -95,7 +95,7 @@ impl Session {
         effects: &mut Effects,
     ) {
         self.remove_and_notify(channel, ctx, effects);
-        self.finish_connect_if_ready(ctx, effects);
+        self.continue_connect(ctx, effects);
     }
 
     /// Ends the server-side subscriptions to these channels. Client-side subscriptions are unaffected.
@@ -123,7 +123,6 @@ impl Session {
         let removed = self.subscriptions.remove(channel, self.info.client, ctx, effects);
         let Some(ClientSubscription { state, kind, .. }) = removed else { return };
         if let Phase::Connecting(connecting) = &mut self.phase {
-            connecting.pending -= usize::from(matches!(state, SubscriptionState::Pending { .. }));
             connecting.omit(channel);
             return;
         }

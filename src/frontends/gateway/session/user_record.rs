@@ -1,12 +1,9 @@
 //! Applies a user's record to a connection: revoked tokens, stored subscriptions and attributes.
 use crate::mutant::{Rule, is_disabled};
-use orbweb_centrifuge::Push;
-use orbweb_delivery::event::Recover;
-use orbweb_protocol::codes::UnsubscribeCode;
 use orbweb_protocol::user::UserState;
 
 use super::one_way::start_position;
-use super::{Context, Effects, Session, Start};
+use super::{Context, Effects, Phase, Session, Start};
 
 impl Session {
     /// Applies a change of the record.
@@ -19,6 +16,7 @@ impl Session {
         self.apply_subscriptions(user, ctx, effects);
         if effects.close.is_none() {
             self.apply_attributes(user, ctx, effects);
+            self.continue_connect(ctx, effects);
         }
     }
 
@@ -35,10 +33,15 @@ impl Session {
         if effects.close.is_some() {
             return;
         }
+
         let knew_record = std::mem::replace(&mut self.knows_record, true);
-        let mut client_positions = self.assignments.take_client_positions();
+        let mut client_positions = match &mut self.phase {
+            Phase::Connecting(connecting) => connecting.awaits_record.take().unwrap_or_default(),
+            _ => Default::default(),
+        };
         let removed = self.assignments.sync_with_record(channels);
         self.remove_server_side(removed, ctx, effects);
+
         for channel in channels {
             let from = client_positions
                 .remove(channel)
@@ -53,19 +56,5 @@ impl Session {
                 self.start_server_side(channel, None, from, start, ctx, effects);
             }
         }
-        // The connect reply announced these channels, or a one-way client requested them. If the reply isn't sent yet,
-        // omitting them is enough.
-        if self.is_connected() {
-            let one_way = effects.wire.is_unidirectional();
-            let was_announced = |from: &Recover| one_way || matches!(from, Recover::From(_));
-            let was_announced = client_positions.iter().filter(|(_, from)| was_announced(from));
-            for (channel, _) in
-                was_announced.filter(|(c, _)| self.subscriptions.all.get(c).is_none())
-            {
-                let channel = channel.as_str();
-                effects.push(&Push::Unsubscribe { channel, reason: UnsubscribeCode::Server });
-            }
-        }
-        self.finish_connect_if_ready(ctx, effects);
     }
 }

@@ -90,7 +90,7 @@ impl<S: Socket> Shard<S> {
         } else if expired {
             self.close(key, DisconnectCode::Expired, "");
         } else if reached(connect) {
-            self.with_session(key, |session, ctx, effects| session.finish_connect(ctx, effects));
+            self.handle_connect_timeout(key, now);
         } else {
             if subscription_expired {
                 self.with_session(key, |session, ctx, effects| {
@@ -125,6 +125,22 @@ impl<S: Socket> Shard<S> {
                 }
                 self.resume(key);
             }
+        }
+    }
+
+    /// Fails a connect or sign-in that still waits, and drops what was buffered for its success.
+    fn handle_connect_timeout(&mut self, key: ConnectionKey, now: u64) {
+        self.with_session(key, |session, ctx, effects| {
+            session.handle_connect_timeout(ctx, effects)
+        });
+
+        let Some(connection) = self.connections.get_open(key) else { return };
+        connection.deadlines.connect = 0;
+        if !connection.session.is_connected() {
+            connection.pre_connect = None;
+            connection.receipt = None;
+            connection.deadlines.close = now + ticks(self.rules.timeouts.connect_timeout);
+            self.track_partial_message(key, usize::MAX, true);
         }
     }
 

@@ -141,7 +141,7 @@ async fn a_new_subscriber_can_request_the_last_publication() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gap_that_is_detected_late_is_reported() {
+async fn a_gap_is_reported_after_a_connect_that_has_failed() {
     run(config(), async |harness| {
         harness.core.publish("chat:x", "1", true);
         let request = json!({"token": token(&json!({"sub": "u", "channels": ["chat:x"]}))});
@@ -152,11 +152,9 @@ async fn a_gap_that_is_detected_late_is_reported() {
         harness.core.publish("chat:x", "2", true);
         harness.core.refuse_subscribes(Some(ErrorCode::Internal));
         let (_, mut client) = open_event_source(&harness, &request, &old).await;
-        let subs = next_event(&mut client).await["connect"]["subs"].take();
-        assert_eq!(subs["chat:x"]["recovered"], true, "the gap isn't known yet: {subs}");
-        harness.core.refuse_subscribes(None);
         let rest = client.read_to_end().await;
-        assert!(rest.contains("\"code\":3010"), "{rest}");
+        assert!(rest.contains("\"code\":3004"), "{rest}");
+        harness.core.refuse_subscribes(None);
         let last = rest.rsplit_once("id: ").and_then(|(_, last)| last.split_once('\n'));
         let (_, mut client) =
             open_event_source(&harness, &request, last.map_or(&old, |(id, _)| id)).await;

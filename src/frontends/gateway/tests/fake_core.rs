@@ -120,13 +120,6 @@ impl FakeCore {
         self.state().publish(&channel, Arc::new(message), has_history);
     }
 
-    /// Publishes a number to a channel with a history, as a node whose clock shows this time.
-    pub(crate) fn publish_at(&self, channel: &str, number: u64, time_ms: u64) {
-        let channel = Channel::parse(channel).expect("a channel");
-        let message = Message { data: number.to_string().into(), time_ms, ..Message::default() };
-        self.state().publish(&channel, Arc::new(message), true);
-    }
-
     /// Publishes to a channel with a history, with one tag.
     pub(crate) fn publish_tagged(&self, channel: &str, data: &'static str, tag: &str, value: &str) {
         let channel = Channel::parse(channel).expect("a channel");

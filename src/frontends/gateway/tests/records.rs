@@ -176,19 +176,13 @@ async fn positions_are_kept_while_the_record_is_unavailable() {
         }
         harness.core.refuse_subscribes(Some(ErrorCode::Internal));
         let positions = json!({"chat:x": position(1), "chat:gone": position(1)});
-        let (mut client, subs) = connect(&harness, positions).await;
-        for channel in ["chat:x", "chat:gone"] {
-            assert_eq!(
-                (&subs[channel]["recovered"], &subs[channel]["offset"]),
-                (&json!(true), &json!(1))
-            );
-        }
-        harness.core.refuse_subscribes(None);
-        let mut pushes = [client.message().await, client.message().await, client.message().await];
-        pushes.sort_by_key(|message| message["push"]["channel"].to_string());
-        assert_eq!(pushes[0]["push"]["channel"], "#u");
-        assert_eq!(pushes[1]["push"]["unsubscribe"]["code"], 2000);
-        assert_eq!(pushes[2]["push"]["pub"], json!({"data": 2, "offset": 2}));
+        let recover = async {
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            harness.core.refuse_subscribes(None);
+        };
+        let ((_, subs), ()) = tokio::join!(connect(&harness, positions), recover);
+        assert_eq!(subs["chat:x"]["publications"], json!([{"data": 2, "offset": 2}]));
+        assert_eq!(subs["chat:gone"], Value::Null);
     })
     .await;
 }

@@ -251,59 +251,41 @@ async fn a_lost_stream_forces_a_resubscribe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inbox_that_is_not_ready_keeps_its_position_and_is_caught_up_later() {
+async fn a_connect_fails_without_the_record_and_runs_none_of_the_commands_behind_it() {
     run(config(), async |harness| {
-        let mut client = harness.connect("u").await;
-        harness.core.publish("#u", "1", true);
-        client.message().await;
-        drop(client);
+        harness.core.stall("#u");
+        let token = token(&json!({"sub": "u", "channels": ["chat:x"]}));
+        let connect = json!({"id": 1, "connect": {"token": token}});
         let mut client = harness.open("").await;
-        let token = token(&json!({"sub": "u"}));
-        let epoch = "1.1.00000000000000000000000000000007";
-        harness.core.publish("#u", "2", true);
-        harness.core.refuse_subscribes(Some(ErrorCode::Internal));
-        let position = json!({"recover": true, "epoch": epoch, "offset": 1});
-        let connect = json!({"token": token, "subs": {"#u": position}});
-        let reply = client.request(json!({"id": 1, "connect": connect})).await;
-        assert_eq!(
-            reply["connect"]["subs"]["#u"],
-            json!({"recoverable": true, "positioned": true, "epoch": epoch, "offset": 1,
-                "recovered": true, "was_recovering": true})
-        );
-        harness.core.refuse_subscribes(None);
-        assert_eq!(client.message().await["push"]["pub"], json!({"data": 2, "offset": 2}));
-        harness.core.publish("#u", "3", true);
-        assert_eq!(client.message().await["push"]["pub"], json!({"data": 3, "offset": 3}));
+        client.send(connect.clone()).await;
+        client.send(json!({"id": 2, "publish": {"channel": "chat:x", "data": 1}})).await;
+
+        let started = tokio::time::Instant::now();
+        assert_eq!(client.message().await["error"]["temporary"], true);
+        assert!(started.elapsed().as_secs() < 5, "SDKs wait no longer");
+
+        harness.core.resume();
+        let reply = client.request(connect).await;
+        assert_eq!(reply["connect"]["subs"]["chat:x"]["positioned"], true);
+        client.request(json!({"id": 3, "history": {"channel": "chat:x"}})).await;
+        assert_eq!(harness.core.published("chat:x"), 0);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_client_gets_all_publications_since_a_connect_reply_that_preceded_its_subscription() {
-    for (earlier, missed) in [(0, 1), (0, 40), (20, 0), (20, 1), (20, 16), (20, 40)] {
-        run(config(), async |harness| {
-            harness.core.refuse_subscribes(Some(ErrorCode::Internal));
-            let mut client = harness.open("").await;
-            let connect = json!({"token": token(&json!({"sub": "u"}))});
-            let reply = client.request(json!({"id": 1, "connect": connect})).await;
-            let now_ms = reply["connect"]["time"].as_u64().expect("a time");
-            let last = earlier + missed;
-            for number in 1..=last {
-                // One of the missed publications has waited for the owner since before the reply.
-                let is_old = number <= earlier || number == earlier + 3;
-                harness.core.publish_at("#u", number, now_ms - u64::from(is_old));
-            }
-            harness.core.refuse_subscribes(None);
-            let subscribe = client.message().await["push"]["subscribe"].take();
-            assert!(subscribe.is_object());
-            assert_eq!(subscribe["offset"].as_u64().unwrap_or(0), earlier);
-            harness.core.publish_at("#u", last + 1, now_ms);
-            for number in earlier + 1..=last + 1 {
-                assert_eq!(client.message().await["push"]["pub"]["data"], number);
-            }
-        })
-        .await;
-    }
+async fn a_client_joins_no_channel_before_its_record_has_arrived() {
+    run(config(), async |harness| {
+        harness.core.stall("#u");
+        let token = token(&json!({"sub": "u", "channels": ["chat:x"]}));
+        let client = harness.open("").await;
+        client.send(json!({"id": 1, "connect": {"token": token}})).await;
+        while harness.core.stalled_count() == 0 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(harness.core.subscribers("chat:x"), 0);
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -315,37 +297,6 @@ async fn temporary_errors_reach_the_client() {
         assert_eq!(reply["error"]["temporary"], true);
         harness.core.refuse_subscribes(None);
         assert!(subscribe(&mut client, json!({})).await.get("subscribe").is_some());
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_inbox_that_is_not_ready_reports_its_recovery_result_later() {
-    run(config(), async |harness| {
-        let token = token(&json!({"sub": "u"}));
-        harness.core.publish("#u", "1", true);
-        let connect = async |position: Value| {
-            harness.core.refuse_subscribes(Some(ErrorCode::Internal));
-            let mut client = harness.open("").await;
-            let connect = json!({"token": token, "subs": {"#u": position}});
-            let reply = client.request(json!({"id": 1, "connect": connect})).await;
-            harness.core.refuse_subscribes(None);
-            (client, reply["connect"]["subs"].clone())
-        };
-        let (mut fresh, subs) = connect(json!({})).await;
-        assert_eq!(subs, json!({"#u": {}}), "Python SDKs before 0.7 learn of it only here");
-        let push = fresh.message().await["push"].take();
-        assert_eq!((&push["channel"], &push["subscribe"]["offset"]), (&json!("#u"), &json!(1)));
-        let position = |term: u8, owner: u8| json!({"recover": true, "epoch": format!("{term}.1.{owner:032x}"), "offset": 1});
-        let (mut lost, _) = connect(position(1, 8)).await;
-        assert_eq!(lost.closed().await, 3010, "the position proves to be unknown");
-        harness.core.bump_epoch("#u");
-        harness.core.publish("#u", "2", true);
-        let (mut old_epoch, subs) = connect(position(1, 7)).await;
-        assert_eq!(subs["#u"]["offset"], 1);
-        let push = old_epoch.message().await["push"].take();
-        assert_eq!(push["subscribe"]["offset"], 1);
-        assert_eq!(old_epoch.message().await["push"]["pub"]["offset"], 2);
     })
     .await;
 }
@@ -378,30 +329,30 @@ async fn a_mass_resubscribe_is_requested_within_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_connect_reply_has_a_deadline_and_precedes_deliveries() {
-    run(config(), async |harness| {
-        let token = token(&json!({"sub": "u", "channels": ["chat:x"]}));
-        harness.core.stall("chat:x");
-        let mut client = harness.open("").await;
-        client.send(json!({"id": 1, "connect": {"token": token}})).await;
-        while harness.core.subscribers("#u") == 0 {
-            tokio::task::yield_now().await;
-        }
-        harness.core.publish("#u", "1", true);
-        let started = tokio::time::Instant::now();
-        let reply = client.message().await;
-        assert!(reply["connect"]["subs"]["#u"].is_object(), "{reply}");
-        assert_eq!(reply["connect"]["subs"]["chat:x"], json!({}), "subscribed, without a position");
-        assert!((2..=3).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
-        assert_eq!(client.message().await["push"]["pub"], json!({"data": 1, "offset": 1}));
-        harness.core.resume();
-        let push = client.message().await["push"].take();
-        assert_eq!(
-            (&push["channel"], &push["subscribe"]["positioned"]),
-            (&json!("chat:x"), &json!(true))
-        );
-    })
-    .await;
+async fn the_connect_reply_waits_for_each_owner_and_precedes_deliveries() {
+    for is_in_time in [true, false] {
+        run(config(), async |harness| {
+            let token = token(&json!({"sub": "u", "channels": ["chat:x"]}));
+            harness.core.stall("chat:x");
+            let mut client = harness.open("").await;
+            client.send(json!({"id": 1, "connect": {"token": token}})).await;
+            while harness.core.stalled_count() == 0 {
+                tokio::task::yield_now().await;
+            }
+            harness.core.publish("#u", "1", true);
+
+            if is_in_time {
+                harness.core.resume();
+                assert_eq!(client.message().await["connect"]["subs"]["chat:x"]["positioned"], true);
+                assert_eq!(client.message().await["push"]["pub"], json!({"data": 1, "offset": 1}));
+            } else {
+                assert_eq!(client.message().await["error"]["temporary"], true);
+                assert_eq!(client.closed().await, 3101);
+                assert_eq!(harness.core.subscribers("#u"), 0);
+            }
+        })
+        .await;
+    }
 }
 
 /// Python SDKs before 0.7 refuse a frame of more than 1 MiB. They would reconnect and get the same frame again.

@@ -110,10 +110,14 @@ fn an_owner_waits_for_events_that_only_missing_nodes_may_store() {
     mesh.copies = 1;
     mesh.set_view(&[third]);
     mesh.run(1_000);
-    mesh.connect(third, 1);
+    mesh.request_on(
+        third,
+        news(),
+        RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No },
+    );
     assert_eq!(mesh.take_webhook_events(), []);
     mesh.run(5_000);
-    assert_eq!(mesh.take_webhook_events(), [online()]);
+    assert_eq!(mesh.take_webhook_events(), [EventKind::Occupied { channel: news() }]);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Serves queries from requesters: subscriptions, reads and presence. Only committed data is visible. A query for
 //! uncommitted data waits for the commit.
+use super::subscribe::Subscriber;
 use crate::cluster::state::ClusterState;
-use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Stream};
+use crate::data::stream::Stream;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::parked::OwnerRequest;
@@ -58,14 +59,14 @@ impl OwnedSlot<'_> {
             }
             Query::Subscribe { info, recover } => {
                 client_info = info.clone();
-                self.subscribe(from, channel, options, *recover, READ_LEN_MAX, cx)
+                self.subscribe(from, channel, options, *recover, Subscriber::New, cx)
             }
             Query::Resume(position) => self.subscribe(
                 from,
                 channel,
                 options,
                 Recover::From(*position),
-                CATCH_UP_LEN_MAX,
+                Subscriber::CatchingUp,
                 cx,
             ),
             Query::History(history) => self.history(channel, options, *history, cx),

@@ -1,38 +1,64 @@
 //! Decides where a subscription starts, and which earlier publications its client gets.
 use super::queries::QueryResult;
-use crate::data::stream::{Resume, Stream};
+use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
+use crate::slot::users::empty_user_state;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{HistoryQuery, Recover};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
+use orbweb_protocol::user::UserState;
 
 const LAST_PUBLICATION: HistoryQuery =
     HistoryQuery { limit: 1, since: None, reverse: true, bytes: u32::MAX };
 
+/// Who asks for a subscription.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Subscriber {
+    /// A client.
+    New,
+    /// A requester whose subscribers have missed publications.
+    CatchingUp,
+}
+
 impl OwnedSlot<'_> {
-    /// Responds to a subscription. The response has at most `limit` publications.
+    /// Responds to a subscription.
     pub(super) fn subscribe(
         &mut self,
         requester: Incarnation,
         channel: &Channel,
         options: ChannelOptions,
         recover: Recover,
-        limit: usize,
+        subscriber: Subscriber,
         cx: &mut SlotContext<'_>,
     ) -> QueryResult {
         let user = match self.user_state(channel, cx) {
-            // A subscription to an inbox succeeds anyway: its requester requests the user's state later.
+            Ok(user) => user,
             Err(code) if channel.inbox_user().is_none() => return code.into(),
-            user => user.unwrap_or_default(),
+            // Connected clients keep the state that they have.
+            Err(_) if subscriber == Subscriber::CatchingUp => UserState::None,
+            Err(code) if self.may_miss_records(cx) => return code.into(),
+            // No node has acknowledged a record.
+            Err(_) => empty_user_state(cx),
         };
         let mut subscribed = Subscribed { user, ..Subscribed::default() };
         if !options.is_stream() || channel.status_user().is_some() {
             return QueryResult::Ready(Response::Subscribed(subscribed));
         }
+
+        // The publications that these ask for may be in a stream that only missing nodes have.
+        let needs_all = matches!(recover, Recover::Last | Recover::Since(_) | Recover::Unread(_));
+        if needs_all && self.state.may_miss_data(cx.now) {
+            return ErrorCode::Internal.into();
+        }
+
+        let limit = match subscriber {
+            Subscriber::New => READ_LEN_MAX,
+            Subscriber::CatchingUp => CATCH_UP_LEN_MAX,
+        };
         let (resume, may_be_elsewhere) = resume(self.stream(channel), recover, limit);
         if may_be_elsewhere && self.state.peers_or_sender_may_be_ahead(requester, cx) {
             return ErrorCode::Internal.into();
