@@ -248,4 +248,8 @@ orbweb_protocol::rules! {
     ServeWhileStarved = "serve-while-starved",
     /// Replicas recognise the operations of a missing node for as long as it may retry them.
     RememberMissingRequesters = "remember-missing-requesters",
+    /// In a cluster with revocations, a slot without its latest values admits no user.
+    UsersWaitForRevocations = "users-wait-for-revocations",
+    /// Only the registered replicas commit the revocation of a token.
+    OnlyReplicasRevoke = "only-replicas-revoke",
 }

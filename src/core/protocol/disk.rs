@@ -114,6 +114,8 @@ pub enum Record {
     },
     /// The identities of the cluster and of this disk. It follows each `Membership`.
     Identity(Identity),
+    /// The cluster has revoked a token. [`append`] writes it after each `Votes` that says so.
+    HasRevocations,
 
     // Format 3.
     /// Like `Slot`, for a large slot: other records lie between the parts. The snapshot has the state at its first part,

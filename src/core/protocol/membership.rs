@@ -98,4 +98,7 @@ pub struct Votes {
     pub promises: Vec<PromisedSlots>,
     /// The latest replica set of each slot that has one.
     pub replica_sets: Vec<KnownReplicaSet>,
+    /// Whether the cluster has revoked a token. On a disk, that is a record of its own, which release 0.5 skips.
+    #[serde(skip)]
+    pub has_revocations: bool,
 }

@@ -13,7 +13,9 @@ use super::channel::Channel;
 use super::ids::{ClientId, Epoch, Position};
 use super::peer::Attribute;
 pub use position::PositionField;
-pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
+pub use revocation::{
+    PROTOCOL_OF_REVOCATION_FLAG, REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved,
+};
 
 /// Maximum size of an attribute's key in bytes. A key is a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;

@@ -372,6 +372,7 @@ fn slot_of(record: &Record) -> Option<(Slot, Written)> {
         | Record::ClusterTime { .. }
         | Record::WallClock { .. }
         | Record::Identity(_)
+        | Record::HasRevocations
         | Record::CleanShutdown => None,
     }
 }

@@ -135,7 +135,9 @@ fn missing_values(nodes: &[NodeReport]) -> Vec<Problem> {
     let sum = MissingSlots::sum(nodes.iter().filter_map(|node| node.missing_values.as_ref()));
     let names = sum.node_names();
     let problem = |description: String, action: &str| {
-        let remedy = format!("bring the nodes back, or {action} with `orbweb give-up-values`");
+        let remedy = format!(
+            "bring the nodes back, or {action} with `orbweb give-up-values`, which also admits their users with revoked tokens"
+        );
         Problem::diagnosis(&description, &remedy).with_warning(format!("{description}: {remedy}"))
     };
     let waiting = format_slots(sum.waiting)
@@ -143,7 +145,7 @@ fn missing_values(nodes: &[NodeReport]) -> Vec<Problem> {
         .map(|description| problem(description, "accept the loss"));
     let abandoned = format_slots(sum.abandoned)
         .map(|slots| format!("{slots} resumed without the latest values, which are on {names}"))
-        .map(|description| problem(description, "clear this warning"));
+        .map(|description| problem(description, "accept the loss"));
     waiting.into_iter().chain(abandoned).collect()
 }
 

@@ -154,7 +154,8 @@ impl PendingQuery {
             Purpose::Subscribe { started, .. } => started,
             _ => false,
         };
-        is_retryable && matches!(response, Response::Failed(code) if code.is_temporary())
+        is_retryable
+            && matches!(response, Response::Failed(code) if code.is_temporary() && *code != ErrorCode::NoReplica)
     }
 }
 

@@ -27,6 +27,7 @@ mod removal;
 mod replicas;
 mod replication_factor;
 mod restarts;
+mod revocations;
 mod sessions;
 mod slow_links;
 mod status;

@@ -196,6 +196,7 @@ impl Ownership {
         let registration = |(set, (), slots): (_, _, Vec<Slot>)| Registration {
             set,
             slots: ranges_by_term(slots.into_iter().map(with_term)),
+            has_revocations: self.node.reports_revocations(),
         };
         group_by_set(sets).map(registration).collect()
     }
@@ -255,7 +256,10 @@ impl Ownership {
         out: &mut Output,
     ) {
         let mut rejected = Vec::new();
-        for Registration { set, slots } in sets {
+        for Registration { set, slots, has_revocations } in sets {
+            if *has_revocations {
+                self.node.registry.record_revocations();
+            }
             for RangeTerm { slots, term } in slots.iter().copied() {
                 let epoch = Epoch { term, owner };
                 for slot in slots.iter() {
@@ -287,6 +291,7 @@ impl Ownership {
                 slots: ranges(slots),
                 is_from_owner,
                 lease_remaining_ms: leased_ms,
+                has_revocations: self.node.reports_revocations(),
             }
         };
         group_by_set(sets).map(known).collect()

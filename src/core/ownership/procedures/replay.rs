@@ -212,8 +212,16 @@ impl RecoveredState {
                 (self.members.membership, self.members.addresses) = (membership, addresses);
                 self.awaits_membership = false;
             }
-            Record::Votes(votes) => {
+            Record::Votes(mut votes) => {
+                // A power loss may have cut off the record that repeats this.
+                Arc::make_mut(&mut votes).has_revocations |=
+                    self.votes.as_ref().is_some_and(|it| it.has_revocations);
                 (self.votes, self.awaits_votes) = (Some(votes), false);
+            }
+            Record::HasRevocations => {
+                if let Some(votes) = &mut self.votes {
+                    Arc::make_mut(votes).has_revocations = true;
+                }
             }
             Record::Members { names } => {
                 let before = std::mem::replace(&mut self.members.last_known, names);

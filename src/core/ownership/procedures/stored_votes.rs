@@ -37,6 +37,7 @@ impl DiskState<'_> {
             slots: ranges(slots),
             is_from_owner: known.is_from_owner,
             lease_remaining_ms: 0,
+            has_revocations: false,
         });
         Votes {
             runs: [&self.node.votes.predecessors[..], &[this_run]].concat(),
@@ -44,6 +45,7 @@ impl DiskState<'_> {
                 .map(|(epoch, it)| PromisedSlots { epoch, slots: ranges(it) })
                 .collect(),
             replica_sets: replica_sets.collect(),
+            has_revocations: self.node.registry.has_revocations(),
         }
     }
 
@@ -62,6 +64,10 @@ impl DiskState<'_> {
                 self.node.registry.learn(slot, set, *is_from_owner);
             }
         }
+        if votes.has_revocations {
+            self.node.registry.record_revocations();
+        }
+
         let is_listed = |run: &Predecessor| {
             let mut replicas = votes.replica_sets.iter().flat_map(|known| &known.set.replicas);
             replicas.any(|replica| replica.incarnation == run.incarnation)

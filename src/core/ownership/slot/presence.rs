@@ -141,6 +141,18 @@ impl PresenceTracker<'_, '_> {
     /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations and
     /// positions.
     pub(super) fn expire_sessions(&mut self, cx: &mut SlotContext<'_>) {
+        // Release 0.5 stores revocations without the flag.
+        let has_revocation =
+            |record: &UserRecord| record.changes().any(|last| last.change.is_revocation());
+        if !cx.node.registry.has_revocations()
+            && self
+                .slot
+                .data()
+                .is_some_and(|data| data.users().any(|(_, record)| has_revocation(record)))
+        {
+            self.slot.register_revocations(cx);
+        }
+
         let ttl_ms = cx.node.sessions.ttl_ms;
         let records = self.slot.data().into_iter().flat_map(|data| data.users());
         let expired = records.flat_map(|(user, record)| {

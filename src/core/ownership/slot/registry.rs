@@ -23,6 +23,8 @@ pub(crate) struct ReplicaSetRegistry {
     sets: Vec<Option<LearnedSet>>,
     /// Whether this node chooses replicas for the slots that it owns.
     is_active: bool,
+    /// If the cluster has revoked a token: the first batch in which this node says so.
+    revocations_batch: Option<u64>,
     /// For each owned slot, the number of the batch that carries its set to other nodes.
     pub(crate) batches: BTreeMap<Slot, u64>,
     /// The number of the last closed batch.
@@ -51,6 +53,17 @@ impl ReplicaSetRegistry {
     /// Records that the cluster uses values.
     pub(crate) fn activate(&mut self) {
         self.is_active = true;
+    }
+
+    /// Whether the cluster has ever revoked a token.
+    pub(crate) fn has_revocations(&self) -> bool {
+        self.revocations_batch.is_some()
+    }
+
+    /// Records that the cluster has revoked a token. Returns the first batch that tells other nodes.
+    pub(crate) fn record_revocations(&mut self) -> u64 {
+        self.activate();
+        *self.revocations_batch.get_or_insert(self.last_closed + 1)
     }
 
     /// Stores a set, unless a later one is known.

@@ -87,6 +87,15 @@ impl OwnedSlot<'_> {
                         || !OwnedValues(self).accepts_writes(&values.request, cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }
+                PeerFrame::Operation(operation) if operation.body.is_revocation() => {
+                    !self.state.accepts_operations(self.id, cx)
+                        || !OwnedValues(self).accepts_revocations(cx)
+                }
+                PeerFrame::Query { query: Query::Subscribe { .. }, channel, .. }
+                    if channel.inbox_user().is_some() =>
+                {
+                    !self.ensure_record_lease(request.received_at, cx)
+                }
                 PeerFrame::Query { .. } => {
                     !self.state.ensure_lease(self.id, request.received_at, cx)
                 }

@@ -29,9 +29,20 @@ impl OwnedSlot<'_> {
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
+        // Connections learn of a revocation by reading the record.
+        if change.is_revocation()
+            && (self.state.may_miss_values(cx.now) || self.may_miss_revocations(cx))
+        {
+            return Some(Outcome::Failed(if is_retry {
+                ErrorCode::Internal
+            } else {
+                ErrorCode::NoReplica
+            }));
+        }
         if is_retry {
             return self.previous_user_outcome(id, &user, &change, cx);
         }
+
         let record = self.data().and_then(|data| data.user(&user));
         let refusal = record.and_then(|record| record.check_limits(&change));
         // A deletion that replaces a value adds nothing.
@@ -43,6 +54,10 @@ impl OwnedSlot<'_> {
         });
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
+        }
+
+        if change.is_revocation() {
+            self.state.values.revocation_index = self.next_stamp().index;
         }
         let change = match self.data().and_then(|data| data.user(&user)) {
             Some(record) => record.keep_start(change),
@@ -191,7 +206,7 @@ impl OwnedSlot<'_> {
 
     /// Whether only missing nodes may have acknowledged changes of records.
     pub(super) fn may_miss_records(&self, cx: &SlotContext<'_>) -> bool {
-        self.state.may_miss_data(cx.now)
+        self.state.may_miss_data(cx.now) || self.may_miss_revocations(cx)
     }
 
     /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node
@@ -201,8 +216,14 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         cx: &SlotContext<'_>,
     ) -> Result<UserState, ErrorCode> {
-        if channel.inbox_user().is_some() && self.may_miss_records(cx) {
-            return Err(ErrorCode::Internal);
+        let has_record = || self.data().is_some_and(|data| data.user(channel).is_some());
+        if channel.inbox_user().is_some()
+            && self.may_miss_records(cx)
+            && (cx.node.gateways_await_records() || !has_record())
+        {
+            // Requesters retry the first error at once, but the second can last.
+            let is_brief = self.state.may_miss_data(cx.now);
+            return Err(if is_brief { ErrorCode::Internal } else { ErrorCode::NoReplica });
         }
 
         let (parts, now) = (state_parts(cx.node), cx.now);

@@ -8,6 +8,7 @@ mod missing;
 mod reads;
 mod removal;
 mod replicas;
+mod revocations;
 mod scripts;
 mod workers;
 

@@ -26,7 +26,7 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     bytes.extend_from_slice(&[0; LENGTH_BYTES + CHECKSUM_BYTES]);
     let prefixes = match record {
         Record::Membership { .. } | Record::Votes(_) => 1,
-        Record::WallClock { .. } | Record::Identity(_) => 2,
+        Record::WallClock { .. } | Record::Identity(_) | Record::HasRevocations => 2,
         _ => 0,
     };
     for _ in 0..prefixes {
@@ -41,7 +41,11 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     let checksum = checksum(&bytes[body..]);
     bytes[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     bytes[start + LENGTH_BYTES..body].copy_from_slice(&checksum.to_le_bytes());
-    Ok(())
+
+    match record {
+        Record::Votes(votes) if votes.has_revocations => append(bytes, &Record::HasRevocations),
+        _ => Ok(()),
+    }
 }
 
 /// The checksum is seeded with the length. So a run of zeros, which a file may contain after a power loss, isn't a

@@ -114,6 +114,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         slots: vec![slots],
         is_from_owner: true,
         lease_remaining_ms: 400,
+        has_revocations: false,
     };
     let follow_request = FollowRequest {
         slot,
@@ -124,7 +125,11 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         urgent: true,
         is_large: false,
     };
-    let registration = Registration { set: set(), slots: vec![RangeTerm { slots, term: 7 }] };
+    let registration = Registration {
+        set: set(),
+        slots: vec![RangeTerm { slots, term: 7 }],
+        has_revocations: false,
+    };
     let frames = vec![
         table(TablePart::More, RecordsPart::More),
         table(

@@ -83,6 +83,17 @@ impl OperationBody {
         }
     }
 
+    /// Whether it revokes tokens, also from a backup.
+    pub fn is_revocation(&self) -> bool {
+        match self {
+            Self::User(change) => change.is_revocation(),
+            Self::Restore(restore) => {
+                matches!(&**restore, Restore::User(change) if change.is_revocation())
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the size is zero.
     pub fn is_empty(&self) -> bool {
         self.len() == 0

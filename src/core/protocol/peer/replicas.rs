@@ -34,6 +34,9 @@ pub struct Registration {
     pub set: Arc<ReplicaSet>,
     /// The slots, with the terms of the sender's epochs.
     pub slots: Vec<RangeTerm>,
+    /// Whether the sender knows that the cluster has revoked a token (version 7).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_revocations: bool,
 }
 
 /// The latest replica set that a node knows for some slots of a claim.
@@ -48,4 +51,7 @@ pub struct KnownReplicaSet {
     pub is_from_owner: bool,
     /// Milliseconds until the last read lease that the node granted to that owner expires.
     pub lease_remaining_ms: u32,
+    /// Whether the sender knows that the cluster has revoked a token (version 7). Never set on a disk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_revocations: bool,
 }

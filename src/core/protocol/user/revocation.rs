@@ -13,6 +13,9 @@ pub const REVOCATIONS_MAX: usize = 64;
 /// Maximum size of a token id in bytes. It equals the gateway's limit.
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
+/// The first protocol version in which nodes tell each other that their cluster has revocations.
+pub const PROTOCOL_OF_REVOCATION_FLAG: u16 = 7;
+
 /// Keys of revocations and of positions start with this character.
 const RESERVED: char = '\0';
 const ISSUED_BEFORE_KEY: &str = "\0made before";
@@ -63,6 +66,14 @@ impl TokenRevocation {
         }
         let RevocationAttribute { ttl_ms, revoked } = serde_json::from_slice(value).ok()?;
         Some((revoked, ttl_ms))
+    }
+}
+
+impl UserChange {
+    /// Whether the change revokes tokens.
+    pub fn is_revocation(&self) -> bool {
+        matches!(self, Self::Set { key, .. } if is_reserved(key))
+            && PositionField::of(self).is_none()
     }
 }
 

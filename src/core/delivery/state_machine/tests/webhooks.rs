@@ -110,14 +110,18 @@ fn an_owner_waits_for_events_that_only_missing_nodes_may_store() {
     mesh.copies = 1;
     mesh.set_view(&[third]);
     mesh.run(1_000);
+    // The roles are those of the inbox's slot.
+    let mut rooms = (0..).flat_map(|number| Channel::parse(&format!("room-{number}")));
+    let room =
+        rooms.find(|room| room.slot(SLOTS) == alice().slot(SLOTS)).expect("each slot has rooms");
     mesh.request_on(
         third,
-        news(),
+        room.clone(),
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No },
     );
     assert_eq!(mesh.take_webhook_events(), []);
     mesh.run(5_000);
-    assert_eq!(mesh.take_webhook_events(), [EventKind::Occupied { channel: news() }]);
+    assert_eq!(mesh.take_webhook_events(), [EventKind::Occupied { channel: room }]);
 }
 
 #[test]

@@ -55,7 +55,12 @@ impl ValueRecovery {
         registry: &mut ReplicaSetRegistry,
         now: Millis,
     ) {
-        for KnownReplicaSet { set, slots, is_from_owner, lease_remaining_ms: leased_ms } in sets {
+        if sets.iter().any(|known| known.has_revocations) {
+            registry.record_revocations();
+        }
+
+        for KnownReplicaSet { set, slots, is_from_owner, lease_remaining_ms: leased_ms, .. } in sets
+        {
             let leased = self.lease_deadlines.entry(set.epoch.owner).or_default();
             *leased = (now + u64::from(*leased_ms)).max(*leased);
             for slot in slots.iter().flat_map(|range| range.iter()) {
@@ -261,8 +266,12 @@ impl Ownership {
                 !is_complete || set.is_none() && !cluster.absent.is_empty();
             abandoned.remove(&slot);
             let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
-            if !must_serve && are_still_missing(&mut missing, cluster) {
-                abandoned.insert(slot, missing);
+            if !must_serve && !missing.is_empty() {
+                if are_still_missing(&mut missing, cluster) {
+                    abandoned.insert(slot, missing);
+                } else {
+                    owned.state.values.merge_deadline = now + REJOIN_WINDOW_MS;
+                }
             }
 
             // A set that has served only caches isn't registered.

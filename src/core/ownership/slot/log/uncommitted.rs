@@ -80,6 +80,12 @@ impl UncommittedChange {
         }
     }
 
+    /// Whether it is a new revocation. The takeover of the values covers inherited ones.
+    fn revokes(&self) -> bool {
+        matches!(&*self.change, Change::User { stamped, operation: Some(_), .. } if stamped.change.is_revocation())
+            && !is_disabled(Rule::OnlyReplicasRevoke)
+    }
+
     pub(crate) fn writes_values(&self) -> bool {
         matches!(*self.change, Change::Values { .. })
     }
@@ -203,11 +209,11 @@ impl Log {
         Some(&mut latest.find(|it| it.record_change(user).is_some_and(is_match))?.waiters)
     }
 
-    /// The index of the first uncommitted change of values after this index.
+    /// The index of the first uncommitted change of values, or revocation, after this index.
     pub(crate) fn first_value_change(&self, after: u64) -> Option<u64> {
         let mut later =
             self.uncommitted.range(self.uncommitted.partition_point(|it| it.index <= after)..);
-        later.find(|it| it.writes_values()).map(|it| it.index)
+        later.find(|it| it.writes_values() || it.revokes()).map(|it| it.index)
     }
 
     /// Finds the waiters that an operation is among.

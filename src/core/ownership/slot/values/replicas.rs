@@ -70,6 +70,10 @@ pub(crate) struct OwnerValueState {
     pub(crate) source: ValueSource,
     /// The index of the change with which this owner took over the values; 0 = not yet.
     pub(crate) takeover_index: u64,
+    /// The index of this owner's last revocation of tokens; 0 = none.
+    pub(crate) revocation_index: u64,
+    /// Until this time, a replica that has returned after an unclean failover may not have handed over its data.
+    pub(crate) merge_deadline: Millis,
     /// The set that this owner has chosen last.
     pub(crate) set: Option<Arc<ReplicaSet>>,
     /// When the last confirmed read lease request that counts for this set was sent.
@@ -271,6 +275,7 @@ impl OwnedValues<'_, '_> {
             Some(log) => log.followers.get(node).is_some_and(|follower| {
                 state.has_values(follower)
                     && committed.is_none_or(|committed| follower.acked >= committed.index)
+                    && follower.acked >= state.values.revocation_index.min(log.committed())
                     && follower.unresponsive_ms(cx.now) < FOLLOWER_TIMEOUT_MS
             }),
         };
