@@ -237,10 +237,6 @@ impl OwnerClient {
         let (inbox, inbox_options) = self.inbox(user)?;
         let position = self.latest_position(channel, options).await?;
         let change = PositionField::start_of(channel).set(position, options.history_ttl_ms);
-        match self.apply_change(inbox, inbox_options, change).await {
-            // The user has changed channels very often.
-            Err(ApiError::LimitExceeded(_)) => Ok(()),
-            result => result.map(drop),
-        }
+        self.apply_change(inbox, inbox_options, change).await.map(drop)
     }
 }

@@ -18,7 +18,7 @@ pub(super) enum Start {
     Last,
     /// Where the subscription began, according to the user's record.
     Stored(Position),
-    /// The same, for a client whose own position was lost.
+    /// The same, for a client whose own position was lost, or is from an earlier subscription.
     Rewound(Position),
     /// At the client's position in its inbox, or else with the first message that no device has received.
     Unread,
@@ -73,22 +73,33 @@ impl SubscribeParams {
         }
     }
 
-    /// Returns to where a stored subscription began, if the client's position is in an empty stream that the owner doesn't
-    /// know. Each side of a split brain creates its own. Returns whether the subscription must be requested again.
-    pub(super) fn rewind_if_lost(&mut self, subscribed: &Subscribed) -> bool {
-        let (Start::Stored(start), Recover::From(Position { epoch, offset: 0 })) =
-            (self.start, self.from)
-        else {
+    /// Returns to where a stored subscription began, if the client's own position is of no use. Returns whether the
+    /// subscription must be requested again.
+    pub(super) fn rewind_to_start(&mut self, subscribed: &Subscribed) -> bool {
+        let (Start::Stored(start), Some(latest)) = (self.start, subscribed.position) else {
             return false;
         };
+        let from = match self.from {
+            Recover::From(position) => position,
+            Recover::Offset(offset) => Position { offset, ..latest },
+            _ => return false,
+        };
 
+        // The user was removed and added again, and may not read what lies between. The response is checked, too,
+        // because a client can combine an early offset with a later epoch.
+        let is_too_early = from < start
+            || subscribed.publications.first().is_some_and(|first| first.position() <= start)
+            || subscribed.replay.is_some_and(|replay| replay.after < start.offset);
+
+        // Each side of a split brain creates its own empty stream, and only one remains.
         let is_recovered = subscribed.recovered || subscribed.replay.is_some();
-        let is_lost = !is_recovered
-            && subscribed.position.is_some_and(|latest| latest.epoch != epoch && latest.offset > 0);
-        if is_lost {
+        let is_lost =
+            !is_recovered && from.offset == 0 && latest.epoch != from.epoch && latest.offset > 0;
+
+        if is_too_early || is_lost {
             self.start = Start::Rewound(start);
         }
-        is_lost
+        is_too_early || is_lost
     }
 
     /// Applies the limit of recovery and the subscription's filter to the owner's response.

@@ -154,7 +154,7 @@ impl Session {
             Reply::Subscribed(subscribed)
                 if !is_own_inbox || subscribed.user.channels().is_some() =>
             {
-                if params.rewind_if_lost(&subscribed) {
+                if params.rewind_to_start(&subscribed) {
                     subscription.state = SubscriptionState::NotReady { params };
                     effects.needs_retry |=
                         self.request_server_side(&channel, ctx, effects).is_err();

@@ -1,5 +1,6 @@
 //! Applies a user's record to a connection: revoked tokens, stored subscriptions and attributes.
 use crate::mutant::{Rule, is_disabled};
+use orbweb_delivery::event::Recover;
 use orbweb_protocol::user::UserState;
 
 use super::one_way::start_position;
@@ -47,7 +48,7 @@ impl Session {
                 .remove(channel)
                 .unwrap_or_else(|| start_position(self.sse_cursor.as_deref(), channel, None));
             // A new page loads its state itself. Any other client has missed the start of this subscription.
-            let is_missed = knew_record
+            let is_missed = (knew_record || from != Recover::No)
                 && !self.assignments.is_in_record(channel)
                 && !is_disabled(Rule::StartStoredSubscription);
             let start =

@@ -336,3 +336,27 @@ async fn clients_read_and_write_only_the_listed_attributes() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_user_who_was_added_again_gets_nothing_from_between() {
+    for between in [5, 1_000] {
+        run(config(), async |harness| {
+            for _ in 0..between {
+                harness.core.publish("chat:x", "0", true);
+            }
+            harness.core.store_start("chat:x");
+            harness.core.set_subscriptions("u", &["chat:x"]);
+            harness.core.bump_epoch("chat:x");
+            harness.core.publish("chat:x", "1", true);
+
+            let mut forged = position(1);
+            forged["epoch"] = "2.1.00000000000000000000000000000007".into();
+            for from in [position(1), forged] {
+                let (mut phone, subs) = connect(&harness, json!({"chat:x": from})).await;
+                assert_eq!(subs["chat:x"]["recovered"], Value::Null);
+                assert_eq!(phone.message().await["push"]["pub"]["data"], 1);
+            }
+        })
+        .await;
+    }
+}
