@@ -85,8 +85,8 @@ pub(super) struct Session {
     assignments: Assignments,
     /// Whether the client has learned its user's stored subscriptions, on this connection or an earlier one.
     knows_record: bool,
-    /// The fingerprint of the attributes that were last pushed; 0 = none, or an empty set.
-    pushed_attributes: u64,
+    /// The fingerprint of the attributes that the client has; `None` if they are unknown.
+    pushed_attributes: Option<std::num::NonZeroU64>,
     pub(super) requests: PendingRequests,
     pub(super) hooks: HookState,
     /// Whether the gateway sends WebSocket ping frames. The connect reply then announces no protocol pings.
@@ -145,7 +145,7 @@ impl Session {
             subscriptions: ClientSubscriptions::default(),
             assignments: Assignments::default(),
             knows_record: false,
-            pushed_attributes: 0,
+            pushed_attributes: None,
             requests: PendingRequests::default(),
             hooks: HookState::default(),
             frame_pings: false,

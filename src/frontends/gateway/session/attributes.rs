@@ -1,4 +1,6 @@
 //! The attributes of a client's user: the RPC methods that read and write them, and pushes after a change.
+use std::num::NonZeroU64;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -49,6 +51,9 @@ struct Attributes<'a> {
 /// The tag that marks a publication in an inbox as the user's attributes.
 const PUSH_TAG: (&str, &str) = ("orbweb", "attributes");
 
+/// The fingerprint of an empty set.
+pub(super) const NO_ATTRIBUTES: NonZeroU64 = NonZeroU64::MAX;
+
 impl Session {
     /// Pushes the readable attributes in a user's state, unless the client has them already.
     pub(super) fn apply_attributes(
@@ -60,8 +65,9 @@ impl Session {
         let Some(attributes) = user.attributes().filter(|_| self.dialect.is_none()) else { return };
         let json = readable_json(attributes, ctx);
         let is_empty = !attributes.iter().any(|it| ctx.rules.readable_attributes.contains(&it.key));
-        let fingerprint = if is_empty { 0 } else { xxh3_64(json.as_bytes()) };
-        if std::mem::replace(&mut self.pushed_attributes, fingerprint) == fingerprint {
+        let fingerprint =
+            if is_empty { NO_ATTRIBUTES } else { NonZeroU64::MIN | xxh3_64(json.as_bytes()) };
+        if self.pushed_attributes.replace(fingerprint) == Some(fingerprint) {
             return;
         }
         let tags = [(PUSH_TAG.0.to_owned(), PUSH_TAG.1.to_owned())].into();

@@ -118,6 +118,11 @@ impl Session {
             self.knows_record |= channel.inbox_user().is_some() && from != Recover::No;
             self.start_server_side(&channel, grant, from, start, ctx, effects);
         }
+
+        // A client that reconnects may have attributes that were deleted meanwhile.
+        let is_new_page = ctx.rules.channels.inbox.recovery && !self.knows_record;
+        self.pushed_attributes = is_new_page.then_some(super::attributes::NO_ATTRIBUTES);
+
         // A connect hook has already seen the requested channels and selected among them.
         if effects.wire.is_unidirectional() && !by_backend {
             self.subscribe_requested(request, ctx, effects)?;
@@ -164,7 +169,6 @@ impl Session {
         self.assignments = Assignments::default();
         self.quota.release_user();
         self.knows_record = false;
-        self.pushed_attributes = 0;
     }
 
     /// Sends the connect reply.

@@ -135,7 +135,10 @@ impl SubscribeParams {
             (recovered, publications) = (true, Vec::new());
         }
         if let Some(filter) = self.delivery_options.as_ref().and_then(|it| it.filter.as_ref()) {
+            let unfiltered = publications.len();
             publications.retain(|it| filter.filter.matches(&it.message.tags));
+            // An earlier publication may have replaced the value that the client shows.
+            recovered &= self.start != Start::Last || publications.len() == unfiltered;
         }
         let replay =
             latest.zip(replay).map(|(latest, Replay { after, is_complete })| PendingReplay {

@@ -360,3 +360,19 @@ async fn a_user_who_was_added_again_gets_nothing_from_between() {
         .await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_device_that_reconnects_learns_that_no_attribute_is_left() {
+    let mut limited = config();
+    limited.readable_attributes = AttributeKeys::new(&["plan".to_owned()]);
+    run(limited, async |harness| {
+        harness.core.push_attribute("u", "secret", "0");
+        let (mut phone, _) = connect(&harness, json!({"#u": position(0)})).await;
+        assert_eq!(phone.message().await["push"]["pub"]["data"], json!({"attributes": {}}));
+
+        let (mut page, _) = connect(&harness, json!({})).await;
+        harness.core.publish("#u", "1", true);
+        assert_eq!(page.message().await["push"]["pub"]["data"], 1);
+    })
+    .await;
+}

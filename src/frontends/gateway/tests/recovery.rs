@@ -155,3 +155,24 @@ async fn a_cache_channel_gives_each_subscriber_the_last_publication_once() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_that_drops_the_cached_publication_recovers_nothing() {
+    let mut config = config();
+    config.channels.namespaces.get_mut("chat").expect("it is configured").recovery_mode =
+        RecoveryMode::Cache;
+    run(config, async |harness| {
+        for symbol in ["gold", "gold", "tin"] {
+            harness.core.publish_tagged("chat:x", "0", "symbol", symbol);
+        }
+
+        for (symbol, offset, recovered) in [("gold", 1, false), ("gold", 3, true), ("tin", 1, true)] {
+            let filter = json!({"key": "symbol", "cmp": "eq", "val": symbol});
+            let token = token(&json!({"sub": "u", "channel": "chat:x", "server_tags_filter": filter}));
+            let subscribe = json!({"channel": "chat:x", "token": token, "recover": true, "epoch": EPOCH, "offset": offset});
+            let reply = harness.connect("u").await.request(json!({"id": 2, "subscribe": subscribe})).await;
+            assert_eq!(reply["subscribe"]["recovered"] == true, recovered, "{reply}");
+        }
+    })
+    .await;
+}
