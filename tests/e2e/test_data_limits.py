@@ -21,7 +21,7 @@ SEED = int(os.environ.get("ORBWEB_FUZZ_SEED", "1"))
 # As in docs/reference/redis.md and docs/reference/clients.md. The test checks that the store refuses one byte
 # more.
 VALUE_MAX, KEY_MAX, SCORE_BYTES = 10 << 20, 16 << 10, 8
-PUBLICATION_MAX, ATTRIBUTE_MAX, ATTRIBUTES_MAX = 64 << 10, 4 << 10, 48
+PUBLICATION_MAX, ATTRIBUTE_MAX, ATTRIBUTES_MAX = 64 << 10, 4 << 10, 64
 TTL_MAX_MS = 100 * 365 * 86_400_000
 READS = {
     b"string": ("GET",),

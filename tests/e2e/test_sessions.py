@@ -100,7 +100,7 @@ async def test_attributes_and_subscriptions_have_limits():
 
         assert await refused("session_set", key="k" * 129, value=1) == 106
         assert await refused("session_set", key="k", value="v" * 4096) == 106
-        for n in range(48):
+        for n in range(64):
             await call(c[0], "session_set", user="alice", key=f"k{n}", value=n)
         assert await refused("session_set", key="one more", value=1) == 106
         for n in range(100):

@@ -77,7 +77,7 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             if let OperationBody::Restore(restore) = body {
                 backup::check_restore(channel, restore)?;
             }
-            if let OperationBody::User(change) = body {
+            if let OperationBody::User(change) | OperationBody::ClientAttribute(change) = body {
                 check_user_change(channel, change)?;
                 // Only the owner sets these fields, because it sees who is connected.
                 let is_owner_only =

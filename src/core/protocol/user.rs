@@ -19,11 +19,14 @@ pub use revocation::{
 
 /// Maximum size of an attribute's key in bytes. A key is a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;
-/// Maximum size of an attribute's value in bytes. With [`ATTRIBUTES_MAX`], this keeps a record below 256 KiB, the size
-/// of one snapshot part.
+/// Maximum size of an attribute's value in bytes.
 pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 4 * 1024;
 /// Maximum number of attributes of a user.
-pub const ATTRIBUTES_MAX: usize = 48;
+pub const ATTRIBUTES_MAX: usize = 64;
+/// A client can add an attribute only while its user has fewer. The remaining places are the backend's.
+pub const CLIENT_ATTRIBUTES_MAX: usize = 48;
+/// The first protocol version in which an owner learns that a change comes from a client.
+pub const PROTOCOL_OF_CLIENT_ATTRIBUTES: u16 = 7;
 /// Maximum number of subscriptions in a user's record. They don't count towards the limit of a connection.
 pub const USER_SUBSCRIPTIONS_MAX: usize = 100;
 

@@ -8,6 +8,7 @@ use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Inquiry, Lane, OperationBody, Outcome, PeerFrame};
+use orbweb_protocol::user::PROTOCOL_OF_CLIENT_ATTRIBUTES;
 
 impl Operations {
     /// Sends an operation to its owner, and keeps it queued until the owner responds.
@@ -58,7 +59,13 @@ impl Operations {
         context: &mut Context<'_>,
     ) {
         let epoch = context.ownership.promised(slot);
-        for operation in self.prepare_send(slot, range, epoch, owner, context.now) {
+        for mut operation in self.prepare_send(slot, range, epoch, owner, context.now) {
+            if let OperationBody::ClientAttribute(change) = &operation.body
+                && context.ownership.cluster_state().protocol_version
+                    < PROTOCOL_OF_CLIENT_ATTRIBUTES
+            {
+                operation.body = OperationBody::User(change.clone());
+            }
             context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
         }
     }

@@ -16,17 +16,25 @@ use orbweb_protocol::ids::{ClientId, Epoch};
 use orbweb_protocol::peer::{Attribute, FieldSnapshot, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{
-    ATTRIBUTES_MAX, PositionField, REVOCATIONS_MAX, RecordField, RecordState, StampedChange,
-    Status, TokenRevocation, USER_SUBSCRIPTIONS_MAX, UserChange, UserState, is_reserved,
+    ATTRIBUTES_MAX, CLIENT_ATTRIBUTES_MAX, PositionField, REVOCATIONS_MAX, RecordField,
+    RecordState, StampedChange, Status, TokenRevocation, USER_SUBSCRIPTIONS_MAX, UserChange,
+    UserState, is_reserved,
 };
 
 /// Minimum TTL of a user record, even if inboxes and sessions are configured to expire sooner.
 pub const RECORD_TTL_MIN_MS: u64 = 120_000;
 /// Maximum number of fields in a record, including tombstones. Above it, new fields are refused until tombstones are
-/// purged. Positions are counted separately, with the same limit.
+/// purged. Positions and connections have limits of their own.
 pub const FIELDS_MAX: usize = 1_024;
 /// Fields per snapshot chunk, chosen so that a chunk fits in one snapshot part.
 const FIELDS_PER_CHUNK: usize = 48;
+
+/// How far one kind of writer may fill a record.
+#[derive(Clone, Copy)]
+struct Limits {
+    attributes: usize,
+    fields: usize,
+}
 
 /// The state of one field: its last change, and the change that is visible to readers.
 #[derive(Clone, Debug)]
@@ -225,6 +233,18 @@ impl UserRecord {
 
     /// Returns the error to refuse a change with, if it would exceed a limit.
     pub fn check_limits(&self, change: &UserChange) -> Option<ErrorCode> {
+        self.check_capacity(change, Limits { attributes: ATTRIBUTES_MAX, fields: FIELDS_MAX })
+    }
+
+    /// The same for a client. It must leave room for the backend: even its deletions would keep out a revocation.
+    pub fn check_client_limits(&self, change: &UserChange) -> Option<ErrorCode> {
+        self.check_capacity(
+            change,
+            Limits { attributes: CLIENT_ATTRIBUTES_MAX, fields: FIELDS_MAX / 2 },
+        )
+    }
+
+    fn check_capacity(&self, change: &UserChange, limits: Limits) -> Option<ErrorCode> {
         let known = self.last(&change.field());
         if known.is_some_and(|known| change.is_tombstone() || !known.change.is_tombstone()) {
             return None;
@@ -238,7 +258,7 @@ impl UserRecord {
         let max = match change {
             UserChange::Subscribe(_) => USER_SUBSCRIPTIONS_MAX,
             UserChange::Set { key, .. } if is_reserved(key) => REVOCATIONS_MAX,
-            UserChange::Set { .. } => ATTRIBUTES_MAX,
+            UserChange::Set { .. } => limits.attributes,
             _ => usize::MAX,
         };
         let same_kind = self.changes().filter(|other| shares_limit(&other.change, change));
@@ -246,7 +266,8 @@ impl UserRecord {
             return Some(ErrorCode::LimitExceeded);
         }
         // This error is temporary, because tombstones are purged automatically.
-        let full = known.is_none() && self.fields.len() - positions >= FIELDS_MAX;
+        let fields = self.fields.len() - positions - self.connection_field_count();
+        let full = known.is_none() && fields >= limits.fields;
         full.then_some(ErrorCode::TooManyRequests)
     }
 

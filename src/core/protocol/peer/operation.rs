@@ -67,6 +67,10 @@ pub enum OperationBody {
     // Version 5.
     /// Add an entry of a backup to the channel's stream, or to the record of the user with this inbox.
     Restore(Box<Restore>),
+
+    // Version 7.
+    /// Like `User`, for an attribute that a client sets or deletes. Lower limits apply.
+    ClientAttribute(UserChange),
 }
 
 impl OperationBody {
@@ -76,7 +80,7 @@ impl OperationBody {
             Self::Publish { message, .. } | Self::PublishTransient { message, .. } => {
                 message.size_bytes()
             }
-            Self::User(change) => change.len(),
+            Self::User(change) | Self::ClientAttribute(change) => change.len(),
             Self::RemoveHistory => 0,
             Self::Restore(restore) => restore.size_bytes(),
             Self::Values(operation) => operation.request.size_bytes(),

@@ -21,7 +21,7 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::payload;
 use orbweb_protocol::peer::Response;
-use orbweb_protocol::user::{ATTRIBUTES_MAX, UserState};
+use orbweb_protocol::user::{CLIENT_ATTRIBUTES_MAX, UserState};
 use orbweb_protocol::user::{UserChange, UserLimitError};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -96,8 +96,9 @@ impl Effects {
                 readable_json(attributes, ctx)
             }
             Reply::Failed(code @ ErrorCode::LimitExceeded) => {
-                let reason =
-                    format!("the user already has the maximum of {ATTRIBUTES_MAX} attributes");
+                let reason = format!(
+                    "the user already has the maximum of {CLIENT_ATTRIBUTES_MAX} attributes"
+                );
                 return self.reply(id, &ClientReply::Refused { code: *code, reason: &reason });
             }
             failure => return self.reply(id, &ClientReply::Error(error_code(failure))),
@@ -173,7 +174,7 @@ fn parse_attribute_method(
     let limit_exceeded =
         |error: UserLimitError| CommandRefusal::new(ErrorCode::LimitExceeded, error.to_string());
     change.check().map_err(limit_exceeded)?;
-    Ok(RequestKind::Operation(OperationBody::User(change)))
+    Ok(RequestKind::Operation(OperationBody::ClientAttribute(change)))
 }
 
 /// Replaces line breaks, which delimit messages in a JSON frame. In JSON they are only whitespace.

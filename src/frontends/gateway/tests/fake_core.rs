@@ -374,15 +374,20 @@ impl State {
                 let clients = channel_state.subscribers.len() as u64;
                 Some(Reply::Read(Response::PresenceStats { clients, users: clients }.into()))
             }
-            RequestKind::Operation(OperationBody::User(UserChange::Set { key, value })) => {
+            RequestKind::Operation(OperationBody::ClientAttribute(UserChange::Set {
+                key,
+                value,
+            })) => {
                 self.attributes.insert(key.clone(), value.clone());
                 Some(Reply::Changed { copies: 2 })
             }
-            RequestKind::Operation(OperationBody::User(UserChange::Delete { key })) => {
+            RequestKind::Operation(OperationBody::ClientAttribute(UserChange::Delete { key })) => {
                 self.attributes.remove(key);
                 Some(Reply::Changed { copies: 2 })
             }
-            RequestKind::Operation(OperationBody::User(other)) => {
+            RequestKind::Operation(
+                OperationBody::User(other) | OperationBody::ClientAttribute(other),
+            ) => {
                 panic!("clients never request {other:?}")
             }
             RequestKind::Barrier { .. } => None,

@@ -1,7 +1,8 @@
 //! The positions in a user's record, and where they start a subscription.
 use super::*;
+use orbweb_ownership::user::FIELDS_MAX;
 use orbweb_protocol::peer::Replay;
-use orbweb_protocol::user::PositionField;
+use orbweb_protocol::user::{ATTRIBUTES_MAX, CLIENT_ATTRIBUTES_MAX, PositionField};
 
 /// Subscribes to alice's inbox, and unsubscribes again.
 fn visit(mesh: &mut Mesh, node: Incarnation, recover: Recover) -> Subscribed {
@@ -136,4 +137,26 @@ fn a_changed_attribute_reaches_other_nodes_even_if_its_notification_is_lost() {
     mesh.set_attribute(follower, "theme", "2");
     mesh.run(6_000);
     assert_eq!(pushed(&mesh), Some((requester, "2".into())));
+}
+
+#[test]
+fn a_client_leaves_room_for_the_backend() {
+    let mut mesh = Mesh::new();
+    let [owner, ..] = mesh.roles();
+    let set = |key: String| UserChange::Set { key: key.into(), value: "1".into() };
+    let drafts = (0..ATTRIBUTES_MAX).map(|n| set(format!("draft{n}")));
+    let deletions = (0..FIELDS_MAX).map(|n| UserChange::Delete { key: n.to_string().into() });
+    for change in drafts.chain(deletions) {
+        mesh.start_request(
+            owner,
+            alice(),
+            RequestKind::Operation(OperationBody::ClientAttribute(change)),
+        );
+    }
+    assert_eq!(mesh.attributes(owner).len(), CLIENT_ATTRIBUTES_MAX);
+
+    let own = (CLIENT_ATTRIBUTES_MAX..ATTRIBUTES_MAX).map(|n| set(format!("plan{n}")));
+    for own in own.chain([TokenRevocation::IssuedBefore(5).into_change(60_000)]) {
+        assert_eq!(change(&mut mesh, owner, own), Reply::Changed { copies: 2 });
+    }
 }

@@ -93,7 +93,7 @@ impl OwnedSlot<'_> {
             OperationBody::Publish { message, key } => {
                 return self.publish(sequenced, channel, options, key, message, cx);
             }
-            OperationBody::User(change)
+            OperationBody::User(change) | OperationBody::ClientAttribute(change)
                 if is_retry
                     && self
                         .data()
@@ -102,7 +102,17 @@ impl OwnedSlot<'_> {
             {
                 return Some(Outcome::Failed(ErrorCode::Internal));
             }
-            OperationBody::User(change) => self.change_user(sequenced, channel, ttl_ms, change, cx),
+            OperationBody::ClientAttribute(change)
+                if !is_retry
+                    && let Some(code) = self
+                        .data()
+                        .and_then(|it| it.user(&channel)?.check_client_limits(&change)) =>
+            {
+                Some(Outcome::Failed(code))
+            }
+            OperationBody::User(change) | OperationBody::ClientAttribute(change) => {
+                self.change_user(sequenced, channel, ttl_ms, change, cx)
+            }
             OperationBody::Values(operation) => {
                 let mut values = OwnedValues(self);
                 if values.is_in_doubt(sequenced) {
