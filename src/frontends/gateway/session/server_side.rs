@@ -85,17 +85,17 @@ impl Session {
         let recoverable = ctx.rules.channels.of(channel).filter(|it| can_recover(grant, it));
         let start = match recoverable.map(Start::default_in) {
             None => Start::Client,
+            Some(_) if self.confirms_receipts(channel, ctx.rules) => Start::Unread,
             Some(_) if self.dialect.is_some() && start != Start::Last => Start::Client,
             Some(Start::Last) => Start::Last,
-            Some(_) if self.confirms_receipts(channel, ctx.rules) => Start::Unread,
             Some(_) => start,
         };
         SubscribeParams { from, delivery_options, start }
     }
 
-    /// Whether the channel is an inbox whose messages wait until a connection like this one has received them.
+    /// Whether the channel is an inbox whose messages wait until a connection of this user has received them.
     pub(crate) fn confirms_receipts(&self, channel: &Channel, rules: &Rules) -> bool {
-        rules.offline_messages && self.dialect.is_none() && channel.inbox_user().is_some()
+        rules.offline_messages && self.is_own_inbox(channel)
     }
 
     /// Requests a server-side subscription that isn't ready.
