@@ -34,6 +34,7 @@ pub(super) fn event_filter() -> EventFilter {
         namespaces: only("visited"),
         publications: only("reported"),
         members: None,
+        undelivered_after_ms: None,
     }
 }
 
@@ -84,10 +85,10 @@ impl World {
                 }
                 EventKind::Occupied { channel } => (channel.to_string(), true),
                 EventKind::Vacated { channel } => (channel.to_string(), false),
-                EventKind::Joined { .. } | EventKind::Left { .. } => {
-                    bail!(
-                        "I9: {event:?} is about members, but the backend did not subscribe to member events"
-                    )
+                EventKind::Joined { .. }
+                | EventKind::Left { .. }
+                | EventKind::Undelivered { .. } => {
+                    bail!("I9: the backend did not subscribe to events like {event:?}")
                 }
                 EventKind::Dropped { count } => {
                     self.outcome.mark("event dropped", 1);

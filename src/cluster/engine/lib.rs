@@ -386,6 +386,7 @@ fn is_expensive(frame: &PeerFrame) -> bool {
         Query::PresenceStats
         | Query::User
         | Query::Received(_)
+        | Query::Undelivered
         | Query::Attributes(_)
         | Query::Fanout(_)
         | Query::Requesters => false,

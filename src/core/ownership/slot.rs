@@ -27,6 +27,7 @@ pub mod parked;
 pub(crate) mod pending;
 mod pending_replies;
 pub mod presence;
+mod receipts;
 mod refusals;
 pub(crate) mod registry;
 mod replica;

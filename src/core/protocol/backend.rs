@@ -8,10 +8,13 @@ use super::channel::Channel;
 use super::ids::{ClientId, Position, Slot};
 use super::message::Message;
 use super::peer::{EventDetail, PendingEvent};
-use super::user::{Stamp, UserChange};
+use super::user::{PositionField, Stamp, UserChange};
 
 /// An unacknowledged batch is redelivered after this time. The node must have stopped trying to send it by then.
 pub const REDELIVERY_MS: u64 = 10_000;
+
+/// The first protocol version in which owners count and report the messages that no device has received.
+pub const PROTOCOL_OF_UNDELIVERED: u16 = 7;
 
 /// Selects the events that the backend receives. It must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -27,6 +30,8 @@ pub struct EventFilter {
     pub namespaces: Option<Arc<BTreeSet<String>>>,
     /// The namespaces for which each user who joins or leaves a channel is reported.
     pub members: Option<Arc<BTreeSet<String>>>,
+    /// After how many milliseconds a message in an inbox is reported if no device has received it.
+    pub undelivered_after_ms: Option<u64>,
 }
 
 impl EventFilter {
@@ -35,6 +40,9 @@ impl EventFilter {
         match event.detail.as_deref() {
             None => self.includes_subject(&event.subject),
             Some(EventDetail::Connection(_)) => self.connections,
+            Some(EventDetail::Publication { .. }) if event.subject.inbox_user().is_some() => {
+                self.undelivered_after_ms.is_some()
+            }
             Some(EventDetail::Publication { .. }) => self.includes_publications(&event.subject),
         }
     }
@@ -54,6 +62,8 @@ impl EventFilter {
     pub fn includes_change(&self, subject: &Channel, change: &UserChange) -> bool {
         if change.is_connection_change() {
             self.connections
+        } else if PositionField::of(change).is_some() {
+            self.undelivered_after_ms.is_some()
         } else {
             self.includes_subject(subject)
         }
@@ -76,6 +86,7 @@ impl EventFilter {
                 self.includes_members(channel)
             }
             EventKind::Published { channel, .. } => self.includes_publications(channel),
+            EventKind::Undelivered { .. } => self.undelivered_after_ms.is_some(),
             EventKind::Dropped { .. } => true,
         }
     }
@@ -167,6 +178,15 @@ pub enum EventKind {
         /// The message as subscribers receive it.
         message: Arc<Message>,
     },
+    /// No device has received a message in a user's inbox in time.
+    Undelivered {
+        /// As in `Online`.
+        user: String,
+        /// The message's position in the inbox.
+        position: Position,
+        /// It is empty if no remaining replica had it.
+        message: Arc<Message>,
+    },
     /// Events were dropped, because too many were waiting for the backend's acknowledgement. All events sent after this
     /// one are newer than the dropped ones.
     Dropped {
@@ -188,7 +208,10 @@ impl EventKind {
             };
         }
         match (channel.inbox_user_id(), detail.map(|detail| *detail)) {
-            (_, Some(EventDetail::Publication { position, message })) => {
+            (Some(user), Some(EventDetail::Publication { position, message })) => {
+                Self::Undelivered { user, position, message }
+            }
+            (None, Some(EventDetail::Publication { position, message })) => {
                 Self::Published { channel, position, message }
             }
             (Some(user), Some(EventDetail::Connection(client))) if is_present => {

@@ -127,6 +127,8 @@ fn peer_frames_match_released_versions() {
         collections::frames(),
         sessions::frames(),
         fanout::frames(),
+        replicas::with_revocations(),
+        sessions::frames_of_version_7(),
         large_slots::frames(),
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
     ]

@@ -191,6 +191,7 @@ fn config() -> Config {
     config.api.keys = vec![SecretString::new("fedcba9876543210"), SecretString::new(KEY)].into();
     config.channels.namespaces.insert("chat".to_owned(), chat);
     config.channels.dev = true;
+    config.session.offline_messages = true;
     config
 }
 
@@ -296,6 +297,7 @@ fn scripted_reply(channel: &str, kind: &RequestKind) -> Reply {
         (_, RequestKind::Read(Query::User)) => {
             read(Response::User(UserState::Status(Status::Offline(5))))
         }
+        (_, RequestKind::Read(Query::Undelivered)) => read(Response::Undelivered(2)),
         (_, RequestKind::Read(Query::Attributes(_))) => {
             let attribute = Attribute { key: "k".into(), value: r#"{"n":1}"#.into() };
             read(Response::Attributes(vec![attribute]))

@@ -1,6 +1,7 @@
 //! Settings for the webhook events that the backend receives.
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::declaration::declare_settings;
 use super::hook::HookName;
@@ -30,6 +31,9 @@ declare_settings! {
         /// Namespaces for whose channels the hook is notified of every user who joins or leaves; they require
         /// `presence` and `join_leave`. Must be the same on all nodes.
         pub members: Vec<String> => allowed(NAMESPACES_ALLOWED), cluster_wide;
+        /// The hook is [notified](../recipes/push.md) of each message in an inbox that no device has received after this
+        /// time. 0s = never. Must be the same on all nodes.
+        pub undelivered_after: Duration = Duration::ZERO => cluster_wide;
     }
 }
 
@@ -47,7 +51,9 @@ impl EventsConfig {
         };
         let (namespaces, publications) = (names(&self.namespaces), names(&self.publications));
         let (users, connections, members) = (self.users, self.connections, names(&self.members));
-        EventFilter { users, connections, namespaces, publications, members }
+        let undelivered_after_ms = (!self.undelivered_after.is_zero())
+            .then_some(self.undelivered_after.as_millis() as u64);
+        EventFilter { users, connections, namespaces, publications, members, undelivered_after_ms }
     }
 }
 

@@ -343,6 +343,11 @@ impl Config {
         wanted
     }
 
+    /// Whether clients confirm the messages in their inboxes.
+    pub fn has_receipts(&self) -> bool {
+        self.session.offline_messages
+    }
+
     /// Whether any backend receives events.
     pub fn has_webhooks(&self) -> bool {
         self.events.hook.get().is_some() || self.pusher.apps.0.iter().any(PusherApp::has_webhooks)

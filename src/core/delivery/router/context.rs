@@ -37,6 +37,11 @@ impl Context<'_> {
         kind: &RequestKind,
     ) -> Result<Slot, ErrorCode> {
         let slot = match kind {
+            RequestKind::Read(query)
+                if !query.is_supported(self.ownership.cluster_state().protocol_version) =>
+            {
+                return Err(ErrorCode::NotAvailable);
+            }
             RequestKind::Read(Query::Export(query)) => Some(query.slot),
             RequestKind::Operation(OperationBody::Values(operation)) => {
                 operation.request.slot(self.slots).ok()

@@ -82,7 +82,10 @@ pub(super) struct PendingQuery {
 
 impl PendingQuery {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
-        if self.sent_to.is_some() && self.query.is_at_most_once() {
+        let version = context.ownership.cluster_state().protocol_version;
+        if self.sent_to.is_some() && self.query.is_at_most_once()
+            || !self.query.is_supported(version)
+        {
             return;
         }
         (self.sent_to, self.retry) = (Some(owner), Backoff::start(context.now, RETRY_INTERVAL_MS));

@@ -3,9 +3,6 @@ use super::log::Waiters;
 use super::node_state::NodeState;
 use super::node_state::SlotContext;
 use crate::data::user::StateParts;
-use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::ids::Position;
-use orbweb_protocol::user::PositionField;
 
 use super::owned::OwnedSlot;
 use super::requests::SequencedOperation;
@@ -81,44 +78,8 @@ impl OwnedSlot<'_> {
         can_append
     }
 
-    /// The offset up to which a connection has received a user's inbox; 0 if that is unknown.
-    pub(super) fn received_offset(&self, user: &Channel) -> u64 {
-        let received = self.data().and_then(|data| {
-            let position = data.user(user)?.position(PositionField::inbox())?;
-            data.stream(user)?.seen_up_to(position)
-        });
-        received.map_or(0, |position| position.offset)
-    }
-
-    /// Records that a connection has received a user's inbox up to a position. Returns false if that isn't possible
-    /// yet.
-    pub(super) fn record_receipt(
-        &mut self,
-        user: &Channel,
-        position: Position,
-        cx: &mut SlotContext<'_>,
-    ) -> bool {
-        if is_disabled(Rule::StoreReceipts) {
-            return true;
-        }
-        let stream = self.data().and_then(|data| data.stream(user));
-        let Some(stream) = stream.filter(|_| user.inbox_user().is_some()) else {
-            return true;
-        };
-        let (seen, ttl_ms) = (stream.seen_up_to(position), stream.options().history_ttl_ms);
-        let Some(seen) = seen.filter(|it| it.offset > self.received_offset(user)) else {
-            return true;
-        };
-        let can_append = self.state.can_append(cx.node);
-        if can_append {
-            let change = PositionField::inbox().set(seen, ttl_ms);
-            self.propose_user_change(None, user.clone(), ttl_ms, change, cx);
-        }
-        can_append
-    }
-
     /// Proposes a change with a new stamp.
-    fn propose_user_change(
+    pub(super) fn propose_user_change(
         &mut self,
         operation: Option<OperationId>,
         user: Channel,

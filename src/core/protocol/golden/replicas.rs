@@ -168,3 +168,18 @@ pub(super) fn promise_with_predecessors() -> PeerFrame {
     let run = crate::membership::Predecessor { incarnation: Incarnation(4), is_complete: true };
     PeerFrame::Promise(ClaimResponse { predecessors: vec![run], ..promise.expect("a promise") })
 }
+
+/// The frames that carry the flag for revocations (version 7).
+pub(super) fn with_revocations() -> Vec<PeerFrame> {
+    let mut frames = frames();
+    frames.retain_mut(|frame| {
+        let flag = match frame {
+            PeerFrame::Register { sets, .. } => &mut sets[0].has_revocations,
+            PeerFrame::Promise(promise) => &mut promise.replica_sets[0].has_revocations,
+            _ => return false,
+        };
+        *flag = true;
+        true
+    });
+    frames
+}

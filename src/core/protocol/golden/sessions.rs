@@ -1,4 +1,4 @@
-//! Samples of the frames for member lists and sessions (version 6).
+//! Samples of the frames for member lists and sessions (versions 6 and 7).
 use super::*;
 use crate::user::{PositionField, RecordState};
 
@@ -48,4 +48,29 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         },
     ]);
     frames
+}
+
+pub(super) fn frames_of_version_7() -> Vec<PeerFrame> {
+    let (slot, epoch, options) = (SLOT, EPOCH, OPTIONS);
+    let body = OperationBody::ClientAttribute(UserChange::Delete { key: "theme".into() });
+    vec![
+        PeerFrame::Operation(Operation {
+            slot,
+            epoch,
+            lowest_pending: 1,
+            number: 1,
+            channel: inbox(),
+            options,
+            body,
+        }),
+        PeerFrame::Query {
+            number: 5,
+            slot,
+            epoch,
+            channel: inbox(),
+            options,
+            query: Query::Undelivered,
+        },
+        PeerFrame::Response { number: 5, response: Response::Undelivered(3) },
+    ]
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Lane;
+use crate::backend::PROTOCOL_OF_UNDELIVERED;
 use crate::backup::{Entry, ExportPage, ExportQuery};
 use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Position};
@@ -54,12 +55,21 @@ pub enum Query {
     // Version 6.
     /// A connection has received the user's inbox up to this position.
     Received(Position),
+
+    // Version 7.
+    /// How many messages in the inbox no connection has received.
+    Undelivered,
 }
 
 impl Query {
     /// Whether it reads values, and doesn't only wait for them to appear.
     pub fn reads_values(&self) -> bool {
         matches!(self, Self::Values(query) if !query.is_wait())
+    }
+
+    /// Whether nodes with this protocol version know the query.
+    pub fn is_supported(&self, version: u16) -> bool {
+        !matches!(self, Self::Undelivered) || version >= PROTOCOL_OF_UNDELIVERED
     }
 
     /// Whether the requester must not retry the query, because the owner may have acted on it.
@@ -78,6 +88,7 @@ impl Query {
             | Self::Export(_)
             | Self::Resume(_)
             | Self::Received(_)
+            | Self::Undelivered
             | Self::History(_)
             | Self::Presence
             | Self::PresenceStats
@@ -129,6 +140,10 @@ pub enum Response {
     // Version 5.
     /// The response to `Export`.
     Export(Box<ExportPage>),
+
+    // Version 7.
+    /// The response to `Undelivered`.
+    Undelivered(u64),
 }
 
 /// The start of a subscription. Later deliveries continue from `position`.
@@ -190,7 +205,11 @@ impl Response {
             Self::Requesters(nodes) => size_of_val(&nodes[..]),
             Self::Value(response) => response.size_bytes(),
             Self::Export(page) => page.entries.iter().map(Entry::size_bytes).sum(),
-            Self::PresenceStats { .. } | Self::User(_) | Self::Failed(_) | Self::Accepted => 0,
+            Self::PresenceStats { .. }
+            | Self::User(_)
+            | Self::Failed(_)
+            | Self::Accepted
+            | Self::Undelivered(_) => 0,
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::ids::Position;
 
 const KEY_PREFIX: &str = "\0position ";
 const INBOX_KEY: &str = "\0position inbox";
+const REPORTED_KEY: &str = "\0position reported";
 const UNUSED_TOKEN_ID: &str = "\0";
 
 /// The field of a record that stores one position.
@@ -35,6 +36,16 @@ impl PositionField {
         Self(INBOX_KEY.into())
     }
 
+    /// The field for the last message of the inbox that was reported to the backend as undelivered.
+    pub fn reported() -> Self {
+        Self(REPORTED_KEY.into())
+    }
+
+    /// Whether this is [`Self::reported`].
+    pub fn is_reported(&self) -> bool {
+        *self.0 == *REPORTED_KEY
+    }
+
     /// The field for the position at which the subscription to a channel began.
     pub fn start_of(channel: &Channel) -> Self {
         // A channel's name can be longer than a key.
@@ -49,9 +60,9 @@ impl PositionField {
         key.starts_with(KEY_PREFIX).then(|| Self(key.clone()))
     }
 
-    /// Whether this is [`Self::inbox`].
+    /// Whether this is a position in the inbox.
     pub fn is_inbox(&self) -> bool {
-        *self.0 == *INBOX_KEY
+        *self.0 == *INBOX_KEY || self.is_reported()
     }
 
     /// The change that stores a position. `ttl_ms` is the TTL of the stream's publications.

@@ -198,12 +198,13 @@ impl Api {
         let channel_name = Some(name).filter(|name| !name.starts_with(['#', '@']));
         let query =
             ClusterQuery::About { user: user.to_owned(), channel: channel_name.map(str::to_owned) };
-        let (placement, nodes, found_user, found_channel, responses) = tokio::join!(
+        let (placement, nodes, found_user, found_channel, responses, undelivered) = tokio::join!(
             self.context.locate(user),
             self.context.cluster(),
             self.owners.find_user(user),
             self.find_channel(channel_name),
             self.context.query(query, QueryTarget::All),
+            self.undelivered_count(user),
         );
         let (responses, _) = responses.parse::<FindResponse>();
         let has_user_incidents = responses.iter().any(|(_, it)| !it.incidents.is_empty());
@@ -232,6 +233,7 @@ impl Api {
                 has_history,
                 self.offline_messages,
             ));
+            hints.extend(undelivered.ok().and_then(hints::for_undelivered));
         }
         let unused = found_channel.take_if(|channel| !channel.is_used()).is_some();
         match &mut found_channel {

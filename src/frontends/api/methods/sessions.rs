@@ -54,6 +54,14 @@ pub(super) const METHODS: &[ApiMethod] = &[
         run: run!(owners.session_subscriptions),
     },
     ApiMethod {
+        name: "session_inbox",
+        right: Read,
+        summary: "Counts the messages that wait in the inbox of a user.",
+        params: &[USER_PARAM],
+        result: &[required("undelivered", Unsigned, "The messages that no device has received.")],
+        run: run!(session_inbox),
+    },
+    ApiMethod {
         name: "session_end",
         right: Manage,
         summary: "Closes a user's connections, and deletes the attributes, stored subscriptions and inbox.",
@@ -78,6 +86,12 @@ pub(super) struct SubscriptionsResult {
     channels: Vec<Channel>,
 }
 
+/// Result of `session_inbox`.
+#[derive(Serialize)]
+pub(super) struct InboxResult {
+    undelivered: u64,
+}
+
 /// Result of `session_end`.
 #[derive(Serialize)]
 pub(super) struct EndResult {
@@ -87,6 +101,32 @@ pub(super) struct EndResult {
 }
 
 impl Api {
+    async fn session_inbox(&self, mut fields: Params<'_>) -> Result<InboxResult, ApiError> {
+        let user: String = fields.required("user")?;
+        fields.reject_unknown()?;
+        Ok(InboxResult { undelivered: self.undelivered_count(&user).await? })
+    }
+
+    /// How many messages in a user's inbox no device has received.
+    pub(super) async fn undelivered_count(&self, user: &str) -> Result<u64, ApiError> {
+        let not_available = |reason: &str| Err(ApiError::NotAvailable(reason.to_owned()));
+        if !self.offline_messages {
+            return not_available("clients confirm no messages: `session.offline_messages` is off");
+        }
+
+        let (inbox, options) = self.owners.inbox(user)?;
+        let response = match self.owners.read(inbox, options.options(), Query::Undelivered).await {
+            Err(ApiError::Refused(ErrorCode::NotAvailable)) => {
+                return not_available("a node still runs release 0.5");
+            }
+            response => response?,
+        };
+        match &*response {
+            Response::Undelivered(count) => Ok(*count),
+            response => Err(unexpected_reply(response)),
+        }
+    }
+
     /// Closes the connections first, so that they store nothing more. A call that fails can be repeated.
     async fn session_end(&self, mut fields: Params<'_>) -> Result<EndResult, ApiError> {
         let user: String = fields.required("user")?;

@@ -203,6 +203,7 @@ fn kind_name(kind: &EventKind) -> &'static str {
         EventKind::Joined { .. } => "joined",
         EventKind::Left { .. } => "left",
         EventKind::Published { .. } => "published",
+        EventKind::Undelivered { .. } => "undelivered",
         EventKind::Dropped { .. } => super::backlog::DROPPED,
     }
 }

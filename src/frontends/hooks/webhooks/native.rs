@@ -50,6 +50,7 @@ enum EventPayload {
     Joined { channel: String, user: String },
     Left { channel: String, user: String },
     Published(PublishedMessage),
+    Undelivered(PublishedMessage),
     Dropped { count: u64 },
 }
 
@@ -103,6 +104,15 @@ impl From<EventKind> for EventPayload {
             }
             EventKind::Published { channel, position, message } => {
                 Self::Published(PublishedMessage::new(&channel, position, &message))
+            }
+            EventKind::Undelivered { user, position, message } => {
+                let inbox = Channel::inbox(&user).expect("the id comes from an inbox");
+                let message = PublishedMessage::new(&inbox, position, &message);
+                Self::Undelivered(PublishedMessage {
+                    user: Some(user.into()),
+                    client: None,
+                    ..message
+                })
             }
             EventKind::Occupied { channel } => Self::Occupied { channel: channel.to_string() },
             EventKind::Vacated { channel } => Self::Vacated { channel: channel.to_string() },

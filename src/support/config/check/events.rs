@@ -50,6 +50,17 @@ impl Config {
                 "`events.publications` has {name:?}, whose channels have no history: set `history_size` and `history_ttl`"
             ));
         }
+
+        let wait = self.events.undelivered_after;
+        if !wait.is_zero() && !self.has_receipts() {
+            problems.push("`events.undelivered_after` needs clients that confirm their messages: set `session.offline_messages` or `gatewayworker.resume`".to_owned());
+        }
+        // A message must outlast a failover at the time when it is due.
+        if wait > self.channels.inbox.history_ttl / 2 {
+            problems.push(
+                "`events.undelivered_after` must be at most half of `inbox.history_ttl`".to_owned(),
+            );
+        }
     }
 }
 
@@ -82,6 +93,15 @@ mod tests {
         let invalid = Config::from_toml(&format!("{app}webhooks = \"other\"\n{hook}{rest}"));
         let invalid = invalid.expect_err("no such hook").to_string();
         assert!(invalid.contains("none of the `hooks` has this name"), "{invalid}");
+    }
+
+    #[test]
+    fn undelivered_events_require_receipts_and_a_longer_ttl() {
+        let mut config = Config::default();
+        config.events.undelivered_after = config.channels.inbox.history_ttl;
+        let mut problems = Vec::new();
+        config.event_conflicts(&mut problems);
+        assert!(problems[0].contains("offline_messages") && problems[1].contains("history_ttl"));
     }
 
     #[test]

@@ -274,3 +274,47 @@ fn a_node_keeps_events_as_long_as_the_owner_counts_it_as_a_replica() {
     mesh.run(6_000);
     assert_eq!(mesh.take_webhook_events(), [online()]);
 }
+
+#[test]
+fn each_message_that_no_device_has_received_is_reported_with_one_id_through_a_failover() {
+    // The owner dies before the messages are due, or before the backend has acknowledged the events.
+    for killed_after_ms in [1_000, 7_000] {
+        let mut mesh = mesh_with_webhooks(&EventFilter {
+            undelivered_after_ms: Some(5_000),
+            ..EventFilter::default()
+        });
+        let [owner, _, requester] = mesh.roles();
+        let Reply::Published { position: Some(first), .. } = mesh.request(owner, publication("1"))
+        else {
+            panic!("not published")
+        };
+        mesh.publish(owner, "2");
+        mesh.publish(owner, "3");
+        mesh.request(requester, RequestKind::Read(Query::Received(first)));
+
+        mesh.run(killed_after_ms);
+        assert_eq!(mesh.webhook_batches.is_empty(), killed_after_ms < 5_000);
+        mesh.kill(owner);
+        mesh.run(6_000);
+        let events = mesh.webhook_batches.iter().flat_map(|(_, batch)| &batch.events);
+        let mut ids: BTreeSet<String> = events.map(|event| event.id.clone()).collect();
+        mesh.webhook_batches.retain(|(node, _)| *node != owner);
+
+        let mut reported = Vec::new();
+        while let Some((node, EventBatch { slot, number, events })) = mesh.webhook_batches.pop() {
+            mesh.inject(node, Event::WebhooksAcked { slot, number });
+            mesh.run(2_000);
+            for event in events {
+                let EventKind::Undelivered { message, .. } = event.kind else {
+                    panic!("{event:?}")
+                };
+                reported.push(message.data.clone());
+                ids.insert(event.id);
+            }
+        }
+        assert_eq!((reported, ids.len()), (vec!["2".into(), "3".into()], 2));
+
+        let count = mesh.request(requester, RequestKind::Read(Query::Undelivered));
+        assert_eq!(into_response(count), Ok(Response::Undelivered(2)));
+    }
+}

@@ -10,7 +10,7 @@ use orbweb_protocol::ids::{Epoch, Position};
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{Stamp, StampedChange, UserChange};
+use orbweb_protocol::user::{PositionField, Stamp, StampedChange, UserChange};
 
 /// Maximum number of unacknowledged events per slot. Above it, the oldest are dropped.
 pub const EVENTS_MAX: usize = 4_096;
@@ -20,11 +20,11 @@ pub const EVENTS_BYTES_MAX: usize = 1 << 20;
 /// would be delivered twice if a node came back with them.
 pub const EVENT_EPOCHS_MAX: usize = 64;
 /// Size of an event, excluding the name of its channel. B-tree nodes are one third empty.
-const EVENT_OVERHEAD_BYTES: usize = size_of::<(Stamp, UndeliveredEvent)>() / 2 * 3 + ALLOC_OVERHEAD;
+const EVENT_OVERHEAD_BYTES: usize = size_of::<(Stamp, StoredEvent)>() / 2 * 3 + ALLOC_OVERHEAD;
 
 /// An event that the backend hasn't acknowledged.
 #[derive(Clone, Debug)]
-struct UndeliveredEvent {
+struct StoredEvent {
     /// The channel that the event is about, or the user's inbox.
     subject: Channel,
     /// True if a user, connection or subscriber has arrived; false if it has left.
@@ -34,13 +34,13 @@ struct UndeliveredEvent {
 }
 
 /// Ignores the time, because nodes have different clocks.
-impl PartialEq for UndeliveredEvent {
+impl PartialEq for StoredEvent {
     fn eq(&self, other: &Self) -> bool {
         (&self.subject, self.joined, &self.detail) == (&other.subject, other.joined, &other.detail)
     }
 }
 
-impl UndeliveredEvent {
+impl StoredEvent {
     fn bytes(&self) -> usize {
         let detail = self.detail.as_ref().map_or(0, |detail| detail.size_bytes() + ALLOC_OVERHEAD);
         self.subject.as_str().len() + EVENT_OVERHEAD_BYTES + detail
@@ -57,7 +57,7 @@ impl UndeliveredEvent {
 /// A slot's pending events and its delivery progress. Two queues merge by set union.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct EventQueue {
-    pending: BTreeMap<Stamp, UndeliveredEvent>,
+    pending: BTreeMap<Stamp, StoredEvent>,
     progress: BTreeMap<Epoch, EventWatermark>,
     bytes: usize,
 }
@@ -71,12 +71,15 @@ impl EventQueue {
     fn add(&mut self, event: PendingEvent, now: Millis) {
         let PendingEvent { stamp, subject, is_present: joined, ago_ms, detail } = event;
         let is_done = self.progress.get(&stamp.epoch).is_some_and(|it| stamp.index <= it.up_to);
-        if is_done || self.pending.contains_key(&stamp) {
+        let stored = StoredEvent { subject, joined, occurred_at: now - ago_ms, detail };
+        // Of two copies of an event, one may lack its message.
+        if is_done || self.pending.get(&stamp).is_some_and(|known| known.bytes() >= stored.bytes())
+        {
             return;
         }
-        let stored = UndeliveredEvent { subject, joined, occurred_at: now - ago_ms, detail };
+
         self.bytes += stored.bytes();
-        self.pending.insert(stamp, stored);
+        self.bytes -= self.pending.insert(stamp, stored).map_or(0, |known| known.bytes());
         while self.pending.len() > EVENTS_MAX || self.bytes > EVENTS_BYTES_MAX {
             let (Stamp { epoch, index }, stored) =
                 self.pending.pop_first().expect("only pending events count");
@@ -120,6 +123,11 @@ impl EventQueue {
             .sum()
     }
 
+    /// Whether events that can wait should, so that none is dropped.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.pending.len() >= EVENTS_MAX / 2 || self.bytes >= EVENTS_BYTES_MAX / 2
+    }
+
     /// Whether there is nothing to deliver.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.unreported_drops() == 0
@@ -128,14 +136,12 @@ impl EventQueue {
     /// The pending events, in order.
     pub(crate) fn pending(&self, now: Millis) -> impl Iterator<Item = PendingEvent> {
         self.pending.iter().map(
-            move |(&stamp, UndeliveredEvent { subject, joined, occurred_at, detail })| {
-                PendingEvent {
-                    stamp,
-                    subject: subject.clone(),
-                    is_present: *joined,
-                    ago_ms: now.since(*occurred_at),
-                    detail: detail.clone(),
-                }
+            move |(&stamp, StoredEvent { subject, joined, occurred_at, detail })| PendingEvent {
+                stamp,
+                subject: subject.clone(),
+                is_present: *joined,
+                ago_ms: now.since(*occurred_at),
+                detail: detail.clone(),
             },
         )
     }
@@ -210,6 +216,19 @@ impl SlotData {
             UserChange::Offline { ago_ms } => (false, *ago_ms, None),
             UserChange::Connected(client) => (true, 0, Some(*client)),
             UserChange::Disconnected(client) => (false, 0, Some(*client)),
+            _ if PositionField::of(change).is_some_and(|field| field.is_reported())
+                && let Some(position) = PositionField::parse(change) =>
+            {
+                // A follower that still waits for its snapshot gets the message with the event in there.
+                let entry = self.stream(subject).and_then(|stream| stream.entry(position.offset));
+                let stored = entry
+                    .map(|(_, entry)| &entry.publication)
+                    .filter(|it| it.epoch == position.epoch);
+                let message = stored.map(|it| it.message.clone()).unwrap_or_default();
+                let publication =
+                    Publication { epoch: position.epoch, offset: position.offset, message };
+                return self.record_publication_event(subject, *stamp, &publication, now);
+            }
             _ => return,
         };
         self.invalidate_digest();

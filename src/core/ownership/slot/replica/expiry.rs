@@ -106,7 +106,7 @@ impl SlotState {
         }
         let mut deadline = Millis::NEVER;
         if let Some(mut owned) = self.owned() {
-            deadline = owned.expire_requesters(cx);
+            deadline = owned.expire_requesters(cx).min(owned.report_undelivered(cx));
             owned.presence().sync_all(cx);
             owned.presence().expire_sessions(cx);
         } else if empty {

@@ -98,7 +98,12 @@ impl OwnedSlot<'_> {
                 true => QueryResult::Ready(Response::Accepted),
                 false => ErrorCode::TooManyRequests.into(),
             },
-            Query::Attributes(_) if self.state.may_miss_data(cx.now) => ErrorCode::Internal.into(),
+            Query::Attributes(_) | Query::Undelivered if self.state.may_miss_data(cx.now) => {
+                ErrorCode::Internal.into()
+            }
+            Query::Undelivered => {
+                QueryResult::Ready(Response::Undelivered(self.undelivered_count(channel)))
+            }
             Query::Attributes(key) => {
                 match self.data().and_then(|data| data.user(channel)) {
                     // Another node may have a record that isn't known here.

@@ -62,7 +62,9 @@ pub(super) fn for_user(
     if connections.is_empty() {
         return vec![match has_history {
             true if offline_messages => {
-                format!("{user} isn't connected. Messages wait in the inbox until they expire.")
+                format!(
+                    "{user} isn't connected. A new message would wait in the inbox until it expires."
+                )
             }
             true => format!(
                 "{user} isn't connected. A client that reconnects recovers the messages in the inbox, but a new page doesn't: `session.offline_messages` is off."
@@ -86,6 +88,15 @@ pub(super) fn for_user(
         format!("The client {client} on {node} is a slow consumer: its backlog is {kib} KiB.")
     });
     slow.chain(only_inbox).collect()
+}
+
+/// A hint about the messages in an inbox that no device has received.
+pub(super) fn for_undelivered(count: u64) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some("1 message waits in the inbox: no device has received it.".to_owned()),
+        _ => Some(format!("{count} messages wait in the inbox: no device has received them.")),
+    }
 }
 
 /// Hints about a channel with this many subscribers.
