@@ -37,6 +37,8 @@ pub struct Roster {
     /// Its `dead` also has the nodes that were restarted.
     cluster: Cluster,
     missing: BTreeMap<Incarnation, MissingNode>,
+    /// The known nodes that were restarted. Late gossip may list one as live again.
+    replaced: BTreeSet<Incarnation>,
 }
 
 #[derive(Debug)]
@@ -63,10 +65,17 @@ impl Roster {
             );
         }
         self.missing.retain(|node, _| !self.cluster.nodes.contains_key(node));
-        let live_names: BTreeSet<&NodeName> = self.cluster.names.values().collect();
+
+        // An earlier run must not make its successor count as gone.
+        self.replaced.retain(|node| {
+            self.missing.contains_key(node) || self.cluster.names.contains_key(node)
+        });
+        let current = self.cluster.names.iter().filter(|(node, _)| !self.replaced.contains(node));
+        let live_names: BTreeSet<&NodeName> = current.map(|(_, name)| name).collect();
         for (node, missing) in &mut self.missing {
             if missing.name.as_ref().is_some_and(|name| live_names.contains(name)) {
                 self.cluster.dead.insert(*node);
+                self.replaced.insert(*node);
                 missing.standing = Standing::Gone;
             }
             if self.cluster.dead.contains(node) {
@@ -203,6 +212,14 @@ pub(crate) mod tests {
         let mut rebooted = after(cluster(&[1, 2]), cluster(&[1]), now);
         rebooted.set_cluster(cluster(&[1, 12]), now + FAILURE_TIMEOUT);
         assert!(!rebooted.has_exited(OTHER));
+    }
+
+    #[test]
+    fn an_earlier_run_that_is_listed_again_does_not_replace_its_successor() {
+        let now = Instant::now();
+        let mut roster = after(cluster(&[1, 2]), cluster(&[1, 12]), now);
+        roster.set_cluster(cluster(&[1, 2]), now);
+        assert_eq!(roster.standing(Incarnation(12)), Standing::Suspected);
     }
 
     #[test]
