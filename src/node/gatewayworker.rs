@@ -13,7 +13,7 @@ use super::forwarder::Forwarder;
 use super::handover;
 use super::shards::{Shard, ShardMailboxes};
 use super::shared::SharedHandles;
-use orbweb_config::{self as config, Config, HostPort, ListenerConfig, ListenerProtocol};
+use orbweb_config::{self as config, Config, HostPort, ListenerConfig, ListenerProtocol, Resume};
 use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gatewayworker::bridge::{BridgeConfig, BridgeContext};
@@ -36,7 +36,7 @@ const HANDOVER_PROTOCOL: &str = "gatewayworker";
 pub(super) struct GatewayWorkerSetup {
     sockets: Sockets,
     settings: GatewayWorkerSettings,
-    /// The bridge to the state machines, if groups are mapped to channels.
+    /// The bridge to the state machines, if a setting needs it.
     bridge: Option<BridgeContext>,
     direct_links: DirectLinkChannels,
     /// The certificates of the listeners with TLS.
@@ -44,8 +44,8 @@ pub(super) struct GatewayWorkerSetup {
 }
 
 impl GatewayWorkerSetup {
-    /// Returns `None` if GatewayWorker is disabled. `mesh` is the address advertised to other nodes. If groups are
-    /// mapped to channels, the bridge gets its own shard.
+    /// Returns `None` if GatewayWorker is disabled. `mesh` is the address advertised to other nodes. The bridge
+    /// gets its own shard.
     pub(super) fn bind(
         shared: &SharedHandles,
         mesh: Option<SocketAddr>,
@@ -78,6 +78,7 @@ impl GatewayWorkerSetup {
             node_address: advertised_workers_address(config, sockets.workers.local_addr()?, mesh)?,
             secret: config.secret.as_ref().map_or("", |secret| secret.expose()).to_owned(),
             node_down_close: config.on_close_if_node_down,
+            resume: config.resume,
             registers: config.registers.clone(),
             linger,
         };
@@ -93,6 +94,7 @@ impl GatewayWorkerSetup {
                 mailbox,
                 node: id.clone(),
                 wall_clock: clocks.wall,
+                stores_messages: config.resume != Resume::Off,
                 config: bridge_settings,
             }
         });
@@ -186,11 +188,14 @@ fn listener_settings(
     ListenerSettings { port, framing, pings, certificate }
 }
 
-/// Returns the configuration that maps groups to channels, if the operator has enabled that.
+/// Returns the configuration of the bridge, if groups are channels or messages wait in inboxes.
 pub(super) fn bridge_config(config: &Config) -> Option<BridgeConfig> {
-    let namespace = config.gatewayworker.namespace.clone()?;
-    let message_bytes_max = config.client_limits.message_bytes();
-    Some(BridgeConfig { namespace, channels: config.channels.clone(), message_bytes_max })
+    let config::GatewayWorkerConfig { namespace, resume, .. } = &config.gatewayworker;
+    (namespace.is_some() || *resume != Resume::Off).then(|| BridgeConfig {
+        namespace: namespace.clone(),
+        channels: config.channels.clone(),
+        message_bytes_max: config.client_limits.message_bytes(),
+    })
 }
 
 /// Checks that an address can be advertised to workers, without opening a socket or querying DNS. A mesh address that

@@ -73,7 +73,7 @@ pub(super) fn reloadable_gateway_config(
     gateway.permissions.sessions = config.client.allow_sessions;
     gateway.readable_attributes = AttributeKeys::new(&config.client.readable_attributes);
     gateway.writable_attributes = AttributeKeys::new(&config.client.writable_attributes);
-    gateway.offline_messages = config.session.offline_messages;
+    gateway.offline_messages = config.has_receipts();
     gateway.origins = origins(&config.client.allowed_origins);
     gateway.dialect_acceptor =
         Apps::new(pusher_apps(config, local_events), &config.pusher.path_prefix)

@@ -339,6 +339,9 @@ pub fn binary_head(payload: &[u8], tail_len: usize) -> Bytes {
     frame_head(BINARY, payload, tail_len)
 }
 
+/// A ping frame without a payload.
+pub const EMPTY_PING: &[u8] = &[0x80 | PING, 0];
+
 /// The response to a ping.
 pub fn pong(payload: &[u8]) -> Bytes {
     frame(PONG, payload)

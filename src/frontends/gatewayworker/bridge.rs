@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::backup::Cluster;
 use super::directory::{Directory, MemberChange};
+use super::inbox_reader::{InboxReader, ReaderRequest};
 use orbweb_client::mailbox::{Busy, EngineSender, ShardReceiver};
 use orbweb_config::channels::{Channels, Namespace};
 use orbweb_delivery::event::{Event, Recover, Reply, Request, RequestId, RequestKind, ShardId};
@@ -23,6 +24,7 @@ use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::time::WallClock;
 
 mod describe;
+mod inboxes;
 mod publish;
 #[cfg(test)]
 mod tests;
@@ -38,8 +40,8 @@ const ORIGIN_TAG: (&str, &str) = ("from", "gatewayworker");
 /// Settings of the bridge.
 #[derive(Debug, Clone)]
 pub struct BridgeConfig {
-    /// The namespace whose channels are groups.
-    pub namespace: String,
+    /// The namespace whose channels are groups; `None` bridges only users.
+    pub namespace: Option<String>,
     /// The options of all channels.
     pub channels: Channels,
     /// Maximum size of a publication's data.
@@ -59,6 +61,8 @@ pub struct BridgeContext {
     pub node: NodeId,
     /// The clock for timestamps, which are only displayed.
     pub wall_clock: WallClock,
+    /// Whether clients get the messages that have waited in their inboxes.
+    pub stores_messages: bool,
     /// The initial settings.
     pub config: BridgeConfig,
 }
@@ -80,6 +84,7 @@ pub(super) struct Bridge {
     address: SocketAddrV4,
     wall_clock: WallClock,
     config: BridgeConfig,
+    stores_messages: bool,
     /// The nodes to which PHP sends.
     cluster: Cluster,
     /// The common prefix of the cluster-wide IDs of all local clients.
@@ -91,6 +96,12 @@ pub(super) struct Bridge {
     /// Subscriptions that the state machines have rejected, and that will be retried.
     rejected: BTreeSet<Subscription>,
     in_flight: HashMap<u64, Subscription>,
+    /// The reader of each client with a user, if messages are stored.
+    pub(super) readers: HashMap<u32, InboxReader>,
+    /// The clients whose readers have work, now or at the next poll.
+    pub(super) active_readers: BTreeSet<u32>,
+    /// The client and the kind of each pending request of a reader.
+    reader_requests: HashMap<u64, (u32, ReaderRequest)>,
     last_request: u64,
     /// Replies to the state machines that didn't fit into their queue.
     unsent_replies: VecDeque<Event>,
@@ -103,7 +114,15 @@ impl Bridge {
         address: SocketAddrV4,
         admission: AdmissionControl,
     ) -> (Self, ShardReceiver) {
-        let BridgeContext { shard, state_machines, mailbox, node, wall_clock, config } = context;
+        let BridgeContext {
+            shard,
+            state_machines,
+            mailbox,
+            node,
+            wall_clock,
+            stores_messages,
+            config,
+        } = context;
         // A cluster-wide ID ends with PHP's `client_id`. The random bits before it distinguish the incarnations of a
         // node.
         let random_bits = u128::from(rand::random::<u64>() >> 16) << 80;
@@ -117,12 +136,16 @@ impl Bridge {
             address,
             wall_clock,
             config,
+            stores_messages,
             cluster: Cluster::default(),
             id_prefix: random_bits | address_bits,
             subscriptions: HashMap::new(),
             dirty: BTreeSet::new(),
             rejected: BTreeSet::new(),
             in_flight: HashMap::new(),
+            readers: HashMap::new(),
+            active_readers: BTreeSet::new(),
+            reader_requests: HashMap::new(),
             last_request: 0,
             unsent_replies: VecDeque::new(),
         };
@@ -151,7 +174,7 @@ impl Bridge {
     /// The channel that a group maps to.
     pub(super) fn group_channel(&self, group: &[u8]) -> Option<Channel> {
         let group = std::str::from_utf8(group).ok()?;
-        Channel::parse(&format!("{}:{group}", self.config.namespace)).ok()
+        Channel::parse(&format!("{}:{group}", self.config.namespace.as_ref()?)).ok()
     }
 
     /// Applies the directory's changes of users and groups to the subscriptions.
@@ -191,12 +214,12 @@ impl Bridge {
 
     /// Resubscribes a client to its groups if their members are visible, so that others see its current user.
     fn refresh_presence(&mut self, directory: &Directory, client: u32) {
-        let members_visible = self
+        let namespace = self
             .config
-            .channels
-            .namespaces
-            .get(&self.config.namespace)
-            .is_some_and(exposes_members);
+            .namespace
+            .as_ref()
+            .and_then(|name| self.config.channels.namespaces.get(name));
+        let members_visible = namespace.is_some_and(exposes_members);
         if members_visible {
             let channels = directory.groups(client).filter_map(|group| self.group_channel(group));
             let subscriptions: Vec<Subscription> =
@@ -241,12 +264,18 @@ impl Bridge {
             conn_info: Bytes::new(),
             chan_info: Bytes::new(),
         });
-        let kind =
-            RequestKind::Subscribe { client: self.client_id(client), info, recover: Recover::No };
+        let reader = self.readers.get(&client).filter(|reader| reader.inbox == *channel);
+        let recover = reader.map_or(Recover::No, InboxReader::recover);
+        let kind = RequestKind::Subscribe { client: self.client_id(client), info, recover };
+
         let request_number = self.last_request + 1;
         self.try_send(request_number, channel, namespace.options(), kind)?;
         self.last_request = request_number;
         self.in_flight.insert(request_number, subscription.clone());
+        if recover != Recover::No {
+            self.record_reader_request(client, ReaderRequest::Subscribe);
+        }
+
         if let Some(synced) = self.subscriptions.get_mut(channel).and_then(|it| it.get_mut(&client))
         {
             *synced = true;
@@ -331,6 +360,8 @@ impl Bridge {
             "this node is overloaded: GatewayWorker clients miss publications from other clients";
         self.admission.record_refusal(Cause::Busy, || reason.to_owned());
         self.in_flight.clear();
+        self.reader_requests.clear();
+        self.readers.values_mut().for_each(InboxReader::forget_requests);
         let subscriptions = self.subscriptions.iter();
         self.dirty.extend(subscriptions.flat_map(|(channel, clients)| {
             clients.keys().map(|&client| Subscription { channel: channel.clone(), client })

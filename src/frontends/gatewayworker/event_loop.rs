@@ -41,6 +41,7 @@ mod direct_links;
 pub(super) mod drain;
 pub(super) mod handover;
 mod handshake;
+mod inboxes;
 mod membership;
 mod peer_gateways;
 mod php_connection;

@@ -11,6 +11,7 @@
 //!   errors of PHP processes), `framing` (the protocols of clients), `roster` (which missing nodes have failed),
 //!   `remote_gateways` (PHP gateways at other nodes), `worker_probes` (whether a worker has caught up).
 //! - [`bridge`] connects these clients with all others: groups are channels, and users have their inboxes.
+//!   `inbox_reader` gives a client the messages that have waited there.
 //! - [`event_loop`] owns the sockets. `stream` adds TLS, `write_buffer` holds pending writes, and `batching` decides when to wait for more
 //!   input. `announce` registers this node with PHP Registers.
 //!
@@ -31,6 +32,7 @@ pub mod event_loop;
 pub mod frame;
 mod framing;
 mod handshake;
+mod inbox_reader;
 mod json_arrays;
 pub mod mutant;
 mod peer_gateways;
@@ -70,7 +72,7 @@ use event_loop::{
     receive_from_state_machines, run_turn, send_backup_updates, serve_client, serve_direct_link,
     serve_php_connection, watch_for_dead_nodes, watch_missing_nodes,
 };
-use orbweb_config::NodeDownClose;
+use orbweb_config::{NodeDownClose, Resume};
 use orbweb_gateway::AdmissionControl;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::linger;
@@ -139,7 +141,7 @@ pub struct Dependencies {
     pub gateways: watch::Sender<Vec<SocketAddrV4>>,
     /// New direct links to the nodes that share this node's address.
     pub direct_links: mpsc::Receiver<DirectLink>,
-    /// Access to the state machines, if groups are bridged to channels.
+    /// Access to the state machines, if groups are channels or messages wait in inboxes.
     pub bridge_context: Option<BridgeContext>,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::framing::Framing;
-use orbweb_config::NodeDownClose;
+use orbweb_config::{NodeDownClose, Resume};
 use orbweb_gateway::socket::tls::Certificate;
 
 /// Settings of the GatewayWorker frontend.
@@ -16,6 +16,8 @@ pub struct GatewayWorkerSettings {
     pub secret: String,
     /// The workers that may get `onClose` when a node stops or fails.
     pub node_down_close: NodeDownClose,
+    /// What a client gets when a worker binds its uid.
+    pub resume: Resume,
     /// PHP Registers with which this node also registers.
     pub registers: Vec<SocketAddr>,
     /// How long the thread may wait to batch work. Values below a millisecond count as one millisecond.

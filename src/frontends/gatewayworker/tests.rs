@@ -105,6 +105,7 @@ fn fixture_with_cluster(
         node_address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, workers.port()),
         secret: "s".to_owned(),
         node_down_close: NodeDownClose::default(),
+        resume: Resume::Off,
         registers: Vec::new(),
         linger: Duration::ZERO,
     };

@@ -184,8 +184,8 @@ impl Config {
         let delivers_all = recovery
             && recovery_mode == RecoveryMode::Stream
             && slow_reader == SlowConsumerPolicy::Disconnect;
-        if self.session.offline_messages && !delivers_all {
-            problems.push("`session.offline_messages` needs an inbox that drops nothing: `inbox.recovery`, with the defaults of `inbox.recovery_mode` and `inbox.slow_reader`".to_owned());
+        if self.has_receipts() && !delivers_all {
+            problems.push("`session.offline_messages` and `gatewayworker.resume` need an inbox that drops nothing: `inbox.recovery`, with the defaults of `inbox.recovery_mode` and `inbox.slow_reader`".to_owned());
         }
         let (client, listen) = (&self.client, self.listen);
         if let Some(admin) = self.admin_listen.filter(|admin| addresses_overlap(*admin, listen)) {

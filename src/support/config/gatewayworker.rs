@@ -25,7 +25,22 @@ pub enum NodeDownClose {
     Never,
 }
 
+/// What a client gets when a worker binds its uid. Each level includes the previous one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Resume {
+    /// Nothing, as with GatewayWorker.
+    #[default]
+    Off,
+    /// The messages for its uid that no device has received.
+    Messages,
+    /// The groups and the `$_SESSION` of the uid's last client, if that was lost with its node.
+    Sessions,
+}
+
 keywords! {
+    Resume: "off, messages or sessions" {
+        "off" = Off, "messages" = Messages, "sessions" = Sessions
+    }
     NodeDownClose: "same_worker, any_worker or never" {
         "same_worker" = SameWorker, "any_worker" = AnyWorker, "never" = Never
     }
@@ -82,6 +97,10 @@ declare_settings! {
         /// The workers in which `onClose` [may run](gatewayworker.md#onclose-when-a-node-is-down) for the clients of
         /// a node that stops or fails. Must be the same on all nodes.
         pub on_close_if_node_down: NodeDownClose;
+        /// What a client [gets back](gatewayworker.md#messages-and-sessions-that-survive-a-node) at `bindUid`: the
+        /// messages for its uid that no device has received, and with `"sessions"` also the groups and `$_SESSION` of a
+        /// client that was lost with its node. Must be the same on all nodes.
+        pub resume: Resume => cluster_wide;
         /// Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this
         /// namespace, and a client with a uid has that user's inbox. See [shared
         /// rooms](gatewayworker.md#bridging-gatewayworker-and-centrifuge-clients) for details. Must be the same on

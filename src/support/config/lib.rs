@@ -63,7 +63,7 @@ pub use env_vars::ProcessEnv;
 pub use error::{ConfigError, Problem, SettingOrigin};
 pub use events::EventsConfig;
 pub use gatewayworker::{
-    GatewayWorkerConfig, ListenerConfig, ListenerList, ListenerProtocol, NodeDownClose,
+    GatewayWorkerConfig, ListenerConfig, ListenerList, ListenerProtocol, NodeDownClose, Resume,
 };
 pub use hook::{Hook, HookList, HookName, OnFailure};
 pub use layers::Layers;

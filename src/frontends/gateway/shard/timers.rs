@@ -166,7 +166,7 @@ impl<S: Socket> Shard<S> {
             receipt.record_ping();
         }
         let frame = match connection.session.frame_pings {
-            true => Bytes::from_static(b"\x89\x00"),
+            true => Bytes::from_static(crate::ws::EMPTY_PING),
             false => connection.wire.ping(),
         };
         self.push_reply(key, frame);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::text::to_data;
+use super::text::{exact_text_tag, to_data};
 use super::{Bridge, ORIGIN_TAG, inbox};
 use crate::frame::{BodyFormat, FRAME_BYTES_MAX};
 use crate::request::{PhpMessage, Recipients};
@@ -16,6 +16,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::payload::PayloadError;
 use orbweb_protocol::peer::OperationBody;
+use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
 
 /// Why a message from PHP wasn't published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +55,7 @@ impl Bridge {
     pub(crate) fn publish(&mut self, recipients: &Recipients, message: PhpMessage<'_>) {
         let mut channels: Vec<Option<Channel>> = match recipients {
             Recipients::Users(users) => users.iter().map(|user| inbox(user.as_ref())).collect(),
+            Recipients::Groups { .. } if self.config.namespace.is_none() => return,
             Recipients::Groups { groups, .. } => {
                 groups.iter().map(|group| self.group_channel(group.as_ref())).collect()
             }
@@ -63,10 +65,12 @@ impl Bridge {
         if channels.is_empty() {
             return;
         }
-        match publication_data(message, self.config.message_bytes_max) {
-            Ok(data) => {
+
+        let is_stored = self.stores_messages && matches!(recipients, Recipients::Users(_));
+        match php_text(message).and_then(|text| self.to_publication(&text, is_stored)) {
+            Ok(message) => {
                 for channel in channels {
-                    if let Err(error) = self.publish_to(channel, &data) {
+                    if let Err(error) = self.publish_to(channel, message.clone()) {
                         self.log_error(&error);
                     }
                 }
@@ -81,26 +85,43 @@ impl Bridge {
         });
     }
 
-    /// Publishes JSON to a channel.
+    /// Whether a message from PHP is within the limits of a publication.
+    pub(crate) fn can_publish(&self, text: &[u8]) -> bool {
+        publication_data(text, self.config.message_bytes_max).is_ok()
+    }
+
+    /// `is_stored`: GatewayWorker clients may get it from an inbox, and need its exact bytes.
+    pub(super) fn to_publication(
+        &self,
+        text: &[u8],
+        is_stored: bool,
+    ) -> Result<Arc<Message>, PublishError> {
+        let data = publication_data(text, self.config.message_bytes_max)?;
+        let origin = (ORIGIN_TAG.0.to_owned(), ORIGIN_TAG.1.to_owned());
+        let exact = if is_stored { exact_text_tag(text, &data) } else { None };
+
+        let tags = [origin].into_iter().chain(exact).collect();
+        let time_ms = u64::try_from((self.wall_clock)().as_millis()).unwrap_or(u64::MAX);
+        Ok(Arc::new(Message { data, info: None, tags, time_ms }))
+    }
+
     pub(super) fn publish_to(
         &mut self,
         channel: Option<Channel>,
-        data: &Bytes,
+        message: Arc<Message>,
     ) -> Result<(), PublishError> {
         let channel = channel.ok_or(PublishError::InvalidName)?;
         let namespace = self.config.channels.of(&channel);
-        let missing = || PublishError::UnknownNamespace(self.config.namespace.clone());
+        let missing =
+            || PublishError::UnknownNamespace(self.config.namespace.clone().unwrap_or_default());
         let options = namespace.ok_or_else(missing)?.options();
-        let message = Message {
-            data: data.clone(),
-            info: None,
-            tags: [(ORIGIN_TAG.0.to_owned(), ORIGIN_TAG.1.to_owned())].into(),
-            time_ms: u64::try_from((self.wall_clock)().as_millis()).unwrap_or(u64::MAX),
+
+        let body = OperationBody::Publish { message, key: None };
+        let kind = match self.stores_messages && channel.inbox_user().is_some() {
+            // PHP gets no result, so it can't repeat a message after a long failover.
+            true => RequestKind::OperationWithTimeout(body, REQUEST_TIMEOUT_MS_MAX),
+            false => RequestKind::Operation(body),
         };
-        let kind = RequestKind::Operation(OperationBody::Publish {
-            message: Arc::new(message),
-            key: None,
-        });
         let request_number = self.last_request + 1;
         self.try_send(request_number, &channel, options, kind)?;
         self.last_request = request_number;
@@ -108,23 +129,24 @@ impl Bridge {
     }
 }
 
-/// Converts a message from PHP into the data of a publication.
-fn publication_data(
-    PhpMessage { format, body }: PhpMessage<'_>,
-    bytes_max: usize,
-) -> Result<Bytes, PublishError> {
-    let text = match format {
-        BodyFormat::Raw => Cow::Borrowed(body),
+/// A message from PHP as its clients get it.
+fn php_text(PhpMessage { format, body }: PhpMessage<'_>) -> Result<Cow<'_, [u8]>, PublishError> {
+    match format {
+        BodyFormat::Raw => Ok(body.into()),
         BodyFormat::Serialized => {
-            Cow::Owned(to_json(body, FRAME_BYTES_MAX).ok_or(PublishError::UnsupportedFormat)?)
+            to_json(body, FRAME_BYTES_MAX).map(Cow::Owned).ok_or(PublishError::UnsupportedFormat)
         }
-        BodyFormat::Framed => return Err(PublishError::UnsupportedFormat),
-    };
+        BodyFormat::Framed => Err(PublishError::UnsupportedFormat),
+    }
+}
+
+/// Converts such a text into the data of a publication.
+fn publication_data(text: &[u8], bytes_max: usize) -> Result<Bytes, PublishError> {
     // JSON escaping can make a message up to six times as large, so the size is checked before and after.
     if text.len() > bytes_max {
         return Err(PublishError::TooLarge(text.len(), bytes_max));
     }
-    let data = to_data(&text)?;
+    let data = to_data(text)?;
     match data.len() {
         size if size > bytes_max => Err(PublishError::TooLarge(size, bytes_max)),
         _ => Ok(data),

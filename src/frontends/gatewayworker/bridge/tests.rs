@@ -29,14 +29,21 @@ fn fixture(chat: Namespace) -> Fixture {
     let (sender, mailbox) = ShardSender::channel();
     let namespaces = [("chat".to_owned(), chat)].into();
     let config = BridgeConfig {
-        namespace: "chat".to_owned(),
+        namespace: Some("chat".to_owned()),
         channels: Channels { namespaces, ..Channels::default() },
         message_bytes_max: 1024,
     };
     let node = NodeId { name: "n1".parse().expect("a name"), incarnation: LOCAL_NODE };
     let wall_clock = || std::time::Duration::from_millis(7);
-    let context =
-        BridgeContext { shard: ShardId(3), state_machines, mailbox, node, wall_clock, config };
+    let context = BridgeContext {
+        shard: ShardId(3),
+        state_machines,
+        mailbox,
+        node,
+        wall_clock,
+        stores_messages: false,
+        config,
+    };
     let (bridge, mailbox) = Bridge::new(
         context,
         ADDRESS.parse().expect("an address"),
@@ -113,7 +120,7 @@ fn invalid_channel_names_are_reported() {
     fixture.directory.add(1);
     fixture.change(1, ClientChange::Join(&long));
     assert!(fixture.requests().is_empty());
-    assert_eq!(fixture.bridge.publish_to(None, &Bytes::new()), Err(PublishError::InvalidName));
+    assert_eq!(fixture.bridge.publish_to(None, Arc::default()), Err(PublishError::InvalidName));
 }
 
 #[test]
@@ -121,7 +128,8 @@ fn a_publication_has_the_origin_tag_and_the_options_of_its_channel() {
     let mut fixture = fixture(Namespace { presence: true, ..Namespace::default() });
     let group_channel = fixture.bridge.group_channel(b"lobby");
     assert_eq!(group_channel, Some(channel("chat:lobby")));
-    fixture.bridge.publish_to(group_channel, &Bytes::from_static(b"1")).expect("published");
+    let message = fixture.bridge.to_publication(b"1", false).expect("JSON");
+    fixture.bridge.publish_to(group_channel, message).expect("published");
     let [request] = &fixture.requests()[..] else { panic!("one publication") };
     assert!(request.options.presence);
     let RequestKind::Operation(OperationBody::Publish { message, key: None }) = &request.kind
@@ -134,6 +142,15 @@ fn a_publication_has_the_origin_tag_and_the_options_of_its_channel() {
 }
 
 #[test]
+fn a_stored_message_keeps_its_exact_bytes() {
+    let bridge = fixture(Namespace::default()).bridge;
+    for sent in [&b""[..], b"hi", b"\"hi\"", b"{\n\"a\": 1}\n", b" 1", b"\xff\0"] {
+        let message = bridge.to_publication(sent, true).expect("within the limits");
+        assert_eq!(*text::to_exact_message(&message), *sent);
+    }
+}
+
+#[test]
 fn new_settings_apply_to_later_publications() {
     let mut fixture = fixture(Namespace::default());
     let channel = fixture.bridge.group_channel(b"lobby");
@@ -141,12 +158,12 @@ fn new_settings_apply_to_later_publications() {
     let chat = Namespace { join_leave: true, ..Namespace::default() };
     config.channels.namespaces.insert("chat".to_owned(), chat);
     fixture.bridge.set_config(config.clone());
-    fixture.bridge.publish_to(channel.clone(), &Bytes::new()).expect("published");
+    fixture.bridge.publish_to(channel.clone(), Arc::default()).expect("published");
     assert!(fixture.requests()[0].options.join_leave);
     config.channels.namespaces.clear();
     fixture.bridge.set_config(config);
     let missing = Err(PublishError::UnknownNamespace("chat".to_owned()));
-    assert_eq!(fixture.bridge.publish_to(channel, &Bytes::new()), missing);
+    assert_eq!(fixture.bridge.publish_to(channel, Arc::default()), missing);
 }
 
 #[test]

@@ -2,10 +2,16 @@
 //! valid JSON stays as it is; other text becomes a JSON string, and vice versa.
 use std::borrow::Cow;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
+use orbweb_protocol::message::Message;
 use orbweb_protocol::payload::{Payload, PayloadError};
+
+/// The tag with a message from PHP in base64, if its data doesn't convert back to the same bytes.
+const EXACT_TEXT_TAG: &str = "gatewayworker_b64";
 
 /// Converts a message from PHP into data for other clients. Invalid UTF-8 is encoded as base64, as for Protobuf
 /// clients.
@@ -24,6 +30,17 @@ pub(crate) fn to_message(data: &[u8]) -> Cow<'_, [u8]> {
     let data = data.trim_ascii();
     let text = data.starts_with(b"\"").then(|| serde_json::from_slice::<String>(data).ok());
     text.flatten().map_or(Cow::Borrowed(data), |text| Cow::Owned(text.into_bytes()))
+}
+
+/// The tag that a stored message from PHP needs, if any. `data` is the result of [`to_data`].
+pub(crate) fn exact_text_tag(text: &[u8], data: &[u8]) -> Option<(String, String)> {
+    (*to_message(data) != *text).then(|| (EXACT_TEXT_TAG.to_owned(), STANDARD.encode(text)))
+}
+
+/// Like [`to_message`], but returns a message from PHP exactly as it was sent.
+pub(crate) fn to_exact_message(message: &Message) -> Cow<'_, [u8]> {
+    let exact = message.tags.get(EXACT_TEXT_TAG).and_then(|text| STANDARD.decode(text).ok());
+    exact.map_or_else(|| to_message(&message.data), Cow::Owned)
 }
 
 #[cfg(test)]

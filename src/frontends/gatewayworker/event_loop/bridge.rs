@@ -6,8 +6,11 @@ use crate::bridge::text::to_message;
 use crate::bridge::{PublishError, is_from_php};
 use crate::framing::Outgoing;
 use orbweb_client::mailbox::{ShardMessage, ShardReceiver};
-use orbweb_delivery::event::{Delivery, DeliveryBody, RemoteRequestId, RequestKind};
+use orbweb_config::Resume;
+use orbweb_delivery::event::{Delivery, DeliveryBody, RemoteRequestId, Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Position;
+use orbweb_protocol::message::Message;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
 
 /// Maximum number of messages from the state machines that are handled in one turn.
@@ -40,18 +43,28 @@ impl EventLoop {
         }
     }
 
-    /// Retries the subscriptions that the state machines have rejected.
+    /// Retries the subscriptions that the state machines have rejected, and polls the inbox readers.
     pub(crate) fn retry_subscriptions(&mut self) {
         if let Some(bridge) = &mut self.bridge {
             bridge.retry_rejected(&self.directory);
         }
+        self.poll_readers();
     }
 
     fn handle_shard_message(&mut self, message: ShardMessage) {
         let Some(bridge) = &mut self.bridge else { return };
         match message {
             ShardMessage::Reply { number: id, reply } => {
-                if let Some(code) = bridge.handle_reply(id, &reply) {
+                if let Some(client) = bridge.take_reader_request(id, &reply) {
+                    if let Some(reader) = bridge.readers.get_mut(&client) {
+                        reader.handle_reply(id, &reply);
+                    }
+                    match reply {
+                        // The next poll tries again.
+                        Reply::Failed(_) => _ = bridge.active_readers.insert(client),
+                        _ => self.advance_reader(client),
+                    }
+                } else if let Some(code) = bridge.handle_reply(id, &reply) {
                     bridge.log_error(&PublishError::Rejected(code.message()));
                 }
             }
@@ -64,12 +77,29 @@ impl EventLoop {
 
     fn deliver(&mut self, Delivery { channel, body }: &Delivery) {
         let Some(bridge) = &mut self.bridge else { return };
+        let has_readers = self.settings.resume != Resume::Off && channel.inbox_user().is_some();
         match body {
+            DeliveryBody::Publication {
+                message,
+                position: Some(position),
+                new_epoch_after,
+                ..
+            } if has_readers => {
+                self.deliver_to_readers(
+                    channel,
+                    Some(message),
+                    *position,
+                    new_epoch_after.is_none(),
+                );
+            }
+            DeliveryBody::PositionAdvanced(position) if has_readers => {
+                self.deliver_to_readers(channel, None, *position, false);
+            }
             DeliveryBody::Publication { message, .. } if !is_from_php(message) => {
                 let text = to_message(&message.data);
                 let mut message = Outgoing::new(&text);
                 for client in bridge.subscribers(channel) {
-                    self.clients.send(client, &mut message, &mut self.writes);
+                    self.send_in_order(client, &mut message, None);
                 }
             }
             DeliveryBody::Control { remote_id: command_id, selection, action } => {
@@ -82,6 +112,22 @@ impl EventLoop {
             | DeliveryBody::Join(_)
             | DeliveryBody::Leave(_)
             | DeliveryBody::Record(_) => {}
+        }
+    }
+
+    fn deliver_to_readers(
+        &mut self,
+        inbox: &Channel,
+        message: Option<&Message>,
+        position: Position,
+        continues: bool,
+    ) {
+        let Some(bridge) = &self.bridge else { return };
+        for client in bridge.subscribers(inbox) {
+            if let Some(reader) = self.reader(client) {
+                reader.handle_delivery(message, position, continues);
+                self.advance_reader(client);
+            }
         }
     }
 

@@ -153,6 +153,7 @@ impl EventLoop {
 
     /// Like [`Self::close_client`], but a WebSocket client first gets a close frame.
     pub(super) fn close_with_reason(&mut self, id: u32, code: u16, reason: &str) {
+        self.close_reader(id);
         if self.clients.by_id.get(&id).is_some_and(|client| client.listener.framing.is_websocket())
         {
             self.clients.send(
@@ -167,6 +168,7 @@ impl EventLoop {
     /// Writes a client's backlog, and then closes the connection. If the socket accepts all output, the client is
     /// removed before this returns.
     pub(super) fn close_client(&mut self, id: u32) {
+        self.close_reader(id);
         let Some(client) = self.clients.by_id.get_mut(&id) else { return };
         if client.state == ClientState::Handshaking {
             return self.drop_client(id);
@@ -178,6 +180,7 @@ impl EventLoop {
 
     /// Closes a client's connection at once, and sends `onClose` to its worker.
     pub(super) fn drop_client(&mut self, id: u32) {
+        self.close_reader(id);
         self.send_close_event(id);
         let Some(client) = self.clients.remove(id, &mut self.writes) else { return };
         self.php_connections.router.release(client.worker.local.as_ref());

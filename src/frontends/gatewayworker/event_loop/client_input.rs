@@ -147,7 +147,10 @@ impl EventLoop {
                 self.clients.send(id, &mut Outgoing::framed(&ws::pong(payload)), &mut self.writes);
                 Flow::Continue
             }
-            Incoming::Pong => Flow::Continue,
+            Incoming::Pong => {
+                self.handle_pong(id);
+                Flow::Continue
+            }
             Incoming::Close(_) => {
                 self.close_with_reason(id, NORMAL, "");
                 Flow::Stop

@@ -74,6 +74,8 @@ pub(super) struct Client {
     is_admitted: bool,
     /// How many idle checks have run since this client's last message; see [`super::pings`].
     pub(super) idle_checks: u32,
+    /// The memory of its inbox reader.
+    pub(super) reader_bytes: usize,
     /// The size of a partially received message.
     partial_bytes: usize,
     /// Counts the client towards the connection limits until it is dropped.
@@ -119,10 +121,26 @@ impl Client {
         ClientBackup { id, port: self.listener.port, from, session, bindings }
     }
 
+    fn send(&mut self, frame: Bytes, writes: &mut PendingWrites) -> bool {
+        let pending = self.output.bytes();
+        if self.is_closing() || pending > 0 && !writes.has_capacity(frame.len()) {
+            return false;
+        }
+
+        let is_queued = pending < CLIENT_BACKLOG_MAX
+            && writes.push(Endpoint::Client(self.id), &mut self.output, frame).is_ok();
+        if !is_queued {
+            writes.admission.record_refusal(Cause::Slow, || {
+                format!("a client reads too slowly: messages to it are dropped while its backlog has {pending} bytes")
+            });
+        }
+        is_queued
+    }
+
     /// The memory that it uses in addition to its write buffer.
     fn bytes(&self, session: &[u8]) -> usize {
         let tls = if self.listener.certificate.is_some() { TLS_BYTES } else { 0 };
-        CLIENT_BYTES + tls + session.len() + self.partial_bytes
+        CLIENT_BYTES + tls + session.len() + self.partial_bytes + self.reader_bytes
     }
 
     /// Accounts for the memory of a partially received message. Returns whether reading may continue.
@@ -165,6 +183,7 @@ impl Clients {
             is_closed_by_php: false,
             is_admitted: false,
             idle_checks: 0,
+            reader_bytes: 0,
             partial_bytes: 0,
             permit: AdmissionPermit::default(),
             reader: None,
@@ -189,20 +208,14 @@ impl Clients {
 
     /// Queues a message for a client. It is dropped if the client is a slow consumer.
     pub(super) fn send(&mut self, id: u32, message: &mut Outgoing<'_>, writes: &mut PendingWrites) {
-        let client = self.by_id.get_mut(&id).filter(|client| !client.is_closing());
-        let Some(client) = client else { return };
-        let frame = message.encode(client.listener.framing);
-        let pending = client.output.bytes();
-        if pending > 0 && !writes.has_capacity(frame.len()) {
-            return;
+        if let Some(client) = self.by_id.get_mut(&id) {
+            client.send(message.encode(client.listener.framing), writes);
         }
-        if pending >= CLIENT_BACKLOG_MAX
-            || writes.push(Endpoint::Client(id), &mut client.output, frame).is_err()
-        {
-            writes.admission.record_refusal(Cause::Slow, || {
-                format!("a client reads too slowly: messages to it are dropped while its backlog has {pending} bytes")
-            });
-        }
+    }
+
+    /// The same for an encoded message. Returns whether it was queued.
+    pub(super) fn send_frame(&mut self, id: u32, frame: Bytes, writes: &mut PendingWrites) -> bool {
+        self.by_id.get_mut(&id).is_some_and(|client| client.send(frame, writes))
     }
 
     /// Writes a client's pending output. Returns whether its connection must be closed.

@@ -14,8 +14,9 @@ use crate::error_log::PhpErrorKind;
 use crate::frame::{BodyFormat, ClientOrigin, FRAME_BYTES_MAX, Frame, PING};
 use crate::framing::Outgoing;
 use crate::request::ClientChange::{BindUser, SetSession, UnbindUser, UpdateSession};
-use crate::request::{PhpMessage, PhpRequest};
+use crate::request::{ClientChange, PhpMessage, PhpRequest, Recipients};
 use crate::stream::Stream;
+use orbweb_config::Resume;
 use orbweb_php::{EMPTY_ARRAY, to_json};
 use orbweb_runtime::tasks;
 
@@ -231,12 +232,16 @@ impl EventLoop {
             PhpRequest::Send(recipients, message) => {
                 let clients = self.directory.recipients(recipients);
                 if !clients.is_empty() {
-                    self.send_to_clients(&clients, *message);
+                    self.send_to_clients(
+                        &clients,
+                        *message,
+                        matches!(recipients, Recipients::Users(_)),
+                    );
                 }
             }
             PhpRequest::Kick(client, last_message) => {
                 if let Some(message) = last_message {
-                    self.send_to_clients(&[*client], *message);
+                    self.send_to_clients(&[*client], *message, false);
                 }
                 self.kick(*client);
             }
@@ -245,26 +250,28 @@ impl EventLoop {
                 self.kick(*client);
                 self.drop_client(*client);
             }
-            PhpRequest::Change(client, change) => match self.directory.change(*client, *change) {
-                Err(error) => {
-                    self.php_connections
-                        .errors
-                        .record(PhpErrorKind::InvalidCommand, None, || error.to_string());
-                }
-                Ok(())
-                    if matches!(
-                        change,
-                        SetSession(_) | UpdateSession(_) | BindUser(_) | UnbindUser
-                    ) =>
-                {
-                    self.backup_updates.mark_dirty(*client);
-                }
-                Ok(()) => {}
-            },
+            PhpRequest::Change(client, change) => self.change_client(*client, *change),
             PhpRequest::Ungroup(group) => self.directory.ungroup(group),
             PhpRequest::WorkerHello(_)
             | PhpRequest::GatewayClientHello(_)
             | PhpRequest::Query(_) => {}
+        }
+    }
+
+    pub(super) fn change_client(&mut self, id: u32, change: ClientChange<'_>) {
+        let previous_user = self.directory.user(id).cloned();
+        if let Err(error) = self.directory.change(id, change) {
+            return self
+                .php_connections
+                .errors
+                .record(PhpErrorKind::InvalidCommand, None, || error.to_string());
+        }
+
+        if matches!(change, SetSession(_) | UpdateSession(_) | BindUser(_) | UnbindUser) {
+            self.backup_updates.mark_dirty(id);
+        }
+        if self.directory.user(id) != previous_user.as_ref() {
+            self.restart_reader(id);
         }
     }
 
@@ -276,12 +283,16 @@ impl EventLoop {
     }
 
     /// Queues a message from PHP for local clients.
-    fn send_to_clients(&mut self, clients: &[u32], PhpMessage { format, body }: PhpMessage<'_>) {
+    fn send_to_clients(
+        &mut self,
+        clients: &[u32],
+        PhpMessage { format, body }: PhpMessage<'_>,
+        is_for_user: bool,
+    ) {
         let json = (format == BodyFormat::Serialized).then(|| to_json(body, FRAME_BYTES_MAX));
-        let mut message = match &json {
-            None if format == BodyFormat::Framed => Outgoing::framed(body),
-            None => Outgoing::new(body),
-            Some(Some(json)) => Outgoing::new(json),
+        let text = match &json {
+            None => body,
+            Some(Some(json)) => json,
             Some(None) => {
                 let reason =
                     "a message is neither a string nor an array that can be encoded as JSON";
@@ -289,8 +300,15 @@ impl EventLoop {
                 return errors.record(PhpErrorKind::InvalidMessage, None, || reason.to_owned());
             }
         };
+        let is_framed = format == BodyFormat::Framed;
+        let mut message = if is_framed { Outgoing::framed(text) } else { Outgoing::new(text) };
+
+        let is_stored = is_for_user
+            && !is_framed
+            && self.settings.resume != Resume::Off
+            && self.bridge.as_ref().is_some_and(|bridge| bridge.can_publish(text));
         for client in clients {
-            self.clients.send(*client, &mut message, &mut self.writes);
+            self.send_in_order(*client, &mut message, is_stored.then_some(text));
         }
     }
 

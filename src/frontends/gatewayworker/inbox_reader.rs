@@ -1,0 +1,431 @@
+//! Gives one client the messages that wait in its user's inbox, and tracks how far it has received them. This module does
+//! no I/O and reads no clock.
+//!
+//! A message of `sendToUid` has two copies. The *direct* one reaches the connected clients in the order of PHP's commands,
+//! and needs no owner. The *stored* one goes through the inbox. PHP gives messages no ids, and may send each to several
+//! nodes, so the copies are matched by their content.
+//!
+//! After `bindUid`, only the inbox has all messages, so its order applies, and PHP's output is *held* until the inbox has
+//! reached it. Later the client gets the direct copies, and the stored ones only advance its receipt.
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::bridge::is_from_php;
+use crate::bridge::text::to_exact_message;
+use crate::event_loop::CLIENT_BACKLOG_MAX;
+use crate::framing::{Framing, Outgoing};
+use crate::roster::FAILURE_TIMEOUT;
+use orbweb_delivery::event::{HistoryQuery, Recover, Reply};
+use orbweb_gateway::Receipt;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::ids::Position;
+use orbweb_protocol::message::{Message, Publication, READ_LEN_MAX};
+use orbweb_protocol::peer::{Query, Response, Subscribed};
+
+#[cfg(test)]
+mod tests;
+
+/// For this long after `bindUid`, earlier messages may still wait for the failover of the inbox's owner.
+const HOLD_TIME: Duration = FAILURE_TIMEOUT;
+/// The size of a page, and the limit of held output. Both fit into a client's backlog beside another page.
+pub(crate) const PAGE_BYTES: usize = CLIENT_BACKLOG_MAX / 4;
+/// The maximum number of different messages that wait for their other copy. It exceeds a slot's pending operations.
+const UNMATCHED_MAX: usize = 16_384;
+
+/// The inbox of one client.
+#[derive(Debug)]
+pub(crate) struct InboxReader {
+    pub(crate) inbox: Channel,
+    framing: Framing,
+    /// The frames that the caller must send, in order.
+    pub(crate) output: Vec<Bytes>,
+    pub(crate) receipt: Receipt,
+    /// Whether the client has missed a frame, so that it must confirm no later one.
+    pub(crate) has_gap: bool,
+
+    /// Up to here, the inbox was read. `None` until the owner has said where to start.
+    position: Option<Position>,
+    progress: Progress,
+    receipt_request: Option<u64>,
+
+    /// Set while the client gets stored copies: whether a message has arrived since the last poll.
+    catching_up: Option<bool>,
+    holds_until: Option<Instant>,
+    /// PHP's output, with the hash of each message that has a stored copy.
+    held: VecDeque<(Bytes, Option<u64>)>,
+    held_bytes: usize,
+
+    /// Direct copies that were sent before their stored copy was read.
+    sent_direct: Multiset,
+    /// Stored copies that were sent. Their direct copies are skipped, if they come at all.
+    sent_stored: Multiset,
+    /// Stored copies that weren't sent. No receipt may pass them until their direct copies were.
+    skipped: VecDeque<SkippedCopy>,
+    skipped_bytes: usize,
+}
+
+#[derive(Debug)]
+struct SkippedCopy {
+    frame: Bytes,
+    hash: u64,
+    /// When its direct copy counts as lost. The next poll sets it.
+    deadline: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// The reader must subscribe again, because its pages no longer lead to the deliveries.
+    Interrupted,
+    /// It waits for the reply to the request with this number, or for that request to be sent.
+    Subscribing(Option<u64>),
+    /// It reads pages, until it reaches the offset of the latest delivery.
+    Paging { up_to: u64, request: Option<u64> },
+    /// Deliveries continue its position.
+    Live,
+}
+
+/// The kinds of a reader's requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReaderRequest {
+    Subscribe,
+    Page,
+    Receipt,
+}
+
+impl InboxReader {
+    pub(crate) fn new(inbox: Channel, framing: Framing, now: Instant) -> Self {
+        Self {
+            inbox,
+            framing,
+            output: Vec::new(),
+            receipt: Receipt::default(),
+            has_gap: false,
+            position: None,
+            progress: Progress::Subscribing(None),
+            receipt_request: None,
+            catching_up: Some(true),
+            holds_until: Some(now + HOLD_TIME),
+            held: VecDeque::new(),
+            held_bytes: 0,
+            sent_direct: Multiset::default(),
+            sent_stored: Multiset::default(),
+            skipped: VecDeque::new(),
+            skipped_bytes: 0,
+        }
+    }
+
+    /// Whether it would pass on a message without a stored copy at once.
+    pub(crate) fn is_transparent(&self) -> bool {
+        self.holds_until.is_none()
+    }
+
+    /// Handles a message from PHP. `stored_text` is its content, if it has a stored copy.
+    pub(crate) fn handle_direct(&mut self, frame: Bytes, stored_text: Option<&[u8]>) {
+        let hash = stored_text.map(xxh3_64);
+        if let Some(hash) = hash {
+            self.record_activity();
+            if self.sent_stored.remove(hash) {
+                return;
+            }
+        }
+
+        self.held_bytes += frame.len();
+        self.held.push_back((frame, hash));
+        if self.held_bytes > PAGE_BYTES {
+            self.holds_until = None;
+        }
+        self.release_ready();
+    }
+
+    /// Handles a delivery of the inbox. `continues`: its offsets follow those of the earlier deliveries.
+    pub(crate) fn handle_delivery(
+        &mut self,
+        message: Option<&Message>,
+        position: Position,
+        continues: bool,
+    ) {
+        match &mut self.progress {
+            Progress::Live => self.read(message, position),
+            Progress::Paging { up_to, .. } if continues => *up_to = position.offset,
+            Progress::Paging { .. } => self.progress = Progress::Interrupted,
+            // The reply to the subscription will cover it.
+            Progress::Interrupted | Progress::Subscribing(_) => {}
+        }
+        self.release_ready();
+    }
+
+    /// Handles the reply to a request, unless that is outdated.
+    pub(crate) fn handle_reply(&mut self, number: u64, reply: &Reply) {
+        if self.receipt_request.take_if(|request| *request == number).is_some() {
+            return self.receipt.record_reply(!matches!(reply, Reply::Failed(_)));
+        }
+
+        match (self.progress, reply) {
+            (Progress::Subscribing(request), Reply::Subscribed(subscribed))
+                if request == Some(number) =>
+            {
+                self.start(subscribed)
+            }
+            (Progress::Paging { up_to, request }, _) if request == Some(number) => match reply {
+                Reply::Read(response)
+                    if let Response::History { publications, .. } = &**response =>
+                {
+                    self.read_page(publications, up_to)
+                }
+                _ => self.progress = Progress::Interrupted,
+            },
+            _ => {}
+        }
+        self.release_ready();
+    }
+
+    fn start(&mut self, Subscribed { position, replay, .. }: &Subscribed) {
+        self.position = *position;
+        self.progress = Progress::Live;
+        if let Some((position, replay)) = self.position.as_mut().zip(*replay) {
+            self.progress = Progress::Paging { up_to: position.offset, request: None };
+            position.offset = replay.after;
+        }
+    }
+
+    fn read_page(&mut self, page: &[Publication], up_to: u64) {
+        let start = self.position.expect("a page follows a position");
+        let page = &page[..page.partition_point(|it| it.offset <= up_to)];
+        if page.iter().any(|it| it.epoch > start.epoch) {
+            self.progress = Progress::Interrupted;
+            return;
+        }
+
+        for publication in page {
+            self.read(Some(&publication.message), publication.position());
+        }
+
+        // The rest has expired if the page is empty.
+        let offset = page.last().map_or(up_to, |last| last.offset);
+        self.position = Some(Position { offset, ..start });
+        self.progress =
+            if offset < up_to { Progress::Paging { up_to, request: None } } else { Progress::Live };
+    }
+
+    /// Advances to the next position of the inbox.
+    fn read(&mut self, message: Option<&Message>, position: Position) {
+        if let Some(message) = message {
+            let text = to_exact_message(message);
+            let framing = self.framing;
+            let frame = || Outgoing::new(&text).encode(framing);
+            if is_from_php(message) {
+                self.match_stored_copy(xxh3_64(&text), frame);
+            } else {
+                self.output.push(frame());
+            }
+        }
+        self.position = Some(position);
+        self.advance_receipt();
+    }
+
+    /// Matches a stored copy with its direct copy, so that the client gets one of them.
+    fn match_stored_copy(&mut self, hash: u64, frame: impl FnOnce() -> Bytes) {
+        self.record_activity();
+        if !self.sent_direct.contains(hash)
+            && let Some(index) = self.held.iter().position(|(_, held)| *held == Some(hash))
+        {
+            // It overtakes the held messages that the inbox hasn't reached, but no other output before those.
+            let ready = self.held.iter().take_while(|(_, held)| held.is_none()).count();
+            let matching = self.held.remove(index).expect("it was just found");
+            self.held.insert(ready, matching);
+            self.release(ready + 1);
+        }
+
+        if self.sent_direct.remove(hash) {
+            return;
+        }
+
+        let frame = frame();
+        self.skipped_bytes += frame.len() + size_of::<SkippedCopy>();
+        self.skipped.push_back(SkippedCopy { frame, hash, deadline: None });
+        if self.catching_up.is_some() || self.skipped_bytes > PAGE_BYTES {
+            self.send_skipped();
+        }
+    }
+
+    /// Stops waiting for direct copies. One never comes if it preceded `bindUid`, or if its node has died.
+    fn send_skipped(&mut self) {
+        self.catching_up = Some(true);
+        self.skipped_bytes = 0;
+        for SkippedCopy { frame, hash, .. } in std::mem::take(&mut self.skipped) {
+            self.sent_stored.insert(hash);
+            self.output.push(frame);
+        }
+    }
+
+    fn advance_receipt(&mut self) {
+        if let Some(position) = self.position
+            && self.skipped.is_empty()
+        {
+            self.receipt.record_sent(position);
+        }
+    }
+
+    /// Sends the held output that can overtake no earlier message.
+    fn release_ready(&mut self) {
+        let count = match self.progress {
+            _ if self.is_transparent() => self.held.len(),
+            Progress::Live => self.held.iter().take_while(|(_, hash)| hash.is_none()).count(),
+            _ => 0,
+        };
+        self.release(count);
+    }
+
+    fn release(&mut self, count: usize) {
+        for _ in 0..count {
+            let (frame, hash) = self.held.pop_front().expect("the caller has counted");
+            self.held_bytes -= frame.len();
+            self.output.push(frame);
+
+            let Some(hash) = hash else { continue };
+            let index = self.skipped.iter().position(|copy| copy.hash == hash);
+            match index.and_then(|index| self.skipped.remove(index)) {
+                Some(copy) => {
+                    self.skipped_bytes -= copy.frame.len() + size_of::<SkippedCopy>();
+                    self.advance_receipt();
+                }
+                None => self.sent_direct.insert(hash),
+            }
+        }
+    }
+
+    /// Sends all held output, and holds no more.
+    pub(crate) fn stop_holding(&mut self) {
+        self.holds_until = None;
+        self.release_ready();
+    }
+
+    fn record_activity(&mut self) {
+        if let Some(is_busy) = &mut self.catching_up {
+            *is_busy = true;
+        }
+    }
+
+    /// Runs the timeouts. Call it several times a second, until the reader [is idle](Self::is_idle).
+    pub(crate) fn poll(&mut self, now: Instant) {
+        if self.holds_until.is_some_and(|deadline| now >= deadline) {
+            self.stop_holding();
+        }
+
+        if self
+            .skipped
+            .front_mut()
+            .is_some_and(|oldest| now >= *oldest.deadline.get_or_insert(now + HOLD_TIME))
+        {
+            self.send_skipped();
+            self.advance_receipt();
+        }
+
+        // A message whose other copy is still on its way would come twice, so this waits for a quiet moment.
+        let was_busy = self.catching_up.as_mut().is_some_and(std::mem::take);
+        if !was_busy && self.is_transparent() && self.progress == Progress::Live {
+            self.catching_up = None;
+            self.sent_stored = Multiset::default();
+        }
+    }
+
+    /// Whether only a message or a pong can give it work.
+    pub(crate) fn is_idle(&self) -> bool {
+        let needs_ping = self.receipt.needs_ping() && !self.receipt.awaits_pong() && !self.has_gap;
+        self.catching_up.is_none()
+            && self.progress == Progress::Live
+            && self.skipped.is_empty()
+            && !needs_ping
+            && self.receipt.unreported().is_none()
+    }
+
+    /// The memory that it uses.
+    pub(crate) fn bytes(&self) -> usize {
+        let hashes = [&self.sent_direct, &self.sent_stored].map(|it| it.0.capacity());
+        let entries = self.held.capacity() * size_of::<(Bytes, Option<u64>)>();
+        size_of::<Self>()
+            + self.held_bytes
+            + self.skipped_bytes
+            + entries
+            + hashes.iter().sum::<usize>() * size_of::<(u64, u32)>()
+    }
+}
+
+// Requests.
+impl InboxReader {
+    /// Where a subscription must start.
+    pub(crate) fn recover(&self) -> Recover {
+        self.position.map_or(Recover::Unread(None), Recover::Since)
+    }
+
+    /// Returns true once if the reader must subscribe again.
+    pub(crate) fn take_needs_subscription(&mut self) -> bool {
+        let is_interrupted = self.progress == Progress::Interrupted;
+        if is_interrupted {
+            self.progress = Progress::Subscribing(None);
+        }
+        is_interrupted
+    }
+
+    /// The query for the next page, if one is due.
+    pub(crate) fn next_page(&self) -> Option<Query> {
+        let query = HistoryQuery {
+            limit: READ_LEN_MAX as u32,
+            since: self.position,
+            reverse: false,
+            bytes: PAGE_BYTES as u32,
+        };
+        matches!(self.progress, Progress::Paging { request: None, .. })
+            .then_some(Query::History(query))
+    }
+
+    pub(crate) fn record_request(&mut self, kind: ReaderRequest, number: u64) {
+        match (kind, &mut self.progress) {
+            (ReaderRequest::Subscribe, progress) => *progress = Progress::Subscribing(Some(number)),
+            (ReaderRequest::Page, Progress::Paging { request, .. }) => *request = Some(number),
+            (ReaderRequest::Page, other) => unreachable!("no page is due while {other:?}"),
+            (ReaderRequest::Receipt, _) => {
+                self.receipt_request = Some(number);
+                self.receipt.record_report();
+            }
+        }
+    }
+
+    /// Call this when replies and deliveries were lost. The caller subscribes again.
+    pub(crate) fn forget_requests(&mut self) {
+        self.progress = Progress::Subscribing(None);
+        self.receipt_request = None;
+        self.receipt.record_reply(false);
+    }
+}
+
+/// Counts the messages with each hash.
+#[derive(Debug, Default)]
+struct Multiset(HashMap<u64, u32>);
+
+impl Multiset {
+    fn contains(&self, hash: u64) -> bool {
+        self.0.contains_key(&hash)
+    }
+
+    fn insert(&mut self, hash: u64) {
+        if self.0.len() < UNMATCHED_MAX {
+            *self.0.entry(hash).or_default() += 1;
+        }
+    }
+
+    /// Returns whether there was such a message.
+    fn remove(&mut self, hash: u64) -> bool {
+        let Entry::Occupied(mut entry) = self.0.entry(hash) else { return false };
+        *entry.get_mut() -= 1;
+        if *entry.get() == 0 {
+            entry.remove();
+        }
+        true
+    }
+}
