@@ -79,6 +79,7 @@ impl GatewayWorkerSetup {
             secret: config.secret.as_ref().map_or("", |secret| secret.expose()).to_owned(),
             node_down_close: config.on_close_if_node_down,
             resume: config.resume,
+            session_ttl: shared.config.session.ttl,
             registers: config.registers.clone(),
             linger,
         };

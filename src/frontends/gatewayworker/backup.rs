@@ -13,6 +13,7 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeName};
 
+mod lost;
 mod notices;
 mod report_message;
 mod reports;
@@ -21,6 +22,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+pub(super) use lost::{ClientRef, LostClients};
 pub use report_message::{CloseBatch, ReportMessage};
 pub use reports::{CloseReports, ReportHost};
 pub use sender::BackupSender;
@@ -109,6 +111,9 @@ pub struct ClientBindings {
     pub user: Option<Bytes>,
     /// The worker that got its last event.
     pub worker: Option<WorkerRef>,
+    /// Its groups, if its user's next client gets them. Release 0.5 can't read these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<Bytes>,
 }
 
 /// Identifies a client's worker to other nodes.
@@ -126,7 +131,17 @@ impl ClientBackup {
             Some(WorkerRef::Named(name)) => name.len(),
             Some(WorkerRef::AtPeer(_)) | None => 0,
         };
-        2 * size_of::<Self>() + self.session.len() + self.user().map_or(0, Bytes::len) + name_bytes
+        let group_bytes: usize =
+            self.groups().iter().map(|group| size_of::<Bytes>() + group.len()).sum();
+        2 * size_of::<Self>()
+            + self.session.len()
+            + self.user().map_or(0, Bytes::len)
+            + name_bytes
+            + group_bytes
+    }
+
+    pub(super) fn groups(&self) -> &[Bytes] {
+        self.bindings.as_ref().map_or(&[], |bindings| &bindings.groups)
     }
 
     /// `None` if it has no uid, or its node runs an older version.

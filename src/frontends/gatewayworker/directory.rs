@@ -171,13 +171,15 @@ impl Directory {
         Ok(())
     }
 
-    /// Removes all members from the group.
-    pub(super) fn ungroup(&mut self, group: &[u8]) {
-        for member in self.groups.remove_name(group) {
-            if let Some(client) = self.clients.get_mut(&member) {
+    /// Removes all members from the group, and returns them.
+    pub(super) fn ungroup(&mut self, group: &[u8]) -> BTreeSet<u32> {
+        let members = self.groups.remove_name(group);
+        for member in &members {
+            if let Some(client) = self.clients.get_mut(member) {
                 client.groups.remove(group);
             }
         }
+        members
     }
 
     /// The clients that get a message. A client that is in two of the groups is listed twice.

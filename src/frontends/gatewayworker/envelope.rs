@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::backup::{BackupUpdate, ReportMessage};
+use super::backup::{BackupUpdate, ClientBackup, ReportMessage};
 use super::peer_gateways::PeerPacket;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::msgpack;
@@ -33,13 +33,29 @@ pub(super) enum Envelope {
         node: Incarnation,
         generation: u64,
     },
-    /// The response to `Update` or `Died`: whether the update was stored, or the vote granted.
+    /// The response to a request: whether the update was stored, or the vote granted.
     #[serde(rename = "Answer")]
     Response {
         request_id: u64,
         accepted: bool,
     },
     CloseReport(ReportMessage),
+    /// It is repeated until it has a response.
+    Resume {
+        request_id: u64,
+        message: ResumeMessage,
+    },
+}
+
+/// The messages with which a user's new client gets the state of a lost one. Release 0.5 has none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ResumeMessage {
+    /// To all nodes: a client of the sender has got this uid.
+    Login { client: u32, user: Bytes },
+    /// To the backup node: the sender closes this client, because it stops.
+    Drained(ClientBackup),
+    /// To the node of a login: its client replaces a lost one.
+    Restore { client: u32, lost: ClientBackup },
 }
 
 impl Envelope {

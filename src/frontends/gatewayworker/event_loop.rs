@@ -42,6 +42,7 @@ pub(super) mod drain;
 pub(super) mod handover;
 mod handshake;
 mod inboxes;
+mod lost_clients;
 mod membership;
 mod peer_gateways;
 mod php_connection;

@@ -270,7 +270,8 @@ async fn serve(
     mut commands: mpsc::Receiver<ThreadCommand>,
     mut envelope_rx: mpsc::Receiver<(Incarnation, Bytes)>,
 ) {
-    let needs_backup = settings.node_down_close != NodeDownClose::Never;
+    let needs_backup =
+        settings.node_down_close != NodeDownClose::Never || settings.resume == Resume::Sessions;
     for register in &settings.registers {
         let announcer = announce(*register, settings.node_address, settings.secret.clone());
         tasks::local::spawn_critical("GatewayWorker registration", announcer);

@@ -18,6 +18,8 @@ pub struct GatewayWorkerSettings {
     pub node_down_close: NodeDownClose,
     /// What a client gets when a worker binds its uid.
     pub resume: Resume,
+    /// How long the state of a lost client waits for its user's next login.
+    pub session_ttl: Duration,
     /// PHP Registers with which this node also registers.
     pub registers: Vec<SocketAddr>,
     /// How long the thread may wait to batch work. Values below a millisecond count as one millisecond.

@@ -106,6 +106,7 @@ fn fixture_with_cluster(
         secret: "s".to_owned(),
         node_down_close: NodeDownClose::default(),
         resume: Resume::Off,
+        session_ttl: Duration::ZERO,
         registers: Vec::new(),
         linger: Duration::ZERO,
     };

@@ -18,7 +18,7 @@ mod writer;
 
 pub use graph::ParseError;
 pub use json::{to_json, to_json_lossy};
-pub use merge::merge;
+pub use merge::{merge, replace};
 pub use number::PhpNumber;
 pub use tokenizer::{PhpKey, PhpScalar};
 pub use value::{NESTING_MAX, PhpValue};

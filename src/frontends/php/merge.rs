@@ -9,9 +9,23 @@ use crate::{PhpKey, PhpWriter};
 /// Merges the entries of `new` into `base`. A value that isn't an array is replaced as a whole. The depth limit
 /// also applies to the result.
 pub fn merge(base: &[u8], new: &[u8]) -> Result<Vec<u8>, ParseError> {
+    merge_levels(base, new, usize::MAX)
+}
+
+/// Like PHP's `array_replace`: an entry of `new` replaces that of `base` as a whole.
+pub fn replace(base: &[u8], new: &[u8]) -> Result<Vec<u8>, ParseError> {
+    merge_levels(base, new, 1)
+}
+
+fn merge_levels(base: &[u8], new: &[u8], levels: usize) -> Result<Vec<u8>, ParseError> {
     let graphs = [Graph::parse(base)?, Graph::parse(new)?];
-    let mut merger =
-        Merger { graphs: &graphs, writer: PhpWriter::default(), written: HashMap::new(), count: 0 };
+    let mut merger = Merger {
+        graphs: &graphs,
+        writer: PhpWriter::default(),
+        written: HashMap::new(),
+        count: 0,
+        levels,
+    };
     let merged = merger.merge(ValueRef::Inline(1), ValueRef::Inline(1), 0);
     let output = merger.writer.finish();
     merged.ok_or(ParseError { offset: output.len() }).map(|()| output)
@@ -24,6 +38,8 @@ struct Merger<'a> {
     written: HashMap<(usize, usize), usize>,
     /// How many values have been written.
     count: usize,
+    /// Arrays at this depth are no longer merged.
+    levels: usize,
 }
 
 impl Merger<'_> {
@@ -35,7 +51,10 @@ impl Merger<'_> {
             return self.copy(1, new, depth);
         };
         // An array with several references to it is merged only once.
-        if self.written.contains_key(&(0, old)) || self.written.contains_key(&(1, index)) {
+        if depth >= self.levels
+            || self.written.contains_key(&(0, old))
+            || self.written.contains_key(&(1, index))
+        {
             return self.copy(1, new, depth);
         }
         self.count += 1;
@@ -123,6 +142,12 @@ mod tests {
         assert_eq!(merged(base, new), expected);
         assert_eq!(merged("a:0:{}", new), new);
         assert_eq!(merged(base, "a:0:{}"), base);
+    }
+
+    #[test]
+    fn a_replaced_entry_keeps_nothing_of_the_old_one() {
+        let replaced = replace(b"a:2:{i:0;a:1:{i:0;N;}i:1;b:1;}", b"a:1:{i:0;a:0:{}}");
+        assert_eq!(replaced.expect("two values"), b"a:2:{i:0;a:0:{}i:1;b:1;}");
     }
 
     #[test]

@@ -52,6 +52,8 @@ struct DeadNode {
     since: Instant,
     /// The nodes that have voted for this node to send `onClose`.
     votes: BTreeSet<Incarnation>,
+    /// Whether [`BackupStore::newly_lost`] has yet to return its clients.
+    is_new: bool,
 }
 
 /// The next action for a dead node.
@@ -143,8 +145,10 @@ impl BackupStore {
                 // The node has closed its clients itself, and sent an update about that.
                 self.mark_handled(node);
             } else {
-                self.dead_nodes
-                    .insert(node, DeadNode { backup, since: now, votes: BTreeSet::new() });
+                self.dead_nodes.insert(
+                    node,
+                    DeadNode { backup, since: now, votes: BTreeSet::new(), is_new: true },
+                );
             }
         }
         let nodes: Vec<Incarnation> = self.dead_nodes.keys().copied().collect();
@@ -152,6 +156,19 @@ impl BackupStore {
             .into_iter()
             .filter_map(|node| Some((node, self.next_action(node, cluster, local_node, now)?)))
             .collect()
+    }
+
+    /// The clients of the nodes that have died since the last call, in the order of their IDs. Call it after each poll.
+    pub(crate) fn newly_lost(&mut self) -> Vec<(Incarnation, ClientBackup)> {
+        let mut lost = Vec::new();
+        for (node, dead_node) in &mut self.dead_nodes {
+            if std::mem::take(&mut dead_node.is_new) {
+                lost.extend(
+                    dead_node.backup.clients.values().map(|client| (*node, client.clone())),
+                );
+            }
+        }
+        lost
     }
 
     fn next_action(

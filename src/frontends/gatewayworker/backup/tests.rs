@@ -30,7 +30,7 @@ fn cluster(nodes: &[(u128, u8, bool)], dead: &[u128]) -> Cluster {
     }
 }
 
-fn backup_of(client: u32, session: usize) -> ClientBackup {
+pub(super) fn backup_of(client: u32, session: usize) -> ClientBackup {
     let from = "192.0.2.1:5".parse().expect("an address");
     ClientBackup {
         id: client,
@@ -108,7 +108,8 @@ fn a_backup_is_decoded_with_and_without_bindings() {
         .expect("encoded");
     assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));
 
-    let bindings = Some(ClientBindings { user: Some("ann".into()), worker: None });
+    let bindings =
+        Some(ClientBindings { user: Some("ann".into()), worker: None, groups: Vec::new() });
     let client = ClientBackup { bindings, ..backup_of(8, 3) };
     let encoded = rmp_serde::to_vec(&client).expect("encoded");
     assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));

@@ -249,7 +249,7 @@ impl Fixture {
             Step::Unbind(client) => self.change(client, ClientChange::UnbindUser),
             Step::Join(client, name) => self.change(client, ClientChange::Join(&[name])),
             Step::Leave(client, name) => self.change(client, ClientChange::Leave(&[name])),
-            Step::Ungroup(name) => self.directory.ungroup(&[name]),
+            Step::Ungroup(name) => _ = self.directory.ungroup(&[name]),
             Step::Reply => self.reply_to_all(false),
             Step::Reject => self.reply_to_all(true),
             Step::Retry => self.bridge.retry_rejected(&self.directory),

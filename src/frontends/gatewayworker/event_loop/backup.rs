@@ -7,14 +7,14 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::PendingWrites;
-use super::{EventLoop, EventLoopRef};
-use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, Cluster};
+use super::{EventLoop, EventLoopRef, run_turn};
+use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, Cluster, LostClients};
 use crate::envelope::Envelope;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
 
 /// How long another node may take to respond.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Changes within this time are batched into one update.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Initial backoff before an update that wasn't accepted is retried; it doubles each time. A node that has just joined
@@ -46,7 +46,10 @@ impl BackupUpdates {
 /// The clients of the nodes that this node backs up.
 #[derive(Default)]
 pub(super) struct Backups {
-    store: BackupStore,
+    pub(super) store: BackupStore,
+    pub(super) lost: LostClients,
+    /// Notified when the membership changes: the users of a failed node return within milliseconds.
+    pub(super) cluster_changed: Rc<Notify>,
     /// Their memory use, as last accounted.
     accounted_bytes: usize,
 }
@@ -69,7 +72,7 @@ impl Backups {
         } else {
             tracing::debug!(%from, clients, sessions, "gatewayworker.not_kept");
         }
-        writes.account(&mut self.accounted_bytes, self.store.bytes());
+        writes.account(&mut self.accounted_bytes, self.store.bytes() + self.lost.bytes());
         stored
     }
 }
@@ -126,14 +129,22 @@ async fn request(
 
 /// Detects dead nodes, and starts the reports about their clients.
 pub(crate) async fn watch_for_dead_nodes(event_loop: EventLoopRef) {
+    let cluster_changed = event_loop.borrow().backups.cluster_changed.clone();
     loop {
         let actions = {
             let EventLoop { backups, writes, roster, local_node, .. } =
                 &mut *event_loop.borrow_mut();
             let actions = backups.store.poll(roster.cluster(), *local_node, Instant::now());
-            writes.account(&mut backups.accounted_bytes, backups.store.bytes());
+            writes.account(
+                &mut backups.accounted_bytes,
+                backups.store.bytes() + backups.lost.bytes(),
+            );
             actions
         };
+        if event_loop.borrow().resumes_sessions() {
+            run_turn(&event_loop, EventLoop::collect_lost_clients);
+        }
+
         for (dead, action) in actions {
             match action {
                 BackupAction::Wait => {}
@@ -151,7 +162,7 @@ pub(crate) async fn watch_for_dead_nodes(event_loop: EventLoopRef) {
                 }
             }
         }
-        sleep(POLL_INTERVAL).await;
+        let _timed_out = timeout(POLL_INTERVAL, cluster_changed.notified()).await;
     }
 }
 
@@ -181,7 +192,7 @@ impl EventLoop {
             else {
                 return outage.closed_clients.get(&id).cloned();
             };
-            Some(client.to_backup(directory))
+            Some(client.to_backup(directory, settings))
         })
     }
 
@@ -204,6 +215,12 @@ impl EventLoop {
             }
             Ok(Envelope::Died { request_id, node, generation }) => {
                 (request_id, self.backups.store.handle_vote_request(node, generation))
+            }
+            Ok(Envelope::Resume { request_id, message }) => {
+                if self.resumes_sessions() {
+                    self.handle_resume(from, message);
+                }
+                (request_id, true)
             }
             Ok(Envelope::Response { request_id, accepted }) => {
                 return self.rpc.handle_response(from, request_id, accepted);

@@ -122,6 +122,10 @@ impl EventLoop {
         if client.worker != previous {
             self.backup_updates.mark_dirty(id);
         }
+        if let Some(restored) = &mut client.restored {
+            restored.is_sent = true;
+        }
+
         let origin = client.origin(&self.settings);
         let event = origin.encode_event(event, format, self.directory.session(id), body);
         self.send_event_via(route, id, event)
@@ -204,9 +208,10 @@ impl EventLoop {
                 let event = origin.encode_event(ON_CLOSE, BodyFormat::Raw, session, b"");
                 self.send_event_via(route, id, event);
             }
-            None => self
-                .outage
-                .buffer_closed_client(client.to_backup(&self.directory), &mut self.writes),
+            None => self.outage.buffer_closed_client(
+                client.to_backup(&self.directory, &self.settings),
+                &mut self.writes,
+            ),
         }
         self.forget_client(id);
         route

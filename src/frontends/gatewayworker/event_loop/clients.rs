@@ -11,6 +11,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::Endpoint;
+use super::lost_clients::RestoredSession;
 use super::writes::PendingWrites;
 use crate::backup::{ClientBackup, ClientBindings};
 use crate::directory::Directory;
@@ -22,6 +23,7 @@ use crate::stats::GatewayWorkerStats;
 use crate::stream::Stream;
 use crate::unauthenticated::{UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::write_buffer::WriteBuffer;
+use orbweb_config::Resume;
 use orbweb_gateway::socket::Socket;
 use orbweb_gateway::{AdmissionPermit, Cause};
 use orbweb_runtime::tasks;
@@ -74,6 +76,7 @@ pub(super) struct Client {
     is_admitted: bool,
     /// How many idle checks have run since this client's last message; see [`super::pings`].
     pub(super) idle_checks: u32,
+    pub(super) restored: Option<Box<RestoredSession>>,
     /// The memory of its inbox reader.
     pub(super) reader_bytes: usize,
     /// The size of a partially received message.
@@ -112,11 +115,19 @@ impl Client {
         ClientOrigin { node_address, port, from: self.from, client: self.id }
     }
 
-    /// The state from which its `onClose` can be sent later.
-    pub(super) fn to_backup(&self, directory: &Directory) -> ClientBackup {
+    /// The state from which its `onClose` can be sent later, and its user can resume.
+    pub(super) fn to_backup(
+        &self,
+        directory: &Directory,
+        settings: &GatewayWorkerSettings,
+    ) -> ClientBackup {
         let Self { id, from, .. } = *self;
         let user = directory.user(id).map(|user| Bytes::copy_from_slice(user));
-        let bindings = Some(ClientBindings { user, worker: self.worker.to_ref() });
+        let groups = match user.is_some() && settings.resume == Resume::Sessions {
+            true => directory.groups(id).map(|group| Bytes::copy_from_slice(group)).collect(),
+            false => Vec::new(),
+        };
+        let bindings = Some(ClientBindings { user, worker: self.worker.to_ref(), groups });
         let session = Bytes::copy_from_slice(directory.session(id));
         ClientBackup { id, port: self.listener.port, from, session, bindings }
     }
@@ -183,6 +194,7 @@ impl Clients {
             is_closed_by_php: false,
             is_admitted: false,
             idle_checks: 0,
+            restored: None,
             reader_bytes: 0,
             partial_bytes: 0,
             permit: AdmissionPermit::default(),

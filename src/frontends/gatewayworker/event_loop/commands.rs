@@ -13,7 +13,7 @@ use super::{EventLoop, EventLoopRef, configure_socket, run_turn};
 use crate::error_log::PhpErrorKind;
 use crate::frame::{BodyFormat, ClientOrigin, FRAME_BYTES_MAX, Frame, PING};
 use crate::framing::Outgoing;
-use crate::request::ClientChange::{BindUser, SetSession, UnbindUser, UpdateSession};
+use crate::request::ClientChange::{Join, Leave, SetSession};
 use crate::request::{ClientChange, PhpMessage, PhpRequest, Recipients};
 use crate::stream::Stream;
 use orbweb_config::Resume;
@@ -251,7 +251,14 @@ impl EventLoop {
                 self.drop_client(*client);
             }
             PhpRequest::Change(client, change) => self.change_client(*client, *change),
-            PhpRequest::Ungroup(group) => self.directory.ungroup(group),
+            PhpRequest::Ungroup(group) => {
+                let members = self.directory.ungroup(group);
+                if self.resumes_sessions() {
+                    for id in members {
+                        self.backup_updates.mark_dirty(id);
+                    }
+                }
+            }
             PhpRequest::WorkerHello(_)
             | PhpRequest::GatewayClientHello(_)
             | PhpRequest::Query(_) => {}
@@ -267,11 +274,17 @@ impl EventLoop {
                 .record(PhpErrorKind::InvalidCommand, None, || error.to_string());
         }
 
-        if matches!(change, SetSession(_) | UpdateSession(_) | BindUser(_) | UnbindUser) {
+        if matches!(change, SetSession(_)) {
+            self.add_restored_keys(id);
+        }
+        if self.resumes_sessions() || !matches!(change, Join(_) | Leave(_)) {
             self.backup_updates.mark_dirty(id);
         }
         if self.directory.user(id) != previous_user.as_ref() {
             self.restart_reader(id);
+            if self.resumes_sessions() {
+                self.announce_login(id);
+            }
         }
     }
 

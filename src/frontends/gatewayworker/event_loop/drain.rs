@@ -36,6 +36,7 @@ pub(crate) async fn close_all(
     let event_loop = &event_loop;
     let clients: Vec<u32> = run_turn(event_loop, |event_loop| {
         event_loop.clients.is_draining = true;
+        event_loop.hand_over_lost_clients();
         event_loop.clients.by_id.keys().copied().collect()
     });
     let steps = (period.as_millis() / CLOSE_INTERVAL.as_millis()).max(1) as usize;
@@ -95,6 +96,9 @@ impl EventLoop {
     fn detach_clients(&mut self, clients: &[u32]) -> BTreeSet<u64> {
         let mut workers = BTreeSet::new();
         for &id in clients {
+            if self.resumes_sessions() {
+                self.hand_over_client(id);
+            }
             if self.settings.node_down_close == NodeDownClose::Never {
                 self.forget_client(id);
             } else if let Some(Route::Local(connection)) = self.send_close_event(id) {

@@ -50,6 +50,7 @@ impl EventLoop {
             bridge.set_cluster(cluster.clone());
         }
         self.roster.set_cluster(cluster, now);
+        self.backups.cluster_changed.notify_one();
         self.remote_gateways.update(&self.roster, now);
         self.apply_roster(now);
     }

@@ -119,6 +119,7 @@ impl EventLoop {
             {
                 self.state_changed.notify_waiters();
             }
+            self.observe_query(query);
             (self.peers.query_targets(query), self.directory.query(query))
         });
         let Some((peers, result)) = queried else { return };
@@ -193,7 +194,10 @@ impl EventLoop {
         }
         // After the response, PHP may send a message to a user or group that the response names.
         self.peers.sync_names(&mut self.directory);
-        let result = with_query(frame, |query| self.directory.query(query));
+        let result = with_query(frame, |query| {
+            self.observe_query(query);
+            self.directory.query(query)
+        });
         let chunks =
             result.map(|result| result.enforce_size_limit().into_chunks()).unwrap_or_default();
         let mut chunks = chunks.into_iter().peekable();

@@ -13,6 +13,7 @@ use orbweb_runtime::pending_calls::{PeerCaller, PendingCalls};
 const PENDING_MAX: usize = 16_384;
 
 /// The sender of envelopes, with its pending requests.
+#[derive(Clone)]
 pub(super) struct NodeRpc {
     transport: Arc<dyn NodeTransport>,
     pending: Rc<PendingCalls<PeerCaller<bool>>>,

@@ -52,6 +52,7 @@ impl Survivor {
             from: "192.0.2.1:5".parse().expect("an address"),
             session: Bytes::new(),
             bindings: Some(ClientBindings {
+                groups: Vec::new(),
                 user: Some(user.into()),
                 worker: Some(WorkerRef::Named("127.0.0.1:App:0".to_owned())),
             }),
