@@ -87,6 +87,8 @@ pub(crate) enum Scenario {
     LateMoves,
     /// Whole nodes: clocks are skewed and jump.
     Clocks,
+    /// Whole nodes: clients connect and sign in while the replicas of their records are away.
+    Logins,
     /// Whole nodes: a foreign cluster runs on the same network.
     Strangers,
     /// Whole nodes: nodes with an incompatible configuration try to join.
@@ -109,7 +111,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 44] = [
+    pub(crate) const WHOLE_NODE: [Self; 45] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -146,6 +148,7 @@ impl Scenario {
         Self::Conversion,
         Self::LateMoves,
         Self::Clocks,
+        Self::Logins,
         Self::Strangers,
         Self::Misfits,
         Self::Lookalikes,
@@ -195,6 +198,7 @@ impl Scenario {
                 | Self::Starvation
                 | Self::Overload
                 | Self::SlowNode
+                | Self::Logins
                 | Self::Databases
                 | Self::Conversion
         )

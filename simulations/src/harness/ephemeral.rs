@@ -23,7 +23,7 @@ use super::http;
 use super::websocket::{Frame, WebSocketClient};
 use crate::checkers::ephemeral::{EphemeralLog, Party, Protocol, Publication};
 use wire::Incoming;
-pub(crate) use wire::{NAMESPACE, PUSHER_APPS};
+pub(crate) use wire::{NAMESPACE, PUSHER_APPS, pusher_signature};
 
 /// Enough channels that each node owns some.
 const CHANNELS: usize = 16;

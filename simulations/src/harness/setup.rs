@@ -83,6 +83,8 @@ pub(crate) struct Setup {
     pub(crate) partition: Partition,
     /// The number of zones to which newly started nodes are assigned in turn.
     pub(crate) zones: Option<usize>,
+    /// The setting `values.replica_wait`, if faults must outlast it.
+    pub(crate) replica_wait: Option<Duration>,
 }
 
 impl Setup {
@@ -114,6 +116,7 @@ impl Setup {
             clock_skew: false,
             foreign_nodes: 0,
             zones: None,
+            replica_wait: None,
             partition: match rng.random_bool(0.3) {
                 true => Partition::Majority,
                 false => Partition::Serve,
@@ -297,6 +300,7 @@ impl Setup {
         config.ports.redis.password = self.redis_port.then(|| SecretString::new(REDIS_PASSWORD));
         config.session.offline_messages = true;
         config.session.ttl = HISTORY_TTL;
+        config.values.replica_wait = self.replica_wait.unwrap_or(config.values.replica_wait);
         config.channels.inbox = inbox;
         config.channels.namespaces.insert("chat".to_owned(), chat);
 

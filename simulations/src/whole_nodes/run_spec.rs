@@ -46,6 +46,14 @@ impl RunSpec {
                 generated.with_redis_port()
             }
             Scenario::Clocks => generated.with_clock_skew(),
+            Scenario::Logins => Setup {
+                copies: 2,
+                publish_interval_ms: 1_000,
+                replica_wait: Some(super::scenarios::logins::REPLICA_WAIT),
+                ..generated
+            }
+            .with_clock_skew()
+            .resized(None, Some(6)),
             Scenario::Lookalikes => generated.with_disks(),
             Scenario::Strangers => generated.with_foreign_cluster(),
             Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {

@@ -19,6 +19,7 @@ mod kill_leaving;
 mod kill_owner;
 mod late_moves;
 mod late_resume;
+pub(super) mod logins;
 mod lookalikes;
 mod loss;
 mod misfits;
@@ -123,6 +124,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Conversion => databases::run(cluster, true).await,
         Scenario::LateMoves => late_moves::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,
+        Scenario::Logins => logins::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,
         Scenario::Lookalikes => lookalikes::run(cluster).await,
         Scenario::Misfits => misfits::run(cluster).await,

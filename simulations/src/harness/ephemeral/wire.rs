@@ -84,15 +84,23 @@ pub(super) fn api_path(protocol: Protocol, body: &str, unix_time: Duration) -> S
         return "/api/publish".to_owned();
     }
 
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let query = format!(
         "auth_key=key&auth_timestamp={}&body_md5={}",
         unix_time.as_secs(),
         hex(&Md5::digest(body))
     );
+    let signature = pusher_signature(&format!("POST\n/apps/1/events\n{query}"));
+    format!("/apps/1/events?{query}&auth_signature={signature}")
+}
+
+/// Signs a text with the app's secret.
+pub(crate) fn pusher_signature(text: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, PUSHER_SECRET);
-    let signature = hmac::sign(&key, format!("POST\n/apps/1/events\n{query}").as_bytes());
-    format!("/apps/1/events?{query}&auth_signature={}", hex(signature.as_ref()))
+    hex(hmac::sign(&key, text.as_bytes()).as_ref())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Parses a message of either protocol. Returns `None` for an error, or one that doesn't matter.
