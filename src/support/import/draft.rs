@@ -237,6 +237,14 @@ impl Draft {
         self.note(name, reason, true);
     }
 
+    /// Notes a setting whose value is a placeholder. Returns whether it is one.
+    pub(super) fn note_if_unknown(&mut self, setting: &OldSetting, remedy: &str) -> bool {
+        let Some(placeholder) = placeholder::find(&setting.value) else { return false };
+        let cause = placeholder::explain(placeholder);
+        self.note_breaking(&setting.name, &format!("{cause}: {remedy}"));
+        true
+    }
+
     /// Notes a difference. Keys with the same difference share one note.
     pub(super) fn note(&mut self, name: &str, reason: &str, breaking: bool) {
         let same = |note: &Difference| note.reason == reason && note.breaking == breaking;

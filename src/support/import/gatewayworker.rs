@@ -117,7 +117,9 @@ pub(crate) fn import(
         let listener = Listener::import(gateway, draft);
         ports.extend(listener.port);
         listener.add_to(draft, index == 0);
-        if let Some(address) = gateway.keys.given("lanIp") {
+        if let Some(address) = gateway.keys.given("lanIp")
+            && !draft.note_if_unknown(address, "with several machines, set `secret` and `join`")
+        {
             match address.value.as_str().is_some_and(is_this_machine) {
                 true => drop(draft.unneeded.insert(address.name.clone())),
                 false => draft.prepare_cluster(&address.name, SEVERAL_MACHINES),

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::draft::Draft;
 use crate::equivalent::{self, Equivalents};
+use crate::placeholder;
 use crate::values::is_disabled;
 
 /// A key of the old configuration, with its value.
@@ -23,6 +24,11 @@ impl OldSetting {
     /// A setting whose name is its key.
     pub(crate) fn new(key: &str, value: Value) -> Self {
         Self { name: key.to_owned(), key: key.to_owned(), value }
+    }
+
+    /// A setting whose value the import can't look up. No default replaces it.
+    pub(crate) fn unknown(key: &str) -> Self {
+        Self::new(key, placeholder::for_unknown(key).into())
     }
 }
 

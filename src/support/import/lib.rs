@@ -31,6 +31,8 @@ mod pusher;
 mod schema;
 mod server;
 mod source_file;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod values;
 

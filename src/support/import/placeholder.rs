@@ -4,6 +4,8 @@ use serde_json::Value;
 
 /// The start of the placeholder for a PHP expression.
 const PHP_CODE: &str = "{{ PHP code in line ";
+/// The start of the placeholder for a variable or a key that the import can't look up.
+const UNKNOWN: &str = "{{ value of ";
 /// The delimiters of a placeholder within any text.
 const DELIMITERS: [(&str, &str); 3] = [("${", "}"), ("{{", "}}"), ("$(", ")")];
 /// The delimiters around a name in uppercase that make a whole text a placeholder.
@@ -51,11 +53,20 @@ pub(crate) fn for_php_code(line: usize) -> String {
     format!("{PHP_CODE}{line} }}}}")
 }
 
+/// The placeholder for a variable or a key that the old server may find, although the import doesn't.
+pub(crate) fn for_unknown(name: &str) -> String {
+    format!("{UNKNOWN}{name} }}}}")
+}
+
 /// Says why a placeholder from [`find`] has no value.
 pub(crate) fn explain(placeholder: &str) -> String {
-    match placeholder.strip_prefix(PHP_CODE).and_then(|rest| rest.strip_suffix(" }}")) {
-        Some(line) => format!("the code in line {line} computes it, and the import runs no PHP"),
-        None => format!("{placeholder} was never replaced by its value"),
+    let after = |start: &str| placeholder.strip_prefix(start)?.strip_suffix(" }}");
+    if let Some(line) = after(PHP_CODE) {
+        format!("the code in line {line} computes it, and the import runs no PHP")
+    } else if let Some(name) = after(UNKNOWN) {
+        format!("`{name}` isn't set here in a way that the import can read")
+    } else {
+        format!("{placeholder} was never replaced by its value")
     }
 }
 

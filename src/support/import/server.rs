@@ -50,7 +50,7 @@ impl Server {
         if !php::has_return(&file.text)? {
             return Err(OTHER_PHP.to_owned());
         }
-        let keys = php::parse(&file.text, &|_| None)?;
+        let keys = php::parse(&file.text, &|_, _| None)?;
         match () {
             () if gatewayworker::has_gateway_process(&keys) => Ok(GatewayWorker),
             () if keys.has("app_key") => Ok(Webman),

@@ -22,8 +22,17 @@ const LOOKED_UP_BYTES_MAX: usize = 1 << 20;
 /// The tokens that end an expression.
 const DELIMITERS: [&str; 5] = [",", "]", ")", "=>", ";"];
 
-/// Looks up the first argument of a call of `env`, `getenv` or `config`; `None` if it isn't set.
-pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<OldSetting>;
+/// Looks up the first argument of a call. `None` means that it is known to be unset, so the call's default applies. An
+/// unknown value is a placeholder.
+pub(crate) type Lookup<'a> = &'a dyn Fn(Function, &str) -> Option<OldSetting>;
+
+/// A function that reads a value from outside the file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Function {
+    /// `env` or `getenv`.
+    Env,
+    Config,
+}
 
 /// Whether a file may return settings. The error says what is wrong and where.
 pub(crate) fn has_return(text: &str) -> Result<bool, String> {
@@ -39,6 +48,12 @@ pub(crate) fn parse(text: &str, lookup: Lookup<'_>) -> Result<OldKeys, String> {
     let Expression::Array(entries) = parser.expression(0)? else {
         return Err("it is PHP, but returns no literal array of settings".to_owned());
     };
+    if let Some((_, line)) = parser.tokens.iter().find(|(token, _)| token.is("return")) {
+        return Err(format!(
+            "line {line}: it has a second `return`, and the import runs no PHP: keep only the one that applies"
+        ));
+    }
+
     let mut keys = OldKeys::default();
     for (key, entry) in entries {
         entry.add_to(key, &mut keys);
@@ -80,6 +95,22 @@ impl Expression {
             Self::Known(value, _) => value,
             Self::Array(entries) => entries.into_iter().map(|(_, it)| it.into_value()).collect(),
             Self::Unknown(line) => placeholder::for_php_code(line).into(),
+        }
+    }
+
+    fn is_known(&self) -> bool {
+        match self {
+            Self::Known(..) => true,
+            Self::Array(entries) => entries.iter().all(|(_, entry)| entry.is_known()),
+            Self::Unknown(_) => false,
+        }
+    }
+
+    /// An empty default keeps the name of the unset variable, so that a lost secret can be reported.
+    fn into_default_of(self, name: Option<String>) -> Self {
+        match self {
+            Self::Known(value, None) if value.is_null() || value == "" => Self::Known(value, name),
+            other => other,
         }
     }
 
@@ -167,7 +198,9 @@ impl<'a> Parser<'a> {
         };
         let fallback = self.expression(depth + 1)?;
         Ok(match first {
-            Expression::Known(value, _) if is_fallback_needed(&value) => fallback,
+            Expression::Known(value, name) if is_fallback_needed(&value) => {
+                fallback.into_default_of(name)
+            }
             first => first,
         })
     }
@@ -262,8 +295,11 @@ impl<'a> Parser<'a> {
         let (first, second) = (arguments.next(), arguments.next());
         let evaluated = match &*function {
             "" => first,
-            "env" | "getenv" | "config" => {
-                first.and_then(|name| self.look_up(&name.text()?, second))
+            "env" | "getenv" => {
+                first.and_then(|name| self.look_up(Function::Env, &name.text()?, second))
+            }
+            "config" => {
+                first.and_then(|name| self.look_up(Function::Config, &name.text()?, second))
             }
             "explode" => first.zip(second).and_then(|(separator, text)| explode(&separator, &text)),
             "json_encode" if second.is_none() => {
@@ -276,9 +312,15 @@ impl<'a> Parser<'a> {
         Ok(evaluated.unwrap_or(Expression::Unknown(line)))
     }
 
-    fn look_up(&mut self, name: &str, default: Option<Expression>) -> Option<Expression> {
-        let Some(OldSetting { name, value, .. }) = (self.lookup)(name) else {
-            return Some(default.unwrap_or(Expression::Known(Value::Null, Some(name.to_owned()))));
+    fn look_up(
+        &mut self,
+        function: Function,
+        name: &str,
+        default: Option<Expression>,
+    ) -> Option<Expression> {
+        let Some(OldSetting { name, value, .. }) = (self.lookup)(function, name) else {
+            let default = default.unwrap_or(Expression::Known(Value::Null, None));
+            return Some(default.into_default_of(Some(name.to_owned())));
         };
         self.budget = self.budget.checked_sub(value.to_string().len())?;
         Some(Expression::Known(value, Some(name)))
@@ -359,7 +401,7 @@ mod tests {
     use super::*;
 
     fn evaluate(expression: &str) -> Result<(String, Value), String> {
-        let lookup = |name: &str| (name == "SET").then(|| OldSetting::new(name, "a,b".into()));
+        let lookup = |_, name: &str| (name == "SET").then(|| OldSetting::new(name, "a,b".into()));
         let text = format!("<?php\nuse A\\B; // return 1\nreturn ['k' => {expression}, 'l' => 1];");
         let keys = parse(&text, &lookup)?;
         assert!(keys.get("l").is_some(), "{expression}");
@@ -420,6 +462,7 @@ mod tests {
             ("[1, 2)", "line 3: expected a comma or `]`"),
             ("/* 1", "line 3: the comment isn't closed"),
             ("‘a’", "line 3: typographic quotes"),
+            ("1]; return [1", "line 3: it has a second `return`"),
             ("", "line 3: a value is missing"),
             (&"[".repeat(100), "line 3: it has more than 32 levels"),
         ] {

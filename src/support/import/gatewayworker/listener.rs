@@ -42,7 +42,8 @@ pub(super) fn is_served(gateway: &Gateway) -> bool {
 /// The scheme of the address, such as `websocket`.
 fn scheme(gateway: &Gateway) -> Option<String> {
     let url = gateway.keys.given("listen")?.value.as_str()?;
-    Some(url.split_once("://")?.0.trim().to_ascii_lowercase())
+    let scheme = url.split_once("://")?.0.trim();
+    placeholder::find(&scheme.into()).is_none().then(|| scheme.to_ascii_lowercase())
 }
 
 /// The property `protocol` names a class, and overrides the scheme.

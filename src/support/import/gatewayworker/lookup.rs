@@ -3,7 +3,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::formats::php;
+use crate::formats::php::{self, Function};
 use crate::keys::{OldKeys, OldSetting};
 use crate::pusher::laravel;
 use crate::source_file::SourceFile;
@@ -16,6 +16,8 @@ const ROOT_LEVELS_MAX: usize = 4;
 pub(super) struct Application {
     root: PathBuf,
     variables: EnvVars,
+    /// Without a `.env`, the application gets its variables from a place that the import doesn't see.
+    has_env_file: bool,
     /// The files that were read. An unreadable one has no keys.
     files: RefCell<BTreeMap<PathBuf, OldKeys>>,
 }
@@ -28,22 +30,27 @@ impl Application {
         };
         let root = dir.ancestors().take(ROOT_LEVELS_MAX + 1).find(is_root).unwrap_or(dir);
         let text = SourceFile::read_optional(&root.join(".env"))?.map(|it| it.text);
+        let has_env_file = text.is_some();
         let variables = laravel::read(&text.unwrap_or_default(), "GATEWAY", environment)?;
-        Ok(Self { root: root.to_owned(), variables, files: RefCell::default() })
+        Ok(Self { root: root.to_owned(), variables, has_env_file, files: RefCell::default() })
     }
 
-    /// A dotted name is a key in `config`. If the import can't find it, PHP still may, so no default applies.
-    pub(super) fn look_up(&self, name: &str) -> Option<OldSetting> {
-        if !name.contains('.') {
+    /// If the import can't find a key in `config`, PHP still may, so no default applies.
+    pub(super) fn look_up(&self, function: Function, name: &str) -> Option<OldSetting> {
+        if function == Function::Env {
             return self.variable(name);
         }
         let mut splits = name.match_indices('.').map(|(at, _)| (&name[..at], &name[at + 1..]));
         let value = splits.find_map(|(file, key)| self.config_value(file, key));
-        Some(OldSetting::new(name, value.unwrap_or_else(|| format!("{{{{ {name} }}}}").into())))
+        Some(value.map_or_else(|| OldSetting::unknown(name), |value| OldSetting::new(name, value)))
     }
 
     fn variable(&self, name: &str) -> Option<OldSetting> {
-        Some(laravel::setting(name, self.variables.get(name)?))
+        match self.variables.get(name) {
+            Some(text) => Some(laravel::setting(name, text)),
+            None if self.has_env_file && !name.contains('.') => None,
+            None => Some(OldSetting::unknown(name)),
+        }
     }
 
     fn config_value(&self, file: &str, key: &str) -> Option<serde_json::Value> {
@@ -52,14 +59,17 @@ impl Application {
         let path = Some(self.root.join("config").join(file)).filter(|path| path.is_file())?;
         let mut files = self.files.borrow_mut();
         let keys = files.entry(path).or_insert_with_key(|path| {
-            let look_up = |name: &str| match name.contains('.') {
-                true => Some(OldSetting::new(name, format!("{{{{ {name} }}}}").into())),
-                false => self.variable(name),
+            let look_up = |function, name: &str| match function {
+                Function::Env => self.variable(name),
+                Function::Config => Some(OldSetting::unknown(name)),
             };
             SourceFile::read(path)
                 .and_then(|file| php::parse(&file.text, &look_up))
                 .unwrap_or_default()
         });
-        keys.get(key).map(|setting| setting.value.clone()).filter(|value| !value.is_null())
+
+        let OldSetting { name, value, .. } = keys.get(key)?;
+        let is_empty_variable = value == "" && name != key;
+        (!value.is_null() && !is_empty_variable).then(|| value.clone())
     }
 }

@@ -18,6 +18,7 @@ const SCRIPTS_MAX: usize = 64;
 const SUBCLASS: &str =
     "its class isn't GatewayWorker's own, and nodes run none of its code: check what it changes";
 const CONDITIONAL: &str = "it is created under a condition or in a loop, and was imported once: check that the new file has the right listeners";
+const CHECK_LISTENERS: &str = "check that the new file has the right listeners";
 
 /// One Gateway. Its keys are the names of its properties, `listen` and `context.…`.
 pub(super) struct Gateway {
@@ -30,7 +31,8 @@ impl Gateway {
     /// Reads a property, unless it is empty. Adds a note if it comes from a variable that isn't set here.
     pub(super) fn given(&self, key: &str, draft: &mut Draft) -> Option<&OldSetting> {
         let setting = self.keys.get(key)?;
-        if setting.value.is_null() && !setting.name.ends_with(key) {
+        let is_unset = setting.value.is_null() || key == "secretKey" && setting.value == "";
+        if is_unset && !setting.name.ends_with(key) {
             let reason =
                 format!("it isn't set here, so `{key}` was left out: import again where it is set");
             draft.note_breaking(&setting.name, &reason);
@@ -61,7 +63,7 @@ pub(super) fn read(
 ) -> Result<Vec<Gateway>, String> {
     let dir = std::fs::canonicalize(file.dir.join(".")).unwrap_or_else(|_| file.dir.clone());
     let application = Application::around(&dir, environment)?;
-    let lookup = |name: &str| application.look_up(name);
+    let lookup = |function, name: &str| application.look_up(function, name);
     if !is_start_script(&file.text)? {
         return Ok(of_processes(&php::parse(&file.text, &lookup)?, draft));
     }
@@ -107,6 +109,13 @@ fn of_objects(objects: Vec<Object>, file: &str, draft: &mut Draft) -> Vec<Gatewa
         if object.is_conditional {
             draft.note_breaking(&name, CONDITIONAL);
         }
+        if let Some(line) = object.exposed_in_line {
+            let reason = format!(
+                "the code in line {line} may set its properties, such as `secretKey`, and the import runs no PHP: add them to the new file"
+            );
+            draft.note_breaking(&name, &reason);
+        }
+
         let mut keys = OldKeys::default();
         for setting in object.keys.iter() {
             let own_name = match &*setting.key {
@@ -129,6 +138,11 @@ fn gateway_processes(keys: &OldKeys) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn of_processes(all: &OldKeys, draft: &mut Draft) -> Vec<Gateway> {
+    // A process that PHP computes may be a Gateway, too.
+    for setting in all.iter().filter(|it| !it.key.contains('.') || it.key.ends_with(".handler")) {
+        draft.note_if_unknown(setting, CHECK_LISTENERS);
+    }
+
     let mut gateways = Vec::new();
     for (process, class) in gateway_processes(all) {
         let (name, mut keys) = (format!("the process {process}"), OldKeys::default());
@@ -139,6 +153,9 @@ fn of_processes(all: &OldKeys, draft: &mut Draft) -> Vec<Gateway> {
         if keys.get("enable").is_some_and(|enable| is_disabled(&enable.value)) {
             draft.note(&name, "left out, because it is disabled", false);
             continue;
+        }
+        if let Some(enable) = keys.get("enable") {
+            draft.note_if_unknown(enable, CHECK_LISTENERS);
         }
         note_subclass(&name, class, draft);
         gateways.push(Gateway { name, keys });

@@ -3,12 +3,16 @@ use serde_json::Value;
 
 use crate::formats::dotenv::{Dialect, EnvFile};
 use crate::keys::{OldKeys, OldSetting};
+use crate::placeholder;
 use crate::values::EnvVars;
 
-/// Parses a `.env` file, whose variables the environment overrides. Only those with this prefix must be well-formed.
+/// Parses a `.env` file, whose variables the environment overrides. Only those with this prefix must be well-formed;
+/// other malformed ones become placeholders.
 pub(crate) fn read(text: &str, prefix: &str, environment: &EnvVars) -> Result<EnvVars, String> {
     let file = EnvFile::parse(text, Dialect::Laravel, environment);
-    let mut variables = file.checked(|name| name.starts_with(prefix))?;
+    let mut variables: EnvVars =
+        file.names().map(|name| (name.to_owned(), placeholder::for_unknown(name))).collect();
+    variables.extend(file.checked(|name| name.starts_with(prefix))?);
     variables.extend(environment.clone());
     Ok(variables)
 }

@@ -16,17 +16,16 @@ use crate::values::{EnvVars, ValueKind, duration_from_toml, parse_integer};
 const PORT_DEFAULT: u16 = 8080;
 const PING_INTERVAL: &str = "client.ping_interval";
 const OTHER_PROVIDER: &str = "only the apps in the file are imported: add a `[[pusher.apps]]` table for each app of your provider";
+const COMPUTED_TLS: &str = "it isn't a literal array, and the import runs no PHP: if Reverb uses TLS, set `client.tls.cert` and `client.tls.key`";
 const MEMBERS_ONLY: &str = "only the subscribers of a channel can send client events to it";
 const NO_ORIGIN: &str = "Reverb refuses all clients if this list is empty, and Orbweb none: set `allowed_origins` of the app";
 
 const SERVER_EQUIVALENTS: Equivalents = &[
     ("apps.provider", OnlyValue("config", OTHER_PROVIDER)),
     ("default", NotNeeded),
-    (
-        "servers.reverb.",
-        KnownKeys("hostname options.tls pulse_ingest_interval telescope_ingest_interval"),
-    ),
+    ("servers.reverb.", KnownKeys("hostname pulse_ingest_interval telescope_ingest_interval")),
     ("servers.reverb.max_request_size", Custom(import_message_max)),
+    ("servers.reverb.options.tls", Unsupported(COMPUTED_TLS)),
     ("servers.reverb.options.tls.", KnownKeys("allow_self_signed verify_peer_name")),
     ("servers.reverb.options.tls.cafile", Unsupported(NO_CLIENT_CA)),
     ("servers.reverb.options.tls.local_cert", Same("client.tls.cert", ValueKind::String)),

@@ -6,7 +6,7 @@ use super::laravel;
 use crate::draft::Draft;
 use crate::equivalent::Equivalent::{NotNeeded, Unsupported};
 use crate::equivalent::Equivalents;
-use crate::formats::php;
+use crate::formats::php::{self, Function};
 use crate::keys::{OldKeys, OldSetting};
 use crate::listen;
 use crate::source_file::SourceFile;
@@ -41,17 +41,24 @@ pub(crate) fn import(
     draft: &mut Draft,
 ) -> Result<(), String> {
     let dotenv = SourceFile::read_optional(&file.dir.join(ROOT).join(".env"))?;
+    let has_env_file = dotenv.is_some();
     let variables =
         laravel::read(&dotenv.map(|it| it.text).unwrap_or_default(), "PUSH", environment)?;
-    let variable = |name: &str| Some(laravel::setting(name, variables.get(name)?));
-    let config = php::parse(&file.text, &variable)?;
-    let lookup = |name: &str| match name.strip_prefix(CONFIG_PREFIX) {
+    let outside = |function, name: &str| match (function, variables.get(name)) {
+        (Function::Env, Some(text)) => Some(laravel::setting(name, text)),
+        (Function::Env, None) if has_env_file => None,
+        _ => Some(OldSetting::unknown(name)),
+    };
+
+    let config = php::parse(&file.text, &outside)?;
+    let lookup = |function, name: &str| match name.strip_prefix(CONFIG_PREFIX) {
         Some(key) => config.get(key).cloned(),
-        None => variable(name),
+        None => outside(function, name),
     };
     let process = SourceFile::read_optional(&file.dir.join("process.php"))?;
     let process = process.map(|it| php::parse(&it.text, &lookup)).transpose();
     let process = process.map_err(|error| format!("process.php: {error}"))?.unwrap_or_default();
+
     import_address(process.given("server.listen").or_else(|| config.given("websocket")), draft);
     let mut apps = Vec::new();
     for (key, mut keys) in process.tables("server.constructor.app_info", draft) {

@@ -14,7 +14,7 @@ pub(super) fn settings(imported: &Imported, missing: &[&str]) -> Value {
 
 #[test]
 fn reverbs_defaults_apply() {
-    let new = settings(&Files::new().import(".env", REVERB), &[]);
+    let new = settings(&Files::new().import(".env", REVERB), &["config/reverb.php"]);
     assert_eq!(new["listen"], "0.0.0.0:8080");
     assert_eq!(new["client"], json!({"channels_max": 1000, "ping_interval": "60s"}));
     let app = &new["pusher"]["apps"][0];
@@ -38,7 +38,10 @@ fn reverbs_variables_are_translated_or_named() {
         REVERB_ZEBRA=1
         CENTRIFUGO_URL=http://a"#;
     let imported = Files::new().import(".env", format!("{REVERB}{more}"));
-    let new = settings(&imported, &["REVERB_ZEBRA", "REVERB_APP_RATE_LIMITING_ENABLED"]);
+    let new = settings(
+        &imported,
+        &["config/reverb.php", "REVERB_ZEBRA", "REVERB_APP_RATE_LIMITING_ENABLED"],
+    );
     assert_eq!(find_note(&imported.notes, "CENTRIFUGO_URL", "of Reverb"), Some(false));
     assert_eq!((&new["listen"], &new["message_max"]), (&json!("127.0.0.1:8080"), &json!(100_000)));
     assert_eq!(

@@ -4,7 +4,7 @@ use std::path::Path;
 use crate::deployment::{self, Program};
 use crate::draft::Draft;
 use crate::equivalent::Equivalent::NotNeeded;
-use crate::formats::php;
+use crate::formats::php::{self, Function};
 use crate::keys::{OldKeys, OldSetting};
 use crate::pusher::laravel;
 use crate::source_file::SourceFile;
@@ -13,6 +13,7 @@ use crate::values::{EnvVars, expand_variables, parse_string};
 const PREFIX: &str = "REVERB_";
 const CONFIG: &str = "config/reverb.php";
 const CONFIG_MISSING: &str = "it wasn't found, so Reverb's defaults are assumed: one app, all origins, no TLS; if you have changed it, import again in the application's directory";
+const ENV_MISSING: &str = "it wasn't found, so the defaults in config/reverb.php are assumed: import again where the application's variables are set";
 const NOT_READ: &str = "left out, because config/reverb.php doesn't read this variable";
 
 /// The variables that the stock `config/reverb.php` reads, each with its key and with a default that matters here.
@@ -71,7 +72,14 @@ pub(super) fn read(
     let root = if file.is_php() { file.dir.join("..") } else { file.dir.clone() };
     let variables = read_variables(file, &root, environment, draft)?;
     let own = laravel::keys(&variables, PREFIX);
-    let lookup = |name: &str| {
+    if file.is_php() && own.iter().next().is_none() && !root.join(".env").is_file() {
+        draft.note_breaking(".env", ENV_MISSING);
+    }
+
+    let lookup = |function, name: &str| {
+        if function == Function::Config {
+            return Some(OldSetting::unknown(name));
+        }
         own.get(name).cloned().or_else(|| Some(laravel::setting(name, variables.get(name)?)))
     };
     let keys = match file.is_php() {
@@ -81,11 +89,13 @@ pub(super) fn read(
                 php::parse(&config.text, &lookup).map_err(|it| format!("{CONFIG}: {it}"))?
             }
             None => {
-                draft.note(CONFIG, CONFIG_MISSING, false);
+                // Only the application's directory shows that it has no such file.
+                draft.note(CONFIG, CONFIG_MISSING, !root.join("artisan").is_file());
                 stock_keys(&own)
             }
         },
     };
+
     own.offer(|setting| {
         // A file from an older Reverb lacks the newer variables.
         let is_stock = |(name, ..): &(&str, _, _)| setting.name.strip_prefix(PREFIX) == Some(name);
