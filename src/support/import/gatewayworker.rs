@@ -1,8 +1,9 @@
-//! Imports GatewayWorker: the Gateways of a start script, or of webman's `process.php`. `source` finds them, and
-//! `listener` translates each one that nodes can serve.
+//! Imports GatewayWorker: the Gateways of a start script, of webman's `process.php`, or of ThinkPHP's
+//! `gateway_worker.php`. `source` finds them, and `listener` translates each one that nodes can serve.
 mod listener;
 mod lookup;
 mod source;
+pub(crate) mod thinkphp;
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -9,7 +9,7 @@ use crate::pusher::{sockudo, soketi};
 use crate::source_file::SourceFile;
 use crate::values::EnvVars;
 
-const OTHER_PHP: &str = "it is neither Reverb's config/reverb.php, nor webman's config/plugin/webman/push/app.php, nor a start script or process.php with a Gateway of GatewayWorker: import one of them, or the application's .env";
+const OTHER_PHP: &str = "it is neither Reverb's config/reverb.php, nor webman's config/plugin/webman/push/app.php, nor ThinkPHP's config/gateway_worker.php, nor a start script or process.php with a Gateway of GatewayWorker: import one of them, or the application's .env";
 
 /// A server whose configuration can be imported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,6 +53,7 @@ impl Server {
         let keys = php::parse(&file.text, &|_, _| None)?;
         match () {
             () if gatewayworker::has_gateway_process(&keys) => Ok(GatewayWorker),
+            () if gatewayworker::thinkphp::is_config(&file.name, &keys) => Ok(GatewayWorker),
             () if keys.has("app_key") => Ok(Webman),
             () if keys.iter().any(|setting| setting.key.starts_with("apps.")) => Ok(Reverb),
             () => Err(OTHER_PHP.to_owned()),

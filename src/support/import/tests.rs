@@ -1,6 +1,7 @@
 //! Tests with the files of whole applications: a value is either the real one, or reported as missing. The tests that
 //! need Orbweb's real settings are in `orbweb_config`.
 mod php;
+mod thinkphp;
 
 use std::fs;
 

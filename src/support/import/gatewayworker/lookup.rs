@@ -3,6 +3,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::thinkphp;
 use crate::formats::php::{self, Function};
 use crate::keys::{OldKeys, OldSetting};
 use crate::pusher::laravel;
@@ -18,21 +19,37 @@ pub(super) struct Application {
     variables: EnvVars,
     /// Without a `.env`, the application gets its variables from a place that the import doesn't see.
     has_env_file: bool,
+    is_thinkphp: bool,
     /// The files that were read. An unreadable one has no keys.
     files: RefCell<BTreeMap<PathBuf, OldKeys>>,
 }
 
 impl Application {
     /// Finds the application that has a file in this directory.
-    pub(super) fn around(dir: &Path, environment: &EnvVars) -> Result<Self, String> {
+    pub(super) fn around(
+        dir: &Path,
+        is_thinkphp: bool,
+        environment: &EnvVars,
+    ) -> Result<Self, String> {
         let is_root = |dir: &&Path| {
             ["composer.json", ".env", "config"].iter().any(|it| dir.join(it).exists())
         };
         let root = dir.ancestors().take(ROOT_LEVELS_MAX + 1).find(is_root).unwrap_or(dir);
+        let is_thinkphp = is_thinkphp || root.join("think").is_file();
+
         let text = SourceFile::read_optional(&root.join(".env"))?.map(|it| it.text);
         let has_env_file = text.is_some();
-        let variables = laravel::read(&text.unwrap_or_default(), "GATEWAY", environment)?;
-        Ok(Self { root: root.to_owned(), variables, has_env_file, files: RefCell::default() })
+        let variables = match is_thinkphp {
+            true => thinkphp::variables(&text.unwrap_or_default(), environment),
+            false => laravel::read(&text.unwrap_or_default(), "GATEWAY", environment)?,
+        };
+        Ok(Self {
+            root: root.to_owned(),
+            variables,
+            has_env_file,
+            is_thinkphp,
+            files: RefCell::default(),
+        })
     }
 
     /// If the import can't find a key in `config`, PHP still may, so no default applies.
@@ -46,9 +63,10 @@ impl Application {
     }
 
     fn variable(&self, name: &str) -> Option<OldSetting> {
-        match self.variables.get(name) {
+        let variable = if self.is_thinkphp { &thinkphp::variable_name(name) } else { name };
+        match self.variables.get(variable) {
             Some(text) => Some(laravel::setting(name, text)),
-            None if self.has_env_file && !name.contains('.') => None,
+            None if self.has_env_file && !variable.contains('.') => None,
             None => Some(OldSetting::unknown(name)),
         }
     }

@@ -1,7 +1,9 @@
-//! Finds the Gateways of an application: in a start script and the others next to it, or in webman's `process.php`.
+//! Finds the Gateways of an application: in a start script and the others next to it, in webman's `process.php`, or in
+//! ThinkPHP's `gateway_worker.php`.
 use std::path::{Path, PathBuf};
 
 use super::lookup::Application;
+use super::thinkphp;
 use crate::draft::Draft;
 use crate::formats::php::script::{self, Class, Object};
 use crate::formats::php::{self, Lookup};
@@ -18,7 +20,7 @@ const SCRIPTS_MAX: usize = 64;
 const SUBCLASS: &str =
     "its class isn't GatewayWorker's own, and nodes run none of its code: check what it changes";
 const CONDITIONAL: &str = "it is created under a condition or in a loop, and was imported once: check that the new file has the right listeners";
-const CHECK_LISTENERS: &str = "check that the new file has the right listeners";
+pub(super) const CHECK_LISTENERS: &str = "check that the new file has the right listeners";
 
 /// One Gateway. Its keys are the names of its properties, `listen` and `context.…`.
 pub(super) struct Gateway {
@@ -62,11 +64,18 @@ pub(super) fn read(
     draft: &mut Draft,
 ) -> Result<Vec<Gateway>, String> {
     let dir = std::fs::canonicalize(file.dir.join(".")).unwrap_or_else(|_| file.dir.clone());
-    let application = Application::around(&dir, environment)?;
+    let is_script = is_start_script(&file.text)?;
+    let is_thinkphp = !is_script && !has_gateway_process(&php::parse(&file.text, &|_, _| None)?);
+    let application = Application::around(&dir, is_thinkphp, environment)?;
     let lookup = |function, name: &str| application.look_up(function, name);
-    if !is_start_script(&file.text)? {
+
+    if is_thinkphp {
+        return Ok(vec![thinkphp::gateway(&php::parse(&file.text, &lookup)?, draft)]);
+    }
+    if !is_script {
         return Ok(of_processes(&php::parse(&file.text, &lookup)?, draft));
     }
+
     let objects = script::objects(&file.text, &dir, &GATEWAY, &lookup)?;
     let mut gateways = of_objects(objects, "", draft);
     for path in other_scripts(&file.name, &dir) {
