@@ -60,6 +60,8 @@ pub(crate) struct EmbeddedConfig {
 /// The state of a search in a deployment file.
 struct Search<'a> {
     program: &'a dyn Program,
+    /// The whole file.
+    root: &'a Tree,
     found: EmbeddedConfig,
     /// The directory that relative paths start from.
     dir: PathBuf,
@@ -83,7 +85,8 @@ pub(crate) fn find(
     let is_compose = tree.contains_key("services");
     for skips_others in [true, false] {
         let (found, dir) = (EmbeddedConfig::default(), dir.to_owned());
-        let mut search = Search { program, found, dir, error: None, skips_others, is_compose };
+        let mut search =
+            Search { program, root: tree, found, dir, error: None, skips_others, is_compose };
         search.search_table("", &other_keys);
         let Search { mut found, dir, error, .. } = search;
         if !found.tree.is_empty() || !found.variables.is_empty() {
@@ -109,7 +112,7 @@ pub(crate) fn find(
 /// Whether a file has a container that runs the server of this name.
 pub(crate) fn starts(tree: &Tree, server: &str) -> bool {
     tree.iter().any(|(key, value)| {
-        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let values = as_list(value);
         let mut tables = values.iter().filter_map(Value::as_object);
         tables.any(|table| runs(key, table, server) == Some(true) || starts(table, server))
     })
@@ -125,7 +128,7 @@ pub(crate) fn is_service_discovery(name: &str, value: &str) -> bool {
 /// Notes the files that the old server reads and the import can't.
 pub(crate) fn note_unreadable(files: &[String], draft: &mut Draft) {
     let reason = format!(
-        "{} reads more settings from this file: run the import again where the file is readable",
+        "{} reads more settings from this file: run the import again where the file is readable, or copy its settings into the imported file",
         draft.server
     );
     for file in files {
@@ -147,7 +150,6 @@ impl Search<'_> {
                                 parts.next().unwrap_or_default(),
                             );
                         }
-                        Some(name) if key == "env_file" => self.read_file(&self.dir.join(name)),
                         Some(text)
                             if self
                                 .program
@@ -163,7 +165,6 @@ impl Search<'_> {
                     }
                 }
             }
-            Value::String(name) if key == "env_file" => self.read_file(&self.dir.join(name)),
             Value::String(text) => self.add_embedded_file(key, text),
             _ => {}
         }
@@ -206,14 +207,37 @@ impl Search<'_> {
                 Value::Object(data) if is_secret && name == "data" => {
                     self.search_table(name, &decode_secret_data(data));
                 }
+                _ if name.eq_ignore_ascii_case("envFrom") => self.check_env_sources(inner),
+                _ if name == "extends" && is_container => {
+                    self.found.unreadable_files.push(format!("the service that {key} extends"));
+                }
                 _ => self.search(name, inner),
+            }
+        }
+
+        // The first value that is added wins. In Compose, that is the one in `environment`, or else in the last file.
+        for entry in table.get("env_file").map(as_list).unwrap_or_default().iter().rev() {
+            if let Some(path) = entry.get("path").unwrap_or(entry).as_str() {
+                self.read_file(&self.dir.join(path));
+            }
+        }
+    }
+
+    /// Records the Secrets and ConfigMaps in a container's `envFrom` that the file doesn't contain.
+    fn check_env_sources(&mut self, sources: &Value) {
+        for (key, source) in as_list(sources).iter().filter_map(Value::as_object).flatten() {
+            let kind = if key.eq_ignore_ascii_case("secretRef") { "Secret" } else { "ConfigMap" };
+            let Some(name) = source["name"].as_str() else { continue };
+            let mut manifests = self.root.values().flat_map(as_list);
+            if !manifests.any(|it| it["kind"] == kind && it["metadata"]["name"] == name) {
+                self.found.unreadable_files.push(format!("the {kind} {name}"));
             }
         }
     }
 
     /// Adds the flags of a command line, which override variables.
     fn add_flags(&mut self, command: &Value) {
-        let parts = command.as_array().map_or(std::slice::from_ref(command), Vec::as_slice);
+        let parts = as_list(command);
         let args = parts.iter().filter_map(Value::as_str).flat_map(str::split_whitespace);
         let mut args = args.map(|arg| arg.trim_matches(['"', '\''])).peekable();
         while let Some(arg) = args.next() {
@@ -293,6 +317,11 @@ impl Search<'_> {
             self.found.tree.entry(key).or_insert(value);
         }
     }
+}
+
+/// The entries of a list, or else the value itself.
+fn as_list(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 /// Whether a file name has the extension of a configuration file.

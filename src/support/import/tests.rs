@@ -1,5 +1,6 @@
 //! Tests with the files of whole applications: a value is either the real one, or reported as missing. The tests that
 //! need Orbweb's real settings are in `orbweb_config`.
+mod deployment;
 mod php;
 mod thinkphp;
 

@@ -169,12 +169,14 @@ fn expand_string(text: &str, environment: &EnvVars) -> String {
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let known = part.split_once('}').and_then(|(inner, rest)| {
-            let (name, default) = match inner.split_once([':', '-']) {
-                Some((name, default)) => (name, default.strip_prefix('-').unwrap_or(default)),
-                None => (inner, ""),
-            };
+            let (name, modifier) =
+                inner.split_at(inner.find([':', '-', '?']).unwrap_or(inner.len()));
             let value = environment.get(name).map(String::as_str).filter(|value| !value.is_empty());
-            Some((value.or_else(|| inner.contains('-').then_some(default))?, rest))
+            match modifier.trim_start_matches(':').split_at_checked(1) {
+                Some(("-", default)) => Some((value.unwrap_or(default), rest)),
+                Some(("+", _)) => None,
+                _ => Some((value?, rest)),
+            }
         });
         match known {
             Some((value, rest)) => expanded.extend([value, rest]),
@@ -238,6 +240,8 @@ mod tests {
             ("${PORT:-}", ""),
             ("${PORT}", "${PORT}"),
             ("${PORT:?must be set}", "${PORT:?must be set}"),
+            ("${PORT:?must be non-empty}", "${PORT:?must be non-empty}"),
+            ("${KEY:+x}", "${KEY:+x}"),
             ("${KEY", "${KEY"),
         ] {
             let mut value = json!([text]);
