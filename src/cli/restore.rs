@@ -6,7 +6,7 @@ mod plan;
 
 use std::fs::File;
 use std::io::{BufReader, Seek as _, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -35,9 +35,9 @@ const TIME_MS_MAX: u64 = 253_402_300_799_000;
 #[derive(Args, Debug)]
 pub(super) struct RestoreFlags {
     /// A file that `orbweb backup` has written, or a pipe. `-` is standard input
-    #[arg(id = "backup_file", value_name = "FILE")]
-    file: PathBuf,
-    /// Only verify the file and show what it contains; needs no cluster
+    #[arg(id = "backup_file", value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    /// Only verify one or more files and show what they contain; needs no cluster
     #[arg(long)]
     check: bool,
     /// Restore even if the cluster has data; that data is kept wherever it differs from the backup
@@ -72,26 +72,27 @@ pub(super) fn restore(
     env: &ProcessEnv,
     out: &mut dyn Write,
 ) -> CommandResult {
-    let name = pipe::display(&flags.file, "standard input");
-    let refused = || match flags.check {
-        true => name.clone(),
-        false => format!("nothing was restored from {name}"),
+    if flags.check {
+        return check_files(&flags.files, out);
+    }
+    let [path] = flags.files.as_slice() else {
+        bail!("nothing was restored: name one file, or pass --check to verify several");
     };
+
+    let name = pipe::display(path, "standard input");
+    let refused = || format!("nothing was restored from {name}");
     let clock = if flags.pause_ttl { || 0 } else { now_ms };
-    let (file, is_seekable) = open(flags).with_context(refused)?;
+    let (file, is_seekable) = open(path).with_context(refused)?;
     let (reader, header) = Reader::open(BufReader::new(&file)).with_context(refused)?;
     let mut live_bytes = 0;
-    let source = if flags.check || is_seekable {
+    let source = if is_seekable {
         let mut plan = Plan::new(header.id, clock());
         let contents = Contents::read(reader, header, |entry, read_at_ms| {
             let write = plan.write(StoredEntry { entry, read_at_ms, is_continued: false }, 0);
             live_bytes += write.map_or(0, |write| write.entry.size_bytes() as u64);
         });
         let contents = contents.with_context(refused)?;
-        writeln!(out, "{name} is intact, {}: {}", origin(&contents.header), contents.counts)?;
-        if flags.check {
-            return Ok(ExitCode::SUCCESS);
-        }
+        print_intact(&name, &contents, out)?;
         Source::reread(&file, &contents).with_context(refused)?
     } else {
         writeln!(out, "{name} has a backup, {}", origin(&header))?;
@@ -119,11 +120,39 @@ pub(super) fn restore(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Verifies every file, also after a damaged one. The error names each one that failed.
+fn check_files(paths: &[PathBuf], out: &mut dyn Write) -> CommandResult {
+    let mut failures = Vec::new();
+    let mut printed = Ok(());
+    for path in paths {
+        let name = pipe::display(path, "standard input");
+        match verify(path) {
+            Ok(contents) => printed = printed.and(print_intact(&name, &contents, out)),
+            Err(error) => failures.push(format!("{name}: {error:#}")),
+        }
+    }
+
+    // A closed output gives exit code 0, so it must not hide a damaged file.
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    printed?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn verify(path: &Path) -> anyhow::Result<Contents> {
+    let (file, _) = open(path)?;
+    let (reader, header) = Reader::open(BufReader::new(&file))?;
+    Ok(Contents::read(reader, header, |_, _| {})?)
+}
+
+fn print_intact(name: &str, contents: &Contents, out: &mut dyn Write) -> std::io::Result<()> {
+    writeln!(out, "{name} is intact, {}: {}", origin(&contents.header), contents.counts)
+}
+
 /// Also returns whether the input can be read twice, as standard input can if it is redirected from a file.
-fn open(flags: &RestoreFlags) -> anyhow::Result<(File, bool)> {
-    let mut file = match pipe::open_input(&flags.file)? {
+fn open(path: &Path) -> anyhow::Result<(File, bool)> {
+    let mut file = match pipe::open_input(path)? {
         Some(pipe) => pipe,
-        None => open_file(File::options().read(true), &flags.file)?,
+        None => open_file(File::options().read(true), path)?,
     };
     let is_seekable = file.metadata()?.is_file() && file.stream_position()? == 0;
     Ok((file, is_seekable))

@@ -19,6 +19,7 @@ mod doctor;
 mod drain;
 mod manual;
 mod missing_values;
+mod restore;
 mod token;
 
 /// The secret that signs test tokens.
