@@ -29,7 +29,7 @@ pub(super) enum ConfigCommand {
         /// The file to create, readable only by its owner; must not exist yet [default: standard output]
         file: Option<PathBuf>,
     },
-    /// Check for all errors that would prevent `orbweb serve` from starting
+    /// Check for all errors that would prevent `orbweb serve` from starting; as root, also warn of key files that the service's user can't read
     Check {
         /// A configuration file to check, ignoring environment variables [default: check what `orbweb serve` would use]
         #[arg(conflicts_with = "config")]

@@ -1,7 +1,7 @@
 //! `orbweb doctor`: finds problems in the configuration and the cluster, and suggests a remedy for each. It contacts
 //! only one node, which relays the reports of the others.
 mod local;
-mod permissions;
+pub(super) mod permissions;
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::credentials;
 use super::dry_run::dry_run;
+use crate::cli::doctor::permissions;
 use crate::cli::flags::ServeFlags;
 use orbweb_config::{Config, ConfigError, Problem, ProcessEnv};
 
@@ -18,12 +19,18 @@ pub(in crate::cli) fn check(
         None => (flags.load(env)?, "the configuration".to_owned()),
     };
     let config = config.read_secrets()?;
+
     for warning in config.warnings().iter().chain(&env.warnings(&config)) {
         writeln!(out, "warning: {warning}")?;
     }
     for warning in credentials::check(&config)? {
         writeln!(out, "warning: {warning}")?;
     }
+    for warning in permissions::check_key_files(file.or(flags.file.config.as_deref()), &config, env)
+    {
+        writeln!(out, "warning: {warning}")?;
+    }
+
     let has_known_secrets = !config.example_secret_warnings().is_empty();
     dry_run(config).map_err(|error| {
         config_error(format!("a node doesn't start with {config_name}: {error:#}"))
