@@ -23,8 +23,18 @@ CHART = MANIFESTS.with_name("chart")
 VERSIONS = ("1.27", "1.37")
 # Enables every feature of the chart. Each string that begins with "its-" must appear in the output.
 VALUES = {
-    "image": "its-image",
-    "imagePullPolicy": "Always",
+    "image": {"repository": "its-image", "tag": "its-tag", "pullPolicy": "Always"},
+    "nameOverride": "its-name",
+    "fullnameOverride": "its-fullname",
+    "podSecurityContext": {"seLinuxOptions": {"level": "its-category"}},
+    "securityContext": {"capabilities": {"drop": ["ALL", "its-capability"]}},
+    "service": {
+        "type": "LoadBalancer",
+        "annotations": {"scheme": "its-scheme"},
+        "externalTrafficPolicy": "Local",
+        "loadBalancerClass": "example.org/its-balancer",
+        "loadBalancerSourceRanges": ["192.0.2.0/24"],
+    },
     "imagePullSecrets": [{"name": "its-registry"}],
     "secret": "its-secret",
     "extraEnv": [{"name": "ORBWEB_LOG_LEVEL", "value": "its-level"}],
@@ -61,19 +71,36 @@ HEAD = """\
 """
 # Names from other charts, a typo, a name in the wrong case, and a string instead of a number.
 WRONG = ("replicaCount=5", "enabled=false", "storage.enable=true", "adminport=9000", "replicas=two")
+WITHOUT_DEFAULT = ("enabled", "global", "imagePullPolicy")
+OPENSHIFT = {"podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None}}
 needs_helm = pytest.mark.skipif(program("helm") is None, reason=NO_CONDA)
+
+
+def render(release: str = "orbweb", chart: pathlib.Path = CHART, **values: object) -> list[dict[str, Any]]:
+    return list(yaml.safe_load_all(helm("template", release, str(chart), values=values)))
+
+
+def parent_chart(directory: pathlib.Path, chart: pathlib.Path, *aliases: str) -> pathlib.Path:
+    """An application's chart from `helm create`, which depends on `chart` under each alias."""
+    directory.mkdir(exist_ok=True)
+    parent = directory / "shop"
+    helm("create", str(parent))
+    shutil.copytree(chart, parent / "charts/orbweb")
+    with (parent / "Chart.yaml").open("a") as file:
+        yaml.safe_dump({"dependencies": [{"name": "orbweb", "version": "*", "alias": it} for it in aliases]}, file)
+    return parent
 
 
 def everything() -> list[dict[str, Any]]:
     """The objects that the chart renders with all values set."""
-    return list(yaml.safe_load_all(helm("template", "orbweb", str(CHART), values=VALUES)))
+    return render(**VALUES)
 
 
 @needs_helm
 def test_the_manifests_match_the_chart() -> None:
     helm("lint", "--strict", str(CHART))
     lines = helm("template", "orbweb", str(CHART)).splitlines()
-    text = HEAD + "\n".join(line for line in lines if line and not line.startswith("# Source: ")) + "\n"
+    text = HEAD + "\n".join(line for line in lines if line and not re.search("^# Source: |helm.sh/chart|: Helm$", line)) + "\n"
     if os.environ.get("ORBWEB_WRITE_MANUAL"):
         MANIFESTS.write_text(text)
     assert MANIFESTS.read_text() == text, "the chart has changed: run the command in line 2 of the manifests"
@@ -86,7 +113,7 @@ def test_all_objects_of_the_chart_pass_schema_validation(version: str) -> None:
 
     objects = everything()
     own = [each for each in objects if not each["apiVersion"].startswith("monitoring.coreos.com/")]
-    assert len(own) == len(objects) - 1 == 9
+    assert len(own) == len(objects) - 1 == 11
     for each in own:
         kubernetes_validate.validate(each, version, strict=True)
 
@@ -97,7 +124,7 @@ def test_each_value_has_an_effect_and_unknown_values_are_rejected() -> None:
     assert [it for it in re.findall(r"its-\w+", json.dumps(VALUES)) if it not in made] == []
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     schema = json.loads((CHART / "values.schema.json").read_text())
-    assert set(schema["propertyNames"]["enum"]) == set(schema["properties"]) == {*defaults, "enabled", "global"}
+    assert set(schema["propertyNames"]["enum"]) == set(schema["properties"]) == {*defaults, *WITHOUT_DEFAULT}
     for name, known in schema["properties"].items():
         assert "properties" not in known or known["properties"].keys() == defaults[name].keys(), name
     for wrong in WRONG:
@@ -115,6 +142,62 @@ def test_a_parent_chart_can_enable_and_disable_this_one(tmp_path: pathlib.Path) 
     made = {on: helm("template", "shop", str(tmp_path), "--set", f"orbweb.enabled={on}") for on in ("true", "false")}
     assert "kind: StatefulSet" in made["true"]
     assert not made["false"].strip()
+
+
+@needs_helm
+@pytest.mark.parametrize("release", ["shop", "shop".ljust(53, "s")])
+def test_dependencies_share_no_name_and_no_pods(tmp_path: pathlib.Path, release: str) -> None:
+    ingress = {"ingress": {"enabled": True}}
+    values = ingress | {"backup": {"enabled": True}, "serviceAccount": {"create": True}}
+    objects = render(release, parent_chart(tmp_path, CHART, "orbweb", "cache"), **ingress, orbweb=values, cache=values)
+    names = [(each["kind"], each["metadata"]["name"]) for each in objects]
+    assert len(set(names)) == len(names)
+    assert all(len(name) <= 52 for kind, name in names if kind in ("StatefulSet", "CronJob"))
+    pods = [each["spec"]["template"]["metadata"]["labels"] for each in objects if "template" in each.get("spec", {})]
+    for service in (each for each in objects if each["kind"] == "Service"):
+        assert sum(service["spec"]["selector"].items() <= labels.items() for labels in pods) == 1
+
+
+@needs_helm
+def test_a_release_of_its_own_has_its_name_without_access_to_the_cluster() -> None:
+    only(render("shop"), "StatefulSet", "shop")
+    only(render("shop", nameOverride="chat"), "StatefulSet", "shop-chat")
+    only(render("shop", fullnameOverride="chat"), "StatefulSet", "chat")
+
+
+@needs_helm
+def test_no_pod_needs_a_fixed_user() -> None:
+    for values in (OPENSHIFT, {"podSecurityContext": None}):
+        made = json.dumps(render(**values, storage={"enabled": True}, backup={"enabled": True}))
+        assert not re.search('"(runAsUser|runAsGroup|fsGroup)"', made)
+
+
+@needs_helm
+def test_the_defaults_of_a_parent_can_remove_the_fixed_user(tmp_path: pathlib.Path) -> None:
+    parent = parent_chart(tmp_path, CHART, "orbweb")
+    with (parent / "values.yaml").open("a") as file:
+        file.write('orbweb: { podSecurityContext: { runAsUser: "" } }')
+    assert "runAsUser" not in json.dumps(render("shop", parent))
+
+
+@needs_helm
+def test_an_ingress_may_have_a_wildcard_host_and_no_tls() -> None:
+    ingress = {"enabled": True, "host": "*.example.org"}
+    spec = only(render(ingress=ingress), "Ingress")["spec"]
+    assert spec["tls"][0]["hosts"] == [spec["rules"][0]["host"]] == ["*.example.org"]
+    assert "tls" not in only(render(ingress=ingress | {"tls": False}), "Ingress")["spec"]
+
+
+@needs_helm
+def test_a_load_balancer_exposes_only_the_named_ports_and_restarts_no_pod() -> None:
+    values = {"ports": VALUES["ports"], "extraPorts": [{"name": "devices", "port": 7273}]}
+    service = {"type": "LoadBalancer", "port": 443, "expose": ["http", "devices"]}
+    objects = render(**values, service=service)
+    ports = only(objects, "Service", "orbweb-external")["spec"]["ports"]
+    assert ports == [{"name": "http", "port": 443, "targetPort": 8000}, *values["extraPorts"]]
+    assert only(objects, "StatefulSet") == only(render(**values), "StatefulSet")
+    with pytest.raises(AssertionError, match="service.expose has devices, but the open ports are: http"):
+        render(service=service)
 
 
 @needs_helm
@@ -138,7 +221,7 @@ def test_port_numbers_are_unique() -> None:
     ports.append(only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]["ports"])
     numbers = [[port.get("port") or port["containerPort"] for port in each] for each in ports]
     offered = [8000, 9000, 6379, 2206, 2207, 8282, 1238, 7273]
-    assert numbers == [offered, offered[:2], offered]
+    assert numbers == [offered, [8000, 8282], offered[:2], offered]
 
 
 @needs_helm

@@ -8,8 +8,9 @@ kind: PodDisruptionBudget
 metadata:
   name: orbweb
   labels:
-    app.kubernetes.io/name: orbweb
     app.kubernetes.io/instance: orbweb
+    app.kubernetes.io/name: orbweb
+    app.kubernetes.io/version: 0.6.0
 spec:
   maxUnavailable: 1
   selector:
@@ -22,8 +23,9 @@ kind: ConfigMap
 metadata:
   name: orbweb
   labels:
-    app.kubernetes.io/name: orbweb
     app.kubernetes.io/instance: orbweb
+    app.kubernetes.io/name: orbweb
+    app.kubernetes.io/version: 0.6.0
 data:
   orbweb.toml: |
     [token]
@@ -42,8 +44,9 @@ kind: Service
 metadata:
   name: orbweb
   labels:
-    app.kubernetes.io/name: orbweb
     app.kubernetes.io/instance: orbweb
+    app.kubernetes.io/name: orbweb
+    app.kubernetes.io/version: 0.6.0
 spec:
   selector:
     app.kubernetes.io/name: orbweb
@@ -51,6 +54,7 @@ spec:
   ports:
     - name: http
       port: 8000
+      targetPort: 8000
 ---
 # For the nodes: gives each pod a name of its own, such as orbweb-0.orbweb-peers.
 apiVersion: v1
@@ -58,9 +62,11 @@ kind: Service
 metadata:
   name: orbweb-peers
   labels:
-    app.kubernetes.io/name: orbweb
     app.kubernetes.io/instance: orbweb
+    app.kubernetes.io/name: orbweb
+    app.kubernetes.io/version: 0.6.0
     app.kubernetes.io/component: peers
+    orbweb/job: orbweb
 spec:
   clusterIP: None
   # A node that isn't ready has a name, too: so nodes that start at the same time find each other.
@@ -77,8 +83,12 @@ kind: StatefulSet
 metadata:
   name: orbweb
   labels:
-    app.kubernetes.io/name: orbweb
     app.kubernetes.io/instance: orbweb
+    app.kubernetes.io/name: orbweb
+    app.kubernetes.io/version: 0.6.0
+  annotations:
+    # Tells the clusters of one release apart, if it has this chart under several aliases.
+    orbweb/chart: orbweb
 spec:
   serviceName: orbweb-peers
   replicas: 3
@@ -94,11 +104,12 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: orbweb
         app.kubernetes.io/instance: orbweb
+        app.kubernetes.io/name: orbweb
+        app.kubernetes.io/version: 0.6.0
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 13a87e5049aa68336c89ceb447100c3f8c8e9704116385d2915977f8f0fab90a
+        checksum/values: 7b7ca227e2c503fe93d21002ac045ad97d554b4394c93778da21fe49b531c456
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
@@ -122,13 +133,22 @@ spec:
       # Nodes don't talk to Kubernetes.
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: orbweb
           image: orbweb:0.6.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           args: [serve]
           env:
             # The same after a restart, so that the node gets its old places in the cluster.
@@ -157,23 +177,19 @@ spec:
           # A node that starts reads all data in its `data_dir` first. Until it answers, nobody asks whether it is alive.
           startupProbe:
             httpGet: { path: /healthz, port: http }
-            periodSeconds: 2
             failureThreshold: 900
+            periodSeconds: 2
           readinessProbe:
             httpGet: { path: /readyz, port: http }
-            periodSeconds: 2
             failureThreshold: 2
+            periodSeconds: 2
           # Patient, because a restart costs the node's copies. Were all nodes restarted for being slow, everything
           # would be lost.
           livenessProbe:
             httpGet: { path: /healthz, port: http }
+            failureThreshold: 6
             periodSeconds: 10
             timeoutSeconds: 5
-            failureThreshold: 6
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           resources:
             limits:
               memory: 1Gi

@@ -1,11 +1,18 @@
 # `helm` refuses values that aren't in this file; values.schema.json has their types.
 
-# The image that `Dockerfile` makes, in a registry that your cluster reaches.
-image: orbweb:0.6.0
-# "" = what Kubernetes does by default.
-imagePullPolicy: ""
+# The image that `Dockerfile` makes. One string works too, such as registry.example.org/orbweb:0.6.0
+image:
+  repository: orbweb
+  # "" = the version of the chart.
+  tag: ""
+  # "" = what Kubernetes does by default.
+  pullPolicy: ""
 # Such as: [{ name: registry }]
 imagePullSecrets: []
+
+# Replace the chart's name, or the whole name of the objects: see docs/reference/chart.md#names. They can't change later.
+nameOverride: ""
+fullnameOverride: ""
 
 # The number of nodes. With fewer than 3, one node is alone while the other one restarts.
 replicas: 3
@@ -74,6 +81,24 @@ resources:
 # Longer than `drain_timeout` (30 s), in which a node that stops hands over what it owns.
 terminationGracePeriodSeconds: 90
 
+# The timing of the probes. A node that starts reads its whole `data_dir` first, and a restart costs its replicas.
+startupProbe: { periodSeconds: 2, failureThreshold: 900 }
+readinessProbe: { periodSeconds: 2, failureThreshold: 2 }
+livenessProbe: { periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
+
+# Of all pods, and of their containers. "" or `null` removes an entry.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+
 # Of all objects.
 labels: {}
 podLabels: {}
@@ -93,17 +118,31 @@ zoneFrom: host
 # Nodes don't need one, because they don't talk to Kubernetes.
 serviceAccount:
   create: false
-  # "" = that of the release if it is created, else the default one.
+  # "" = that of the other objects if it is created, else the default one.
   name: ""
   annotations: {}
+
+service:
+  # LoadBalancer and NodePort add the Service NAME-external, which has only the ports in `expose`.
+  type: ClusterIP
+  # The port for clients.
+  port: 8000
+  # Of the external Service if there is one, else of the internal one.
+  annotations: {}
+  # The rest is for the external Service. The names of its ports, which may also be those of `extraPorts`.
+  expose: [http, gatewayworker]
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
 
 # Lets clients in from outside, by the Ingress controller that your cluster has.
 ingress:
   enabled: false
   # "" = the cluster's default.
   className: ""
+  # It may be a wildcard, such as "*.example.org"; "" = any host.
   host: chat.example.org
-  # The Secret with the certificate.
+  # The Secret with the certificate; "" = the controller's default one; false = no TLS.
   tls: chat-example-org-tls
   # The public paths: those of the Centrifuge protocol, and Pusher's WebSocket and HTTP API.
   paths: [/connection/, /emulation, /app/, /apps/]

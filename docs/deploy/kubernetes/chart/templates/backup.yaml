@@ -1,9 +1,10 @@
+{{- include "orbweb.init" . }}
 {{- if .Values.backup.enabled }}
 {{- if not .Values.backup.claimName }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ .Release.Name }}-backups
+  name: {{ .fullname }}-backups
   labels:
     {{- include "orbweb.labels" . | nindent 4 }}
   annotations:
@@ -16,11 +17,25 @@ spec:
   resources:
     requests: { storage: {{ .Values.backup.size }} }
 ---
+# Most storage classes bind a claim only when a pod uses it. Without this Job, `helm --wait` would wait for the first backup.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # The pod of a Job can't be changed, so another pod needs another name.
+  name: {{ .fullname }}-bind-{{ include "orbweb.backupPod" . | sha256sum | trunc 8 }}
+  labels:
+    {{- include "orbweb.labels" . | nindent 4 }}
+spec:
+  backoffLimit: 2
+  template:
+    {{- include "orbweb.backupPod" . | nindent 4 }}
+          command: [test, -w, /backups]
+---
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ .Release.Name }}-backup
+  name: {{ .fullname }}-backup
   labels:
     {{- include "orbweb.labels" . | nindent 4 }}
 spec:
@@ -30,69 +45,22 @@ spec:
     spec:
       backoffLimit: 2
       template:
-        metadata:
-          # Other labels than those of the nodes, so that no Service sends clients here.
-          labels:
-            app.kubernetes.io/name: orbweb-backup
-            app.kubernetes.io/instance: {{ .Release.Name }}
-            {{- with .Values.labels }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-        spec:
-          restartPolicy: Never
-          automountServiceAccountToken: false
-          {{- with .Values.imagePullSecrets }}
-          imagePullSecrets:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- with .Values.nodeSelector }}
-          nodeSelector:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          {{- with .Values.tolerations }}
-          tolerations:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 10001
-            runAsGroup: 10001
-            fsGroup: 10001
-            fsGroupChangePolicy: OnRootMismatch
-            seccompProfile: { type: RuntimeDefault }
-          containers:
-            - name: backup
-              image: {{ .Values.image }}
-              {{- with .Values.imagePullPolicy }}
-              imagePullPolicy: {{ . }}
-              {{- end }}
+        {{- include "orbweb.backupPod" . | nindent 8 }}
               # A backup that may lack data exits with 3. The job then fails, and deletes no older one.
               command:
                 - sh
                 - -euc
                 - |
                   cd /backups
-                  rm -f {{ .Release.Name }}-????????T??????Z.orbweb.partial
-                  orbweb backup "{{ .Release.Name }}-`date -u +%Y%m%dT%H%M%SZ`.orbweb"
-                  ls -r {{ .Release.Name }}-????????T??????Z.orbweb | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
+                  rm -f {{ .fullname }}-????????T??????Z.orbweb.partial
+                  orbweb backup "{{ .fullname }}-`date -u +%Y%m%dT%H%M%SZ`.orbweb"
+                  ls -r {{ .fullname }}-????????T??????Z.orbweb | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
               env:
                 - name: ORBWEB_NODE
-                  value: http://{{ .Release.Name }}:{{ .Values.adminPort | default 8000 }}
+                  value: http://{{ .fullname }}:{{ .Values.adminPort | default .Values.service.port }}
                 # The command uses ORBWEB_API_KEY, or else the first of ORBWEB_API_KEYS.
                 - name: ORBWEB_API_KEYS
                   valueFrom: { secretKeyRef: { name: {{ .Values.secret }}, key: ORBWEB_API_KEYS, optional: true } }
                 - name: ORBWEB_API_KEY
                   valueFrom: { secretKeyRef: { name: {{ .Values.secret }}, key: ORBWEB_API_KEY, optional: true } }
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities: { drop: [ALL] }
-              resources:
-                {{- toYaml .Values.backup.resources | nindent 16 }}
-              volumeMounts:
-                - { name: backups, mountPath: /backups }
-          volumes:
-            - name: backups
-              persistentVolumeClaim:
-                claimName: {{ .Values.backup.claimName | default (printf "%s-backups" .Release.Name) }}
 {{- end }}

@@ -1,7 +1,8 @@
+{{- include "orbweb.init" . }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .fullname }}
   labels:
     {{- include "orbweb.labels" . | nindent 4 }}
 data:

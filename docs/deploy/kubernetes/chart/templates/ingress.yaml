@@ -1,8 +1,9 @@
+{{- include "orbweb.init" . }}
 {{- if .Values.ingress.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .fullname }}
   labels:
     {{- include "orbweb.labels" . | nindent 4 }}
   {{- with .Values.ingress.annotations }}
@@ -13,11 +14,15 @@ spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ . }}
   {{- end }}
+  {{- if kindIs "string" .Values.ingress.tls }}
   tls:
-    - hosts: [{{ .Values.ingress.host }}]
-      secretName: {{ .Values.ingress.tls }}
+    - secretName: {{ .Values.ingress.tls | quote }}
+      {{- with .Values.ingress.host }}
+      hosts: [{{ quote . }}]
+      {{- end }}
+  {{- end }}
   rules:
-    - host: {{ .Values.ingress.host }}
+    - host: {{ .Values.ingress.host | quote }}
       http:
         paths:
           # Nothing but these goes to the public: the server API and metrics are on the same port.
@@ -26,7 +31,7 @@ spec:
             pathType: Prefix
             backend:
               service:
-                name: {{ $.Release.Name }}
+                name: {{ $.fullname }}
                 port: { name: http }
           {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "orbweb.init" . }}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount

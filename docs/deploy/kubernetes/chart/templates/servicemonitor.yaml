@@ -1,16 +1,14 @@
+{{- include "orbweb.init" . }}
 {{- if .Values.serviceMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .fullname }}
   labels:
-    {{- include "orbweb.labels" . | nindent 4 }}
-    {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- mergeOverwrite (include "orbweb.labels" . | fromYaml) (.Values.serviceMonitor.labels | default dict) | toYaml | nindent 4 }}
 spec:
   # The alerts ask for the job `orbweb`.
-  jobLabel: app.kubernetes.io/name
+  jobLabel: orbweb/job
   # The nodes' own service, because it has those that aren't ready, too.
   selector:
     matchLabels:

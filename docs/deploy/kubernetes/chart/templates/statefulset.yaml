@@ -1,12 +1,16 @@
+{{- include "orbweb.init" . }}
 {{- include "orbweb.leavesOne" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .fullname }}
   labels:
     {{- include "orbweb.labels" . | nindent 4 }}
+  annotations:
+    # Tells the clusters of one release apart, if it has this chart under several aliases.
+    orbweb/chart: {{ .Chart.Name }}
 spec:
-  serviceName: {{ .Release.Name }}-peers
+  serviceName: {{ .fullname }}-peers
   replicas: {{ .Values.replicas }}
   # All nodes start at once, so that they begin the cluster together. Updates still restart one node after the
   # other, and wait until it is ready.
@@ -19,10 +23,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "orbweb.labels" . | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- mergeOverwrite (include "orbweb.labels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
         checksum/values: {{ include "orbweb.checksum" . }}
@@ -76,19 +77,10 @@ spec:
       # Nodes don't talk to Kubernetes.
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        {{- if .Values.storage.enabled }}
-        fsGroup: 10001
-        {{- end }}
-        seccompProfile: { type: RuntimeDefault }
+        {{- include "orbweb.withoutNulls" .Values.podSecurityContext | nindent 8 }}
       containers:
         - name: orbweb
-          image: {{ .Values.image }}
-          {{- with .Values.imagePullPolicy }}
-          imagePullPolicy: {{ . }}
-          {{- end }}
+          {{- include "orbweb.container" . | nindent 10 }}
           args: [serve]
           env:
             # The same after a restart, so that the node gets its old places in the cluster.
@@ -108,7 +100,7 @@ spec:
             # The service's name stands for all pods that there are. The first one finds only itself, and begins
             # the cluster. With `partition = "majority"`, it waits for ORBWEB_BOOTSTRAP_EXPECT pods.
             - name: ORBWEB_JOIN
-              value: {{ .Release.Name }}-peers
+              value: {{ .fullname }}-peers
             - name: ORBWEB_BOOTSTRAP_EXPECT
               value: "{{ include "orbweb.bootstrapExpect" . }}"
             - name: ORBWEB_CONFIG
@@ -148,23 +140,15 @@ spec:
           # A node that starts reads all data in its `data_dir` first. Until it answers, nobody asks whether it is alive.
           startupProbe:
             httpGet: { path: /healthz, port: {{ include "orbweb.inside" . }} }
-            periodSeconds: 2
-            failureThreshold: 900
+            {{- with .Values.startupProbe }}{{ toYaml . | nindent 12 }}{{ end }}
           readinessProbe:
             httpGet: { path: /readyz, port: {{ include "orbweb.inside" . }} }
-            periodSeconds: 2
-            failureThreshold: 2
+            {{- with .Values.readinessProbe }}{{ toYaml . | nindent 12 }}{{ end }}
           # Patient, because a restart costs the node's copies. Were all nodes restarted for being slow, everything
           # would be lost.
           livenessProbe:
             httpGet: { path: /healthz, port: {{ include "orbweb.inside" . }} }
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+            {{- with .Values.livenessProbe }}{{ toYaml . | nindent 12 }}{{ end }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
@@ -177,7 +161,7 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap: { name: {{ .Release.Name }} }
+          configMap: { name: {{ .fullname }} }
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
