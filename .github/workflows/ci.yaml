@@ -61,7 +61,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [seeds, model, mutants, fuzz, guided, timing, threads, upgrade, hosts, instructions, image, advisories]
+        stage: [seeds, model, mutants, fuzz, guided, timing, threads, upgrade, kubernetes, hosts, instructions, image, advisories]
     container:
       image: rust:1.95-bookworm
       # Network namespaces and images need the privileges.
@@ -69,7 +69,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The stage `upgrade` builds the last release.
+          # The stages `upgrade` and `kubernetes` need the last release.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       # The paths must equal those of `run`, whose newest cache this reads.

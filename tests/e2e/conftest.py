@@ -12,7 +12,7 @@ from harness import skips, timing
 # Stops a test that hangs outside of any wait with a deadline.
 TEST_S = 600
 # Marker → the environment variable that its tests need. They run only if it is set, or if `-m` selects the marker.
-OPT_IN = {"originals": "WORKERMAN_ORIGINALS", "upgrade": "ORBWEB_RELEASED"}
+OPT_IN = {"originals": "WORKERMAN_ORIGINALS", "upgrade": "ORBWEB_RELEASED", "kubernetes": "ORBWEB_KUBERNETES"}
 
 
 @pytest.hookimpl(tryfirst=True)
