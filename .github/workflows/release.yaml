@@ -38,12 +38,17 @@ jobs:
     timeout-minutes: 20
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/checkout@v5
       # Each artifact gets a directory of its own.
       - uses: actions/download-artifact@v7
         with:
           path: target/assets
+      # The runner has gh, buildah and helm.
       - run: .ci/release/publish "$GITHUB_REF_NAME" target/assets/*
         env:
           GH_TOKEN: ${{ github.token }}
+          REGISTRY: ghcr.io
+          REGISTRY_USER: ${{ github.actor }}
+          REGISTRY_PASSWORD: ${{ github.token }}
