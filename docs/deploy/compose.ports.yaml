@@ -1,7 +1,7 @@
 # Adds the ports for application processes to compose.yaml. Delete those that you don't need.
 #
-#   export ORBWEB_REDIS_PASSWORD=$(docker run --rm orbweb secret)
-#   docker compose --file docs/deploy/compose.yaml --file docs/deploy/compose.ports.yaml up
+#   grep -q ^ORBWEB_REDIS_PASSWORD= ~/orbweb.env || echo "ORBWEB_REDIS_PASSWORD=$(openssl rand -hex 24)" >> ~/orbweb.env
+#   docker compose --env-file ~/orbweb.env --file docs/deploy/compose.yaml --file docs/deploy/compose.ports.yaml up
 #
 # Your services reach these ports at n1, n2 and n3. Only the clients of GatewayWorker come from outside, on ports 8281
 # to 8283. Never publish the others: the protocols of Workerman and of GatewayWorker's workers have no protection.

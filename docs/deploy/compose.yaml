@@ -1,12 +1,13 @@
 # Three nodes on one machine as one cluster, clients on ports 8001 to 8003.
 #
 #   docker build --tag orbweb .     # or load the image of a release, and give it this name with `docker tag`
-#   export ORBWEB_SECRET=$(docker run --rm orbweb secret)
-#   export ORBWEB_TOKEN_HMAC_SECRET=$(docker run --rm orbweb secret)
-#   export ORBWEB_API_KEYS=$(docker run --rm orbweb secret)
-#   docker compose --file docs/deploy/compose.yaml up
+#   for name in SECRET TOKEN_HMAC_SECRET API_KEYS; do
+#     grep -qs "^ORBWEB_$name=" ~/orbweb.env ||
+#       (umask 077; echo "ORBWEB_$name=$(head -c 32 /dev/urandom | base64)" >> ~/orbweb.env)
+#   done
+#   docker compose --env-file ~/orbweb.env --file docs/deploy/compose.yaml up
 #
-# Keep ORBWEB_SECRET: the nodes don't start with volumes of another one.
+# Keep that file: the nodes don't start with the volumes of another ORBWEB_SECRET.
 # All three have the same settings but their name. Each names all as seeds: whichever restarts finds
 # the others. Clients may use all channels without a namespace; for namespaces mount a file and name it by
 # ORBWEB_CONFIG. compose.ports.yaml adds the ports of Redis, Workerman and GatewayWorker.

@@ -136,6 +136,7 @@ async def test_three_machines_in_production() -> None:
         await says(reader, "orbweb members", "quorum: 2 of 3")
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((machines[0].host.address, 9000))
+        assert "is in use" in await reader.type("! configure 10.0.0.2 zone-b")
         await reader.type(send)
         for key in keys:
             await call(reader, "value_set", key=key, value=key)

@@ -196,7 +196,7 @@ def systemd(it: Deployment, base: str, install: Callable[[Machine, str], None]) 
 def unit(it: Deployment) -> None:
     """The archive, installed with the commands of the manual."""
     page = (assets() / "unpacked/docs/recipes/install.md").read_text()
-    commands = page.split("\n## systemd\n")[1].split("```sh\n")[1].split("systemctl enable")[0]
+    commands = page.split("\n## systemd\n")[1].split("```sh\n")[1].split(" &&\n  systemctl enable")[0]
 
     def install(node: Machine, config: str) -> None:
         (archive,) = assets().glob("orbweb-*-linux-*.tar.gz")
