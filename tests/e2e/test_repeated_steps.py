@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 from harness.node import BINARY
-from harness.releases import ROOT
+from harness.releases import ROOT, check_out
 from harness.terminal import commands
 
 DOCS = ROOT / "docs"
@@ -146,3 +146,15 @@ def test_secrets_for_docker_are_written_once(operator: Operator) -> None:
     start = "".join(re.findall(r"(?m)^#   (.*\n)", (DOCS / "deploy/compose.yaml").read_text()))
     assert operator.run(f"{start}cat ~/orbweb.env") == operator.run(f"{start}cat ~/orbweb.env")
     operator.run("set -a; . ~/orbweb.env; orbweb config check")
+
+
+@pytest.mark.upgrade
+def test_the_rollback_names_each_setting_that_the_last_release_lacks(tmp_path: pathlib.Path) -> None:
+    def settings(page: pathlib.Path) -> set[str]:
+        return set(re.findall(r"(?m)^\| (`[\w.]+`) \|", page.read_text()))
+
+    reference = DOCS / "reference/configuration.md"
+    steps = (DOCS / "recipes/upgrade.md").read_text().split("\n## Roll back\n")[1].split("\n## ")[0]
+    released = settings(check_out(reference, tmp_path))
+    assert "`api.keys`" in released
+    assert [name for name in settings(reference) - released if name not in steps] == []
