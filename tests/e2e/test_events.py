@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from aiohttp import web
-from harness import Cluster, cluster, connect, eventually, token
+from harness import Cluster, call, cluster, connect, eventually, token
 from harness.backend import Backend
 
 AWAY_S = 1
@@ -19,12 +19,12 @@ SETTINGS = (
 
 
 @asynccontextmanager
-async def backend_and_cluster() -> AsyncIterator[tuple[Backend, Cluster]]:
+async def backend_and_cluster(*more: str) -> AsyncIterator[tuple[Backend, Cluster]]:
     """Starts a backend that receives all event types, and three nodes."""
     backend = Backend()
     await backend.start()
     hook = f'[[hooks]]\nname = "news"\nurl = "http://127.0.0.1:{backend.port}/news"\ntimeout = "4s"\n'
-    settings = [arg for setting in SETTINGS for arg in ("--set", setting)]
+    settings = [arg for setting in (*SETTINGS, *more) for arg in ("--set", setting)]
     try:
         async with cluster(3, args=settings, more=hook) as c:
             yield backend, c
@@ -76,3 +76,28 @@ async def test_a_backend_receives_the_events_that_it_missed_during_an_outage() -
             backend.calls.clear()
             backend.responses["news"] = lambda _: web.Response(status=204)
             await eventually(lambda: event_types(backend, "bob")[:1] == ["online"], what="told again by the next owner")
+
+
+async def test_only_a_message_that_no_device_received_is_reported_even_if_the_owner_dies() -> None:
+    async with backend_and_cluster("session.offline_messages=true", "events.undelivered_after=3s") as (backend, c):
+        owner = c.named(await c[0].owner("bob"))
+        node = next(it for it in c if it is not owner)
+
+        async def is_confirmed() -> bool:
+            return await call(node, "session_inbox", user="bob") == {"undelivered": 0}
+
+        async with await connect("python", node, token=token("bob")):
+            await call(node, "send", users=["bob"], data="seen")
+            await eventually(is_confirmed)
+        for data in ("first", "second"):
+            await call(node, "send", users=["bob"], data=data)
+        assert await call(node, "session_inbox", user="bob") == {"undelivered": 2}
+
+        owner.kill()
+        await eventually(lambda: len(events(backend, "#bob")) >= 2, what="both messages are reported")
+        reported = [(it["type"], it["user"], it["offset"], it["data"]) for it in events(backend, "#bob")]
+        assert reported == [("undelivered", "bob", 2, "first"), ("undelivered", "bob", 3, "second")]
+
+        async with await connect("python", node, token=token("bob")) as bob:
+            assert [it["data"] for it in await bob.events.count(2, "publication")] == ["first", "second"]
+            await eventually(is_confirmed)

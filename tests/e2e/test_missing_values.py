@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+import json
 import pathlib
 from typing import Any
 
 import pytest
-from harness import API_KEY, Cluster, Node, backup, eventually
+import websockets
+from harness import API_KEY, Cluster, Node, backup, eventually, token
 from harness.layouts import SHARDED
 from harness.node import orbweb
 from harness.redis import RedisClient, RedisError, redis_cluster
@@ -88,6 +90,38 @@ async def test_a_backup_replaces_the_values_of_lost_replicas(tmp_path: pathlib.P
         assert (await send(c[0], [("DBSIZE",)]))[0] < len(KEYS)
         await backup.run("restore", tmp_path / "backup", c[0], "--merge")
         assert await has_all(c[0])
+
+
+@pytest.mark.parametrize("has_revoked", [False, True])
+async def test_users_without_replicas_are_kept_out_only_if_the_cluster_has_revoked_a_token(has_revoked: bool) -> None:
+    users = [f"user{number}" for number in range(80)]
+    async with redis_cluster(5, peers=True, args=("--set", "values.replica_wait=5s")) as c:
+
+        async def outcome(user: str) -> int | None:
+            async with websockets.connect(c[0].ws, proxy=None) as socket:
+                await socket.send(json.dumps({"id": 1, "connect": {"token": token(user)}}))
+                try:
+                    return json.loads((await socket.recv()).splitlines()[0]).get("error", {}).get("code")
+                except websockets.ConnectionClosed:
+                    return socket.close_code
+
+        async def outcomes_are(expected: set[int | None]) -> bool:
+            return set(await asyncio.gather(*map(outcome, users))) == expected
+
+        await c.wait_healthy()
+        for user in users * has_revoked:
+            await c[0].call("invalidate_user_tokens", user=user)
+        for node in c.nodes[3:]:
+            node.pause()
+        if not has_revoked:
+            await eventually(lambda: outcomes_are({None}), what="all users get in")
+            return
+
+        while not any([await node.counter("orbweb_slot_values_abandoned") for node in c.nodes[:3]]):
+            assert None not in await asyncio.gather(*map(outcome, users))
+        await eventually(lambda: outcomes_are({509, 3500}), what="the nodes name the reason")
+        await run(c[0], "give-up-values")
+        await eventually(lambda: outcomes_are({None, 3500}), what="the lost revocations no longer count")
 
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:

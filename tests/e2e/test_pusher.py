@@ -110,6 +110,27 @@ async def signed_in(node: Node, user: str) -> None:
         await asyncio.sleep(0.05)
 
 
+async def test_events_wait_for_a_user_whose_node_has_died_until_one_page_has_them() -> None:
+    async with cluster(3, peers=True, more=CONFIG, args=("--set", "session.offline_messages=true")) as c:
+        owner = c.named(await c[0].owner("7"))
+        others = [node for node in c if node is not owner]
+        api = server_sdk(others[0])
+        for number in range(3):
+            await asyncio.to_thread(api.send_to_user, "7", "hello", {"n": number})
+        owner.kill()
+
+        async def is_confirmed() -> bool:
+            return await others[0].call("session_inbox", user="7") == {"undelivered": 0}
+
+        for node, numbers in zip(others, ([0, 1, 2, 3], [4]), strict=True):
+            async with page(node, "7") as ann:
+                await ann.sign_in()
+                await asyncio.to_thread(api.send_to_user, "7", "hello", {"n": numbers[-1]})
+                received = await ann.events.count(len(numbers), "event", channel="user")
+                assert [it["data"]["n"] for it in received] == numbers
+                await eventually(is_confirmed)
+
+
 def webhook_events(backend: Backend, path: str = "webhooks") -> list[dict]:
     """Returns the webhook events received at a path. Pusher's library validates each request."""
     events = []

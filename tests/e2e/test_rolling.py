@@ -8,7 +8,7 @@ import re
 import shutil
 
 import pytest
-from harness import TcpRelay, assert_timing, call, cluster, connect, eventually, token
+from harness import TcpRelay, assert_timing, call, cluster, connect, eventually, start_client, token
 from harness.advice import setting
 from harness.members import MemberList
 from harness.node import BINARY
@@ -106,6 +106,10 @@ async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(
                     await call(each, "send", users=[user], data="live")
                     await page.events.next("publication", data="live")
                 assert await call(node, "session_get", user=user) == {"attributes": {"step": step}}
+            await call(node, "invalidate_user_tokens", user=f"dismissed{step}")
+            for each, earlier in itertools.product(c, range(step + 1)):
+                async with await start_client("python", each, token=token(f"dismissed{earlier}")) as page:
+                    await page.events.next("disconnected", code=3500)
             for each in c:
                 assert "link.refused" not in each.log and "link.invalid" not in each.log, each.log
 

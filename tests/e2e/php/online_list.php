@@ -1,6 +1,7 @@
 <?php
 // The `Events.php` of a typical application: an online list, and a timer for each page. Its database is the directory
-// in the environment variable ONLINE_LIST. Pages send `login UID`, `say UID TEXT` and `ask UID`.
+// in the environment variable ONLINE_LIST. Pages send `login UID`, `say UID TEXT` and `ask UID`, and for rooms
+// `join ROOM`, `shout ROOM TEXT` and `where me`.
 declare(strict_types=1);
 
 use GatewayWorker\Lib\Gateway;
@@ -14,11 +15,14 @@ class Events
 
     public static function onMessage(string $client, string $message): void
     {
-        [$command, $uid, $text] = explode(' ', $message, 3) + [2 => ''];
+        [$command, $name, $text] = explode(' ', $message, 3) + [2 => ''];
         match ($command) {
-            'login' => self::logIn($client, $uid),
-            'say' => Gateway::sendToUid($uid, "said $text"),
-            'ask' => Gateway::sendToClient($client, 'online ' . Gateway::isUidOnline($uid)),
+            'login' => self::logIn($client, $name),
+            'say' => Gateway::sendToUid($name, "said $text"),
+            'ask' => Gateway::sendToClient($client, 'online ' . Gateway::isUidOnline($name)),
+            'join' => Gateway::joinGroup($client, $_SESSION['room'] = $name),
+            'shout' => Gateway::sendToGroup($name, "shouted $text"),
+            'where' => Gateway::sendToClient($client, 'in ' . ($_SESSION['room'] ?? 'no room')),
         };
     }
 
