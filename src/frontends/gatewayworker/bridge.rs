@@ -9,6 +9,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::backup::Cluster;
 use super::directory::{Directory, MemberChange};
@@ -26,11 +27,13 @@ use orbweb_protocol::time::WallClock;
 mod describe;
 mod inboxes;
 mod publish;
+mod takeover;
 #[cfg(test)]
 mod tests;
 pub(super) mod text;
 
 pub(super) use publish::PublishError;
+use takeover::Takeover;
 
 /// Maximum number of subscribe requests in flight. The gateway's clients need capacity in the state machines, too.
 const IN_FLIGHT_MAX: usize = 1024;
@@ -87,6 +90,7 @@ pub(super) struct Bridge {
     stores_messages: bool,
     /// The nodes to which PHP sends.
     cluster: Cluster,
+    takeover: Takeover,
     /// The common prefix of the cluster-wide IDs of all local clients.
     id_prefix: u128,
     /// The subscribers of each channel, and for each whether the state machines know of it.
@@ -103,8 +107,8 @@ pub(super) struct Bridge {
     /// The client and the kind of each pending request of a reader.
     reader_requests: HashMap<u64, (u32, ReaderRequest)>,
     last_request: u64,
-    /// Replies to the state machines that didn't fit into their queue.
-    unsent_replies: VecDeque<Event>,
+    /// Replies, and messages for inboxes, that didn't fit into the queue of the state machines.
+    unsent: VecDeque<Event>,
 }
 
 impl Bridge {
@@ -138,6 +142,7 @@ impl Bridge {
             config,
             stores_messages,
             cluster: Cluster::default(),
+            takeover: Takeover::default(),
             id_prefix: random_bits | address_bits,
             subscriptions: HashMap::new(),
             dirty: BTreeSet::new(),
@@ -147,7 +152,7 @@ impl Bridge {
             active_readers: BTreeSet::new(),
             reader_requests: HashMap::new(),
             last_request: 0,
-            unsent_replies: VecDeque::new(),
+            unsent: VecDeque::new(),
         };
         (bridge, mailbox)
     }
@@ -158,7 +163,14 @@ impl Bridge {
     }
 
     pub(super) fn set_cluster(&mut self, cluster: Cluster) {
-        self.cluster = cluster;
+        let previous = std::mem::replace(&mut self.cluster, cluster);
+        if self.stores_messages && previous.nodes != self.cluster.nodes {
+            for keyed in
+                self.takeover.handle_change(previous, &self.cluster, self.address, Instant::now())
+            {
+                self.store(keyed.inbox, keyed.message, Some(keyed.key));
+            }
+        }
     }
 
     /// Whether this node is the one that publishes what PHP sends to a channel.
@@ -230,8 +242,8 @@ impl Bridge {
 
     /// Sends pending replies and subscription changes, as far as the queue of the state machines has capacity.
     pub(super) fn flush(&mut self, directory: &Directory) {
-        self.flush_replies();
-        while self.unsent_replies.is_empty()
+        self.flush_unsent();
+        while self.unsent.is_empty()
             && self.in_flight.len() < IN_FLIGHT_MAX
             && let Some(subscription) = self.dirty.pop_first()
         {
@@ -306,16 +318,16 @@ impl Bridge {
 
     /// Sends the state machines a reply that must not be lost.
     pub(super) fn send_reply(&mut self, channel: Channel, kind: RequestKind) {
-        self.unsent_replies.push_back(self.request(0, channel, ChannelOptions::default(), kind));
-        self.flush_replies();
+        self.unsent.push_back(self.request(0, channel, ChannelOptions::default(), kind));
+        self.flush_unsent();
     }
 
-    fn flush_replies(&mut self) {
-        while let Some(Event::Request(request)) = self.unsent_replies.front() {
+    fn flush_unsent(&mut self) {
+        while let Some(Event::Request(request)) = self.unsent.front() {
             if self.state_machines.try_push(Event::Request(request.clone())).is_err() {
                 return;
             }
-            self.unsent_replies.pop_front();
+            self.unsent.pop_front();
         }
     }
 
@@ -332,6 +344,8 @@ impl Bridge {
 
     /// Retries the rejected subscriptions. Call it periodically.
     pub(super) fn retry_rejected(&mut self, directory: &Directory) {
+        self.takeover.expire(Instant::now());
+
         // The state machines already know of the clients that have left in the meantime.
         let rejected = std::mem::take(&mut self.rejected).into_iter();
         self.dirty.extend(rejected.filter(|Subscription { channel, client }| {

@@ -3,6 +3,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::text::{exact_text_tag, to_data};
 use super::{Bridge, ORIGIN_TAG, inbox};
@@ -17,6 +18,9 @@ use orbweb_protocol::message::Message;
 use orbweb_protocol::payload::PayloadError;
 use orbweb_protocol::peer::OperationBody;
 use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
+
+/// How many messages for inboxes may wait for the state machines.
+const UNSENT_MAX: usize = 65_536;
 
 /// Why a message from PHP wasn't published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,22 +65,63 @@ impl Bridge {
             }
             Recipients::One(_) | Recipients::All { .. } | Recipients::Listed(_) => return,
         };
-        channels.retain(|channel| channel.as_ref().is_none_or(|it| self.is_publisher(it)));
+        let is_stored = self.stores_messages && matches!(recipients, Recipients::Users(_));
+        if !is_stored {
+            channels.retain(|channel| channel.as_ref().is_none_or(|it| self.is_publisher(it)));
+        }
         if channels.is_empty() {
             return;
         }
 
-        let is_stored = self.stores_messages && matches!(recipients, Recipients::Users(_));
         match php_text(message).and_then(|text| self.to_publication(&text, is_stored)) {
             Ok(message) => {
                 for channel in channels {
-                    if let Err(error) = self.publish_to(channel, message.clone()) {
+                    if is_stored && let Some(inbox) = channel {
+                        self.store_if_publisher(inbox, message.clone());
+                    } else if let Err(error) = self.publish_to(channel, message.clone()) {
                         self.log_error(&error);
                     }
                 }
             }
             Err(error) => self.log_error(&error),
         }
+    }
+
+    fn store_if_publisher(&mut self, inbox: Channel, message: Arc<Message>) {
+        // With a shared address, no other node gets the message from PHP.
+        if self.cluster.nodes.values().all(|node| node.address == self.address) {
+            return self.store(inbox, message, None);
+        }
+
+        if let Some(keyed) = self.takeover.handle_message(
+            inbox,
+            message,
+            &self.cluster,
+            self.address,
+            Instant::now(),
+        ) {
+            self.store(keyed.inbox, keyed.message, Some(keyed.key));
+        }
+    }
+
+    /// PHP gets no result and can't repeat the message, so that outwaits a full queue and a long failover.
+    pub(super) fn store(&mut self, inbox: Channel, message: Arc<Message>, key: Option<Arc<str>>) {
+        if self.unsent.len() >= UNSENT_MAX {
+            return self.log_error(&Busy.into());
+        }
+
+        let kind = RequestKind::OperationWithTimeout(
+            OperationBody::Publish { message, key },
+            REQUEST_TIMEOUT_MS_MAX,
+        );
+        self.last_request += 1;
+        self.unsent.push_back(self.request(
+            self.last_request,
+            inbox,
+            self.config.channels.inbox.options(),
+            kind,
+        ));
+        self.flush_unsent();
     }
 
     pub(crate) fn log_error(&self, error: &PublishError) {
@@ -116,12 +161,7 @@ impl Bridge {
             || PublishError::UnknownNamespace(self.config.namespace.clone().unwrap_or_default());
         let options = namespace.ok_or_else(missing)?.options();
 
-        let body = OperationBody::Publish { message, key: None };
-        let kind = match self.stores_messages && channel.inbox_user().is_some() {
-            // PHP gets no result, so it can't repeat a message after a long failover.
-            true => RequestKind::OperationWithTimeout(body, REQUEST_TIMEOUT_MS_MAX),
-            false => RequestKind::Operation(body),
-        };
+        let kind = RequestKind::Operation(OperationBody::Publish { message, key: None });
         let request_number = self.last_request + 1;
         self.try_send(request_number, &channel, options, kind)?;
         self.last_request = request_number;
