@@ -46,6 +46,11 @@ impl LatencyTracker {
         size_class: Option<usize>,
         large_channels: &LargeChannelQueue,
     ) {
+        // A node's own messages, such as status changes, have no time.
+        if sample.received_ms == 0 {
+            return;
+        }
+
         self.publications = self.publications.wrapping_add(1);
         if self.publications % SAMPLE_INTERVAL != 1 && sample.span.is_none() {
             return;
@@ -108,6 +113,18 @@ impl LatencySample {
 mod tests {
     use super::*;
     use crate::connection::ConnectionKey;
+
+    #[test]
+    fn a_message_without_a_time_has_no_latency() {
+        let mut tracker = LatencyTracker::default();
+        tracker.track(
+            LatencySample { received_ms: 0, span: None },
+            None,
+            &LargeChannelQueue::default(),
+        );
+        tracker.batch_written(|| 1_000);
+        assert_eq!(tracker.latencies.sum_us(), 0);
+    }
 
     #[test]
     fn latency_in_a_large_channel_is_measured_at_the_last_write() {
