@@ -28,6 +28,9 @@ pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
         {
             tracing::warn!(error, "certificate.not_renewed");
         }
+        if error.is_some() {
+            orbweb_runtime::log::renew_warning("certificate.not_renewed");
+        }
         last_error = error;
         peers.check_certificates(&mut warning_throttle);
         sleep(POLL_INTERVAL).await;

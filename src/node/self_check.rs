@@ -83,6 +83,7 @@ impl SelfCheck {
         Diagnostics {
             clock_ms: self.now_ms(),
             heard_ms: None,
+            logged: orbweb_runtime::log::current_warnings(),
             cross_slot,
             largest_database,
             clients_max: self.clients_max,

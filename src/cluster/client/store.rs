@@ -406,6 +406,16 @@ impl Store {
         }
     }
 
+    /// Logs that a write was refused for a reason that only an operator can remove.
+    fn log_refusal(&self, reply: &Reply) {
+        if let Reply::Failed(code @ (ErrorCode::NoMemory | ErrorCode::NoDisk)) = reply
+            && let Some(count) = self.throttle_log("values.refused")
+        {
+            let error = StoreError::from_code(*code, StoreError::OutcomeUnknown);
+            tracing::warn!(%error, count, "values.refused");
+        }
+    }
+
     async fn complete_requests(&self, mut mailbox: ShardReceiver) {
         let mut messages = Vec::with_capacity(REPLY_BATCH_SIZE);
         while mailbox.recv_many(&mut messages, REPLY_BATCH_SIZE).await > 0 {
@@ -414,6 +424,7 @@ impl Store {
                 if let ShardMessage::Reply { number, reply } = message
                     && let Some(call) = callers.take(number)
                 {
+                    self.log_refusal(&reply);
                     match call.retries > 0 && is_misplaced(&reply) {
                         true => refused.push(call),
                         false => call.complete(reply),

@@ -39,6 +39,9 @@ pub struct Diagnostics {
     /// The largest whole database on the node that has no cache, and its share of `values.memory_max` in percent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub largest_database: Option<(u8, u64)>,
+    /// The detail of each current warning of its log.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub logged: BTreeMap<String, String>,
 }
 
 /// One link, as seen by the reporting node.

@@ -51,10 +51,8 @@ pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {
     let (mut logger, mut uncommitted) = (OutboxLogger::default(), BatchOutcome::default());
     loop {
         if node.is_reader().await {
-            match consume(&settings, &*node, &mut logger, &mut uncommitted).await {
-                Ok(()) => {}
-                Err(SessionError::Locked) => tracing::debug!("outbox.taken"),
-                Err(error) => logger.log_failure(&error.to_string()),
+            if let Err(error) = consume(&settings, &*node, &mut logger, &mut uncommitted).await {
+                logger.log_failure(&error.to_string());
             }
         } else {
             logger.log_stopped(settings.table());
@@ -89,7 +87,7 @@ async fn consume(
         for (id, reason) in &outcome.refused {
             logger.log_refused(id.number, reason);
         }
-        if let Some(error) = store_error {
+        if let Some(error) = &store_error {
             logger.log_retry(&format!("cannot write the `error` column: {error}"));
             sleep(POLL_INTERVAL).await;
         }
@@ -97,7 +95,13 @@ async fn consume(
             logger.log_retry(&reason);
             range = RowRange::FULL;
             sleep(POLL_INTERVAL).await;
-        } else if is_full_scan && rows.len() < ROWS_MAX {
+            continue;
+        }
+
+        if store_error.is_none() {
+            logger.record_progress();
+        }
+        if is_full_scan && rows.len() < ROWS_MAX {
             timeout(POLL_INTERVAL, session.notified()).await.unwrap_or(Ok(()))?;
         }
     }

@@ -1,5 +1,5 @@
 //! Rate-limited logging of rows that aren't published: each cause is logged immediately, and then once a minute.
-use orbweb_runtime::log::LogThrottle;
+use orbweb_runtime::log::{LogThrottle, renew_warning, resolve_warning};
 
 /// Logs the state of the outbox reader and its failures.
 #[derive(Debug, Default)]
@@ -22,6 +22,7 @@ impl OutboxLogger {
 
     /// Logs that this node has stopped reading, because another node is the reader.
     pub fn log_stopped(&mut self, table: &str) {
+        self.record_progress();
         if std::mem::take(&mut self.is_reading) {
             tracing::info!(table, "outbox.left");
         }
@@ -34,11 +35,17 @@ impl OutboxLogger {
 
     /// Logs that rows must be retried. Returns whether a line was written.
     pub fn log_retry(&mut self, error: &str) -> bool {
+        renew_warning("outbox.waits");
         let logged = self.retry_throttle.record(error).is_some();
         if logged {
             tracing::warn!(%error, "outbox.waits");
         }
         logged
+    }
+
+    /// Records that no row needs a retry.
+    pub fn record_progress(&self) {
+        resolve_warning("outbox.waits");
     }
 
     /// Logs that a row can't be published.

@@ -74,6 +74,9 @@ impl CertificateFiles {
             {
                 tracing::warn!(error, "client_certificate.not_renewed");
             }
+            if error.is_some() {
+                orbweb_runtime::log::renew_warning("client_certificate.not_renewed");
+            }
             last_error = error;
             certificate.warn_about_expiry(&mut warning_throttle);
             let _timed_out = timeout(POLL_INTERVAL, requested()).await;

@@ -79,6 +79,8 @@ impl ClusterStateTask {
         conditions: Arc<ClusterConditions>,
     ) {
         let mut missing_values = MissingValuesLog::default();
+        let mut drop_throttle = orbweb_runtime::log::LogThrottle::<()>::default();
+        let mut logged_drops = 0;
         let mut lost_replicas = LostReplicas::default();
         let mut ticker = interval(CHECK_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -121,6 +123,11 @@ impl ClusterStateTask {
             lost_replicas.observe(&cluster_state, now);
             missing_values.observe(&status.missing_values, now);
             missing_values.observe_merges(status.counters.values_merged, now);
+            if status.publications_dropped > logged_drops && drop_throttle.record(&()).is_some() {
+                let count = status.publications_dropped - logged_drops;
+                logged_drops += count;
+                tracing::warn!(target: LOG_TARGET, count, "publications.dropped");
+            }
         }
     }
 

@@ -45,7 +45,9 @@ impl EngineLoadMonitor {
             if has_warned && !was_busy {
                 let remedy = load.remedy(self.cores);
                 tracing::warn!(engine_percent, thread_percent, remedy, "engine.busy");
-            } else if was_busy && !has_warned {
+            } else if has_warned {
+                orbweb_runtime::log::renew_warning("engine.busy");
+            } else if was_busy {
                 tracing::info!(engine_percent, thread_percent, "engine.not_busy");
             }
         }

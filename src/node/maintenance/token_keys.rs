@@ -166,6 +166,9 @@ async fn refresh_loop(url: String, keys: KeySet, peers: PeerAccess) {
                 None => tracing::info!(url = masked, "token_keys.fetched_again"),
             }
         }
+        if failure.is_some() {
+            orbweb_runtime::log::renew_warning("token_keys.not_fetched");
+        }
         logged_failure = failure;
         sleep(FETCH_INTERVAL_MIN).await;
         tokio::select! {

@@ -72,6 +72,10 @@ impl Peers {
     pub fn check_certificates(&self, throttle: &mut WarningThrottle) {
         let (keys, now) = (self.keyring().keys(), self.keyring().now());
         let (invalid, first_expiring) = (keys.check(now).err(), expiring_soon(&keys.validity, now));
+        if invalid.is_some() {
+            orbweb_runtime::log::renew_warning("certificate.unfit");
+        }
+
         let expiry_warning = first_expiring.map(|_| CertWarning::Expiring);
         if !throttle
             .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expiry_warning), now)

@@ -89,6 +89,10 @@ impl Certificate {
     pub fn warn_about_expiry(&self, throttle: &mut WarningThrottle) {
         let (current, now) = (self.current.load(), (self.clock)());
         let (invalid, expiring) = (current.check(now).err(), expiring_soon(&current.validity, now));
+        if invalid.is_some() {
+            orbweb_runtime::log::renew_warning("client_certificate.unfit");
+        }
+
         let expires_soon = expiring.map(|_| CertWarning::Expiring);
         if !throttle
             .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expires_soon), now)
