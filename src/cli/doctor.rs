@@ -12,7 +12,7 @@ use serde_json::json;
 use super::status::fetch_nodes;
 use super::target::TargetFlags;
 use crate::cli::CommandResult;
-use orbweb_api::problems::{Diagnosis, diagnoses};
+use orbweb_api::problems::{Finding, Severity, Topic, findings, topics};
 use orbweb_api::{BlockedPath, ClosedPorts};
 use orbweb_config::ProcessEnv;
 use orbweb_runtime::sanitize::single_line;
@@ -23,36 +23,18 @@ pub(super) struct DoctorFlags {
     target: TargetFlags,
 }
 
-/// The checks of the cluster, the most severe first: the name, the message if it has no problem, and its health rules.
-const TOPICS: &[(&str, &str, &[&str])] = &[
-    ("nodes", "all respond and are serving", &["unresponsive", "not_serving", "impaired"]),
-    (
-        "quorum",
-        "the members are enough to serve, also after restarts",
-        &["no_quorum", "bootstrap_expect"],
-    ),
-    ("values", "no slot is missing its replicas", &["missing_values"]),
-    ("layout", "it suits the databases and their scripts", &["large_database", "cross_slot"]),
-    ("links", "every node reaches every other", &["missing_links", "dial_failures"]),
-    ("liveness connections", "TCP also works between all nodes", &["liveness_connections"]),
-    ("path MTU", "the network carries packets of the usual size", &["path_mtu"]),
-    ("clocks", "they are in sync", &["clock_skew"]),
-    ("certificates", "none expires soon", &["certificates"]),
-    ("open files", "there are enough for all clients", &["open_files"]),
-    ("settings", "cluster-wide settings are equal on all nodes", &["settings_mismatch"]),
-    (
-        "replication",
-        "all data is on enough nodes",
-        &["under_replicated", "orphaned_replicas", "copies_mismatch"],
-    ),
-    (
-        "zones",
-        "they are balanced, or not configured",
-        &["single_zone", "uneven_zones", "missing_zones"],
-    ),
-    ("disks", "all configured data directories are being written", &["disk_lag"]),
-    ("versions", "all nodes run the same version", &["version_mismatch"]),
-];
+/// A problem and its remedy.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Diagnosis {
+    pub(super) description: String,
+    pub(super) remedy: String,
+}
+
+impl Diagnosis {
+    fn new(description: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { description: description.into(), remedy: remedy.into() }
+    }
+}
 
 /// Prints the result of each check, and counts the problems.
 struct Reporter<'a> {
@@ -75,6 +57,22 @@ impl Reporter<'_> {
         for Diagnosis { description, remedy } in problems {
             writeln!(self.out, "FAIL   {check_name}: {}", indent_lines(description))?;
             writeln!(self.out, "       -> {}", indent_lines(remedy))?;
+        }
+        Ok(())
+    }
+
+    /// Prints the findings of a topic. Those that only inform are no problems.
+    fn report_topic(&mut self, topic: Topic, findings: &[Finding]) -> std::io::Result<()> {
+        let (notes, problems): (Vec<_>, Vec<_>) = findings
+            .iter()
+            .filter(|it| it.topic == topic.name)
+            .partition(|it| it.severity == Severity::Info);
+
+        let problems: Vec<_> =
+            problems.iter().map(|it| Diagnosis::new(&it.description, &it.remedy)).collect();
+        self.report(topic.name, topic.ok_message, &problems)?;
+        for note in notes {
+            writeln!(self.out, "info   {}: {}", topic.name, indent_lines(&note.description))?;
         }
         Ok(())
     }
@@ -162,9 +160,9 @@ fn check_cluster(
             )?);
         }
     };
-    for (check_name, ok_message, rules) in TOPICS {
-        let problems: Vec<_> = rules.iter().flat_map(|rule| diagnoses(&nodes, rule)).collect();
-        reporter.report(check_name, ok_message, &problems)?;
+    let findings = findings(&nodes);
+    for topic in topics() {
+        reporter.report_topic(topic, &findings)?;
     }
     match client.call::<ClosedPorts>("closed_ports", &json!({})) {
         Ok(ports) => {

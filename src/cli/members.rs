@@ -10,7 +10,7 @@ use super::status::fetch_nodes;
 use super::table::align_columns;
 use super::target::TargetFlags;
 use crate::cli::CommandResult;
-use orbweb_api::problems::{Severity, format_slots, warnings};
+use orbweb_api::problems::{findings, format_slots};
 use orbweb_api::{MissingMember, NodeReport};
 use orbweb_config::ProcessEnv;
 use orbweb_runtime::sanitize::single_line;
@@ -48,7 +48,7 @@ pub(super) fn members(
             )?,
         }
     }
-    for warning in warnings(&nodes, Severity::Critical).iter().filter(|it| it.rule == "no_quorum") {
+    for warning in findings(&nodes).iter().filter(|it| it.rule == "no_quorum") {
         writeln!(out, "warning: {}", single_line(&warning.text))?;
     }
     Ok(if nodes.iter().any(NodeReport::is_blocked) { ExitCode::FAILURE } else { ExitCode::SUCCESS })

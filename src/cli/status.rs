@@ -13,7 +13,7 @@ use serde_json::json;
 use super::table::align_columns;
 use super::target::{ApiClient, TargetFlags, parse_wait_duration};
 use crate::cli::CommandResult;
-use orbweb_api::problems::{Severity, warnings};
+use orbweb_api::problems::findings;
 use orbweb_api::{ClusterStatus, NodeReport, Readiness};
 use orbweb_config::ProcessEnv;
 use orbweb_runtime::sanitize::single_line;
@@ -115,8 +115,9 @@ fn write_json(
 ) -> anyhow::Result<()> {
     let mut document = json!({ "ready": readiness.ready, "reasons": readiness.reasons });
     if let Some(nodes) = nodes {
-        let warnings = warnings(nodes, Severity::Warning);
-        document["views_agree"] = warnings.iter().all(|it| it.rule != "view_mismatch").into();
+        let findings = findings(nodes);
+        document["views_agree"] = findings.iter().all(|it| it.rule != "view_mismatch").into();
+        document["findings"] = serde_json::to_value(findings)?;
         document["nodes"] = serde_json::to_value(nodes)?;
     }
     writeln!(out, "{}", serde_json::to_string_pretty(&document)?)?;
@@ -132,7 +133,7 @@ fn write_readiness(url: &str, readiness: &Readiness, out: &mut dyn Write) -> any
     Ok(())
 }
 
-/// Prints the node table, and a warning for each problem.
+/// Prints the node table, and the findings.
 fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> {
     for line in align_columns(HEADER, nodes.iter().map(row), HEADER.len()) {
         writeln!(out, "{}", single_line(&line))?;
@@ -155,8 +156,8 @@ fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> 
             "{node} has merged diverged values since its start; keys in conflict: {keys}"
         )?;
     }
-    for warning in warnings(nodes, Severity::Warning) {
-        writeln!(out, "warning: {}", single_line(&warning.text))?;
+    for finding in findings(nodes) {
+        writeln!(out, "{}: {}", finding.label(), single_line(&finding.text))?;
     }
     Ok(())
 }

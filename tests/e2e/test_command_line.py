@@ -150,7 +150,7 @@ async def test_status_shows_the_protocol_version_of_links():
             whole, table = await statuses(c[0])
             versions = [node["link_versions"] for node in whole["nodes"]]
             assert versions == [{"7": 2}] * 3, versions
-            head, *rows = table.splitlines()[1:]
+            head, *rows = table.splitlines()[1:5]
             at = head.index("PROTOCOL")
             assert [row[at:].split()[0] for row in rows] == ["7"] * 3, table
             return True

@@ -12,7 +12,8 @@ from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
-from harness import eventually
+from harness import DEADLINE_S, eventually
+from harness.advice import WARNING_TTL_S
 from harness.browser import chromium
 from harness.deployments import assets
 from harness.hosts import MARK, hosts, run
@@ -94,7 +95,7 @@ async def says(reader: Terminal, command: str, text: str) -> None:
     async def has_said() -> bool:
         return text in await reader.type(f"{command} || true")
 
-    await eventually(has_said, what=f"{command} says {text}", poll=1)
+    await eventually(has_said, WARNING_TTL_S + DEADLINE_S, what=f"{command} says {text}", poll=1)
 
 
 async def start_until_healthy(reader: Terminal, start: str) -> None:

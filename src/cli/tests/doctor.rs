@@ -122,8 +122,8 @@ fn nodes_that_cannot_reach_each_other_are_reported_with_the_cause() {
     assert_eq!(
         doctor_problems(&nodes),
         [
-            "links: n1 and n3 can't reach each other",
-            "links: seen from n1: 10.0.0.3:7400 doesn't answer by UDP"
+            "links: seen from n1: 10.0.0.3:7400 doesn't answer by UDP",
+            "links: n1 and n3 can't reach each other"
         ]
     );
 }

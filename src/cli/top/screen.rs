@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use super::Overview;
 use crate::cli::table::align_columns;
-use orbweb_api::problems::{Severity, warnings};
+use orbweb_api::problems::{Severity, findings};
 use orbweb_api::{NodeReport, ServingState, Top};
 use orbweb_runtime::sanitize::single_line;
 
@@ -14,9 +14,9 @@ const ROWS_MIN: usize = 3;
 const ROWS_MAX: usize = 10;
 /// With fewer columns, the lists are stacked vertically.
 const SIDE_BY_SIDE_COLUMNS_MIN: usize = 80;
-/// The lines reserved in addition to the node rows: the summary, the node and event headers, a few events, and the
+/// The lines reserved in addition to the summary and the node rows: the node and event headers, a few events, and the
 /// blank lines between them.
-const RESERVED_LINES: usize = 14;
+const RESERVED_LINES: usize = 12;
 
 /// The size of a terminal, or of a list on it, in characters.
 #[derive(Clone, Copy)]
@@ -62,9 +62,12 @@ impl Drop for Screen<'_> {
 /// Renders the lines for a terminal of this size: the summary, the nodes, the latest events, and the lists that fit.
 pub(super) fn render(overview: &Overview, Size { rows, columns }: Size) -> Vec<String> {
     let top = &overview.top;
-    let mut lines = wrapped(&summary(&overview.nodes), columns);
+    let mut lines = summary(&overview.nodes, Size { rows, columns });
     lines.push(String::new());
-    lines.extend(node_table(&overview.nodes, rows.saturating_sub(RESERVED_LINES).max(ROWS_MIN)));
+    lines.extend(node_table(
+        &overview.nodes,
+        rows.saturating_sub(lines.len() + RESERVED_LINES).max(ROWS_MIN),
+    ));
     if !top.missing.is_empty() {
         lines.push(format!("without {}, which didn't respond", top.missing.join(", ")));
     }
@@ -91,17 +94,25 @@ pub(super) fn render(overview: &Overview, Size { rows, columns }: Size) -> Vec<S
     lines.iter().take(rows).map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// Returns one sentence: the most severe problem and the number of others, or that there is none.
-fn summary(nodes: &[NodeReport]) -> String {
-    let is_standalone = matches!(nodes, [one] if one.serving == ServingState::Standalone);
-    match warnings(nodes, Severity::Info).as_slice() {
-        [] => "healthy: all nodes are serving, and all data is fully replicated".to_owned(),
-        [_] if is_standalone => {
-            "healthy: one standalone node, so data is not replicated".to_owned()
+/// Lists the findings in about a quarter of the screen, after a line for a healthy cluster.
+fn summary(nodes: &[NodeReport], Size { rows, columns }: Size) -> Vec<String> {
+    let findings = findings(nodes);
+    let mut lines = match nodes {
+        _ if findings.iter().any(|finding| finding.severity >= Severity::Warning) => Vec::new(),
+        [one] if one.serving == ServingState::Standalone => {
+            wrapped("healthy: one standalone node, so data is not replicated", columns)
         }
-        [one] => one.text.clone(),
-        [first, more @ ..] => format!("{} (and {} more: `orbweb status`)", first.text, more.len()),
+        _ => wrapped("healthy: all nodes are serving, and all data is fully replicated", columns),
+    };
+
+    for (shown, finding) in findings.iter().enumerate() {
+        if lines.len() > rows / 4 {
+            lines.push(format!("(and {} more: `orbweb status`)", findings.len() - shown));
+            break;
+        }
+        lines.extend(wrapped(&finding.text, columns));
     }
+    lines
 }
 
 /// Returns the top-N lists in pairs, the most useful first.

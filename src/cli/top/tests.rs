@@ -82,11 +82,9 @@ fn a_small_terminal_shows_the_summary_and_the_latest_events() {
     );
     assert!(lines.len() <= 23 && lines.iter().all(|line| line.chars().count() <= 80), "{text}");
     (overview.nodes[0].serving, overview.nodes[1].slots_astray) = (ServingState::No, 3);
-    let summary = render_small(&overview)[0].clone();
-    assert_eq!(
-        summary,
-        "n2 refuses clients, because it sees too few nodes (and 1 more: `orbweb status`)"
-    );
+    let lines = render_small(&overview);
+    assert_eq!(lines[0], "n2 refuses clients, because it sees too few nodes");
+    assert!(lines[1].contains("may have the only replica"), "{}", lines[1]);
     overview.nodes.extend((0..60).map(|n| node(&format!("m{n}"), 0, 0)));
     assert!(
         render_small(&overview).join("\n").contains("event 2 of"),

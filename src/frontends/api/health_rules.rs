@@ -1,7 +1,9 @@
 //! The health rules of a cluster: each condition on the node reports, with its threshold, severity and messages.
 mod layout;
+mod logged;
 mod members;
 mod placement;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use self::Condition::{Cluster, EachNode};
 use self::Severity::{Advice, Critical, Info, Warning};
+use self::logged::Kind;
+pub use self::topics::Topic;
 use super::diagnostics::Diagnostics;
 use super::report::{MissingSlots, NodeReport, NodeState, ServingState};
 
@@ -24,55 +28,75 @@ const CERTIFICATE_VALIDITY_MIN_S: i64 = 7 * 86_400;
 const PACKET_BYTES_MIN: u16 = 1_252;
 
 /// All rules, the most severe first.
+#[rustfmt::skip]
 pub(super) const RULES: &[Rule] = &[
-    ("unresponsive", Critical, Cluster(unresponsive)),
-    ("no_quorum", Critical, Cluster(members::no_quorum)),
-    ("missing_nodes", Critical, Cluster(members::missing_nodes)),
-    ("missing_values", Critical, Cluster(missing_values)),
-    ("not_serving", Critical, EachNode(not_serving)),
-    ("orphaned_replicas", Critical, EachNode(orphaned_replicas)),
-    ("disk_lag", Critical, EachNode(disk_lag)),
-    ("impaired", Warning, EachNode(placement::impaired)),
-    ("low_memory", Warning, EachNode(low_memory)),
-    ("large_database", Warning, Cluster(layout::large_database)),
-    ("degraded", Warning, EachNode(|node| fewer_replicas(node, ServingState::Degraded))),
-    ("standalone", Warning, EachNode(|node| fewer_replicas(node, ServingState::Standalone))),
-    ("under_replicated", Warning, EachNode(under_replicated)),
-    ("single_zone", Warning, Cluster(placement::single_zone)),
-    ("dial_failures", Warning, Cluster(dial_failures)),
-    ("certificates", Warning, Cluster(certificates)),
-    ("copies_mismatch", Warning, Cluster(copies_mismatch)),
-    ("settings_mismatch", Warning, Cluster(settings_mismatch)),
-    ("view_mismatch", Warning, Cluster(view_mismatch)),
-    ("joining_or_leaving", Info, EachNode(joining_or_leaving)),
-    ("cross_slot", Advice, Cluster(layout::cross_slot)),
-    ("uneven_zones", Advice, Cluster(placement::uneven_zones)),
-    ("missing_zones", Advice, Cluster(placement::missing_zones)),
-    ("missing_links", Advice, Cluster(missing_links)),
-    ("liveness_connections", Advice, EachNode(liveness_connections)),
-    ("path_mtu", Advice, Cluster(path_mtu)),
-    ("clock_skew", Advice, Cluster(clock_skew)),
-    ("open_files", Advice, EachNode(open_files)),
-    ("bootstrap_expect", Advice, Cluster(members::bootstrap_expect)),
-    ("version_mismatch", Advice, Cluster(version_mismatch)),
+    ("unresponsive", Critical, topics::NODES, Cluster(unresponsive)),
+    ("no_quorum", Critical, topics::QUORUM, Cluster(members::no_quorum)),
+    ("missing_nodes", Critical, topics::NODES, Cluster(members::missing_nodes)),
+    ("missing_values", Critical, topics::VALUES, Cluster(missing_values)),
+    ("not_serving", Critical, topics::NODES, EachNode(not_serving)),
+    ("orphaned_replicas", Critical, topics::REPLICATION, EachNode(orphaned_replicas)),
+    ("disk_lag", Critical, topics::DISKS, EachNode(disk_lag)),
+    ("refusing", Critical, topics::CAPACITY, Cluster(|nodes| logged::problems(nodes, Kind::Refusing))),
+    ("outbox", Critical, topics::SERVICES, Cluster(|nodes| logged::problems(nodes, Kind::Outbox))),
+    ("reload", Critical, topics::SETTINGS, Cluster(|nodes| logged::problems(nodes, Kind::Reload))),
+    ("backup", Critical, topics::SERVICES, Cluster(|nodes| logged::problems(nodes, Kind::Backup))),
+    ("data_loss", Warning, topics::REPLICATION, Cluster(|nodes| logged::problems(nodes, Kind::DataLoss))),
+    ("impaired", Warning, topics::NODES, EachNode(placement::impaired)),
+    ("low_memory", Warning, topics::CAPACITY, EachNode(low_memory)),
+    ("large_database", Warning, topics::LAYOUT, Cluster(layout::large_database)),
+    ("degraded", Warning, topics::REPLICATION, EachNode(|node| fewer_replicas(node, ServingState::Degraded))),
+    ("under_replicated", Warning, topics::REPLICATION, EachNode(under_replicated)),
+    ("single_zone", Warning, topics::ZONES, Cluster(placement::single_zone)),
+    ("dial_failures", Warning, topics::LINKS, Cluster(dial_failures)),
+    ("certificates", Warning, topics::CERTIFICATES, Cluster(certificates)),
+    ("copies_mismatch", Warning, topics::REPLICATION, Cluster(copies_mismatch)),
+    ("settings_mismatch", Warning, topics::SETTINGS, Cluster(settings_mismatch)),
+    ("view_mismatch", Warning, topics::LINKS, Cluster(view_mismatch)),
+    ("dependency", Warning, topics::SERVICES, Cluster(|nodes| logged::problems(nodes, Kind::Dependency))),
+    ("logged", Warning, topics::LOGS, Cluster(|nodes| logged::problems(nodes, Kind::Other))),
+    ("cross_slot", Advice, topics::LAYOUT, Cluster(layout::cross_slot)),
+    ("uneven_zones", Advice, topics::ZONES, Cluster(placement::uneven_zones)),
+    ("missing_zones", Advice, topics::ZONES, Cluster(placement::missing_zones)),
+    ("missing_links", Advice, topics::LINKS, Cluster(missing_links)),
+    ("liveness_connections", Advice, topics::LIVENESS, EachNode(liveness_connections)),
+    ("path_mtu", Advice, topics::PATH_MTU, Cluster(path_mtu)),
+    ("clock_skew", Advice, topics::CLOCKS, Cluster(clock_skew)),
+    ("open_files", Advice, topics::OPEN_FILES, EachNode(open_files)),
+    ("bootstrap_expect", Advice, topics::QUORUM, Cluster(members::bootstrap_expect)),
+    ("version_mismatch", Advice, topics::VERSIONS, Cluster(version_mismatch)),
+    ("joining_or_leaving", Info, topics::NODES, EachNode(joining_or_leaving)),
+    ("standalone", Info, topics::REPLICATION, EachNode(|node| fewer_replicas(node, ServingState::Standalone))),
+    ("bad_requests", Info, topics::LOGS, Cluster(|nodes| logged::problems(nodes, Kind::BadRequests))),
 ];
 
 /// The urgency of a problem, in ascending order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// A flaw in the setup, which only `orbweb doctor` reports.
-    Advice,
-    /// A transition that ends on its own.
+    /// A transition that ends on its own, or something that may be intended.
     Info,
+    /// A flaw in the setup.
+    Advice,
     /// The cluster works, but needs attention.
     Warning,
     /// Clients or data are at risk.
     Critical,
 }
 
-/// A health rule: its name, its severity and its condition.
-pub(super) type Rule = (&'static str, Severity, Condition);
+impl Severity {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Info => "info",
+            Advice => "advice",
+            Warning => "warning",
+            Critical => "critical",
+        }
+    }
+}
+
+/// A health rule, which begins with its name.
+pub(super) type Rule = (&'static str, Severity, Topic, Condition);
 
 /// The function that finds the problems of a rule.
 pub(super) enum Condition {
@@ -84,40 +108,26 @@ pub(super) enum Condition {
 
 /// The messages about one violation of a rule.
 pub(super) struct Problem {
-    pub(super) warning: Option<String>,
-    pub(super) diagnosis: Option<Diagnosis>,
-}
-
-/// A problem and its remedy.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Diagnosis {
-    /// The problem, in words for an operator.
-    pub description: String,
-    /// The action that solves it.
-    pub remedy: String,
+    pub(super) description: String,
+    pub(super) remedy: String,
+    /// Both in one line.
+    pub(super) text: String,
 }
 
 impl Problem {
-    /// A problem that `orbweb doctor` doesn't report.
-    fn warning(text: String) -> Self {
-        Self { warning: Some(text), diagnosis: None }
+    fn new(description: impl Into<String>, remedy: &str) -> Self {
+        let description = description.into();
+        Self { text: format!("{description}: {remedy}"), description, remedy: remedy.to_owned() }
     }
 
-    /// A problem that only `orbweb doctor` reports.
-    fn diagnosis(description: impl Into<String>, remedy: &str) -> Self {
-        Self { warning: None, diagnosis: Some(Diagnosis::new(description, remedy)) }
+    /// Replaces its line with a shorter one.
+    fn with_text(self, text: String) -> Self {
+        Self { text, ..self }
     }
 
-    /// Adds the warning, which is shown everywhere except in `orbweb doctor`.
-    fn with_warning(self, text: impl Into<Option<String>>) -> Self {
-        Self { warning: text.into(), ..self }
-    }
-}
-
-impl Diagnosis {
-    /// Creates a diagnosis.
-    pub fn new(description: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { description: description.into(), remedy: remedy.into() }
+    /// A problem whose line omits the remedy.
+    fn brief(description: String, remedy: &str) -> Self {
+        Self::new(&description, remedy).with_text(description)
     }
 }
 
@@ -125,7 +135,7 @@ fn unresponsive(nodes: &[NodeReport]) -> Vec<Problem> {
     let problem = |node: &NodeReport| {
         let warning = format!("{} doesn't respond", node.name);
         let remedy = "check that its process is running and gets CPU time; see its log";
-        Problem::diagnosis(format!("{warning} to {}", nodes[0].name), remedy).with_warning(warning)
+        Problem::new(format!("{warning} to {}", nodes[0].name), remedy).with_text(warning)
     };
     nodes.iter().filter(|node| node.state == NodeState::Silent).map(problem).collect()
 }
@@ -134,22 +144,18 @@ fn unresponsive(nodes: &[NodeReport]) -> Vec<Problem> {
 fn missing_values(nodes: &[NodeReport]) -> Vec<Problem> {
     let sum = MissingSlots::sum(nodes.iter().filter_map(|node| node.missing_values.as_ref()));
     let names = sum.node_names();
-    let problem = |description: String, action: &str| {
-        let remedy = format!(
-            "bring the nodes back, or {action} with `orbweb give-up-values`, which also admits their users with revoked tokens"
-        );
-        Problem::diagnosis(&description, &remedy).with_warning(format!("{description}: {remedy}"))
-    };
+    let remedy = "bring the nodes back, or accept the loss with `orbweb give-up-values`, which also admits their users with revoked tokens";
     let waiting = format_slots(sum.waiting)
-        .map(|slots| format!("the values of {slots} are unavailable and waiting for {names}"))
-        .map(|description| problem(description, "accept the loss"));
+        .map(|slots| format!("the values of {slots} are unavailable and waiting for {names}"));
     let abandoned = format_slots(sum.abandoned)
-        .map(|slots| format!("{slots} resumed without the latest values, which are on {names}"))
-        .map(|description| problem(description, "accept the loss"));
-    waiting.into_iter().chain(abandoned).collect()
+        .map(|slots| format!("{slots} resumed without the latest values, which are on {names}"));
+    waiting
+        .into_iter()
+        .chain(abandoned)
+        .map(|description| Problem::new(description, remedy))
+        .collect()
 }
 
-/// A node that is joining or leaving gets no warning, because it isn't expected to accept clients.
 /// A node that stalls refuses for another reason, which has its own rule.
 fn not_serving(
     NodeReport { name, state, serving, impairment, .. }: &NodeReport,
@@ -159,8 +165,7 @@ fn not_serving(
         let description = format!("{name} sees too few nodes and acknowledges nothing");
         let remedy = "start the missing nodes, or repair the network between them";
         let warning = format!("{name} refuses clients, because it sees too few nodes");
-        let is_up = *state == NodeState::Up;
-        Problem::diagnosis(description, remedy).with_warning(is_up.then_some(warning))
+        Problem::new(description, remedy).with_text(warning)
     })
 }
 
@@ -169,7 +174,7 @@ fn orphaned_replicas(node: &NodeReport) -> Option<Problem> {
     let subject = format!("{} may have the only replica of data", node.name);
     let remedy = "don't stop this node until that data is replicated";
     let warning = format!("{subject} in {slots}: don't stop it yet");
-    Some(Problem::diagnosis(format!("{subject} in {slots}"), remedy).with_warning(warning))
+    Some(Problem::new(format!("{subject} in {slots}"), remedy).with_text(warning))
 }
 
 fn disk_lag(node: &NodeReport) -> Option<Problem> {
@@ -177,19 +182,22 @@ fn disk_lag(node: &NodeReport) -> Option<Problem> {
     let description = format!("{} has written nothing to `data_dir` for {seconds} s", node.name);
     let remedy = "free up space or replace the disk: the log event `data.failed` names the cause";
     let warning = format!("{description}: see its log");
-    Some(Problem::diagnosis(description, remedy).with_warning(warning))
+    Some(Problem::new(description, remedy).with_text(warning))
 }
 
 fn low_memory(node: &NodeReport) -> Option<Problem> {
     (node.memory_bytes? > node.memory_max_bytes? / 10 * 9).then(|| {
-        Problem::warning(format!("{} is almost out of memory: add memory or nodes", node.name))
+        Problem::new(format!("{} is almost out of memory", node.name), "add memory or nodes")
     })
 }
 
 /// Reports a node in this `serving` state, in which it acknowledges with fewer replicas than configured.
 fn fewer_replicas(node: &NodeReport, serving: ServingState) -> Option<Problem> {
     (node.serving == serving).then(|| {
-        Problem::warning(format!("{} is {serving}: it acknowledges with fewer replicas", node.name))
+        Problem::brief(
+            format!("{} is {serving}: it acknowledges with fewer replicas", node.name),
+            "start more nodes",
+        )
     })
 }
 
@@ -210,7 +218,7 @@ fn under_replicated(node: &NodeReport) -> Option<Problem> {
     let verb = if count == 1 { "has" } else { "have" };
     let description = format!("{slots} of {name} {verb} too few replicas");
     let warning = format!("{name} has too few replicas of {slots}: {next}");
-    Some(Problem::diagnosis(description, remedy).with_warning(warning))
+    Some(Problem::new(description, remedy).with_text(warning))
 }
 
 fn dial_failures(nodes: &[NodeReport]) -> Vec<Problem> {
@@ -218,14 +226,13 @@ fn dial_failures(nodes: &[NodeReport]) -> Vec<Problem> {
     for (NodeReport { name, .. }, diagnostics) in with_diagnostics(nodes) {
         for failure in &diagnostics.unreached {
             let (cause, remedy) = failure.split_once("; ").unwrap_or((failure, "read its log"));
-            let problem = Problem::diagnosis(format!("seen from {name}: {cause}"), remedy);
-            problems.push(problem.with_warning(format!("seen from {name}: {failure}")));
+            let problem = Problem::new(format!("seen from {name}: {cause}"), remedy);
+            problems.push(problem.with_text(format!("seen from {name}: {failure}")));
         }
     }
     problems
 }
 
-/// A certificate that expires soon gets a diagnosis, and an expired one also a warning.
 fn certificates(nodes: &[NodeReport]) -> Vec<Problem> {
     let remedy = "replace its file with a renewed one; the node reloads it without a restart";
     let mut problems = Vec::new();
@@ -233,13 +240,11 @@ fn certificates(nodes: &[NodeReport]) -> Vec<Problem> {
         let all = diagnostics.certificates.iter();
         for (certificate, &left_s) in all.filter(|(_, it)| **it < CERTIFICATE_VALIDITY_MIN_S) {
             let subject = format!("the certificate {certificate} of {}", node.name);
-            let expired = format!("{subject} has expired");
             let description = match u64::try_from(left_s) {
                 Ok(left_s) => format!("{subject} expires in {}", format_seconds(left_s / 60 * 60)),
-                Err(_) => expired.clone(),
+                Err(_) => format!("{subject} has expired"),
             };
-            let warning = (left_s <= 0).then_some(expired);
-            problems.push(Problem::diagnosis(description, remedy).with_warning(warning));
+            problems.push(Problem::brief(description, remedy));
         }
     }
     problems
@@ -252,7 +257,7 @@ fn copies_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
     let groups = join(groups.iter().map(|(copies, names)| format!("{copies} on {names}")), "; ");
     let remedy = "set the same value on all nodes, one at a time; until then the smallest applies";
     let warning = format!("{subject}, and the smallest applies: {groups}");
-    vec![Problem::diagnosis(format!("{subject}: {values}"), remedy).with_warning(warning)]
+    vec![Problem::new(format!("{subject}: {values}"), remedy).with_text(warning)]
 }
 
 fn view_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
@@ -260,7 +265,7 @@ fn view_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
     let Some(views) = views else { return Vec::new() };
     let views = join(views.into_values(), " / ");
     let warning = format!("nodes disagree on the view, so some have lost contact: {views}");
-    vec![Problem::warning(warning)]
+    vec![Problem::brief(warning, "if it lasts, check the network between them")]
 }
 
 fn joining_or_leaving(node: &NodeReport) -> Option<Problem> {
@@ -269,7 +274,7 @@ fn joining_or_leaving(node: &NodeReport) -> Option<Problem> {
         NodeState::Leaving => "leaving and handing over its slots",
         NodeState::Up | NodeState::Silent => return None,
     };
-    Some(Problem::warning(format!("{} is {activity}", node.name)))
+    Some(Problem::brief(format!("{} is {activity}", node.name), "wait"))
 }
 
 /// Two nodes need one link, regardless of which of them dialed.
@@ -281,7 +286,7 @@ fn missing_links(nodes: &[NodeReport]) -> Vec<Problem> {
                 let [from, to] = [one, other].map(|it| it.link_address.as_deref().unwrap_or(""));
                 let description = format!("{} and {} can't reach each other", one.name, other.name);
                 let remedy = format!("open UDP between {from} and {to}, in both directions");
-                problems.push(Problem::diagnosis(description, &remedy));
+                problems.push(Problem::new(description, &remedy));
             }
         }
     }
@@ -294,7 +299,7 @@ fn liveness_connections(node: &NodeReport) -> Option<Problem> {
         "{name} has links to {links} nodes and TCP connections to {connections}: it detects some node failures late"
     );
     let remedy = "also open the port of `mesh_listen` for TCP, in both directions";
-    (connections < u64::from(links)).then(|| Problem::diagnosis(description, remedy))
+    (connections < u64::from(links)).then(|| Problem::new(description, remedy))
 }
 
 fn path_mtu(nodes: &[NodeReport]) -> Vec<Problem> {
@@ -302,7 +307,7 @@ fn path_mtu(nodes: &[NodeReport]) -> Vec<Problem> {
     for (node, diagnostics) in with_diagnostics(nodes) {
         for link in diagnostics.links.iter().filter(|link| link.packet_bytes < PACKET_BYTES_MIN) {
             let (from, to, bytes) = (&node.name, &link.to, link.packet_bytes);
-            problems.push(Problem::diagnosis(
+            problems.push(Problem::new(
                 format!("from {from} to {to} only packets of {bytes} bytes get through"),
                 "give the tunnel or VPN between them an MTU of at least 1280; until then, links use more CPU",
             ));
@@ -318,7 +323,7 @@ fn clock_skew(nodes: &[NodeReport]) -> Vec<Problem> {
         let skew_ms = Some(theirs.abs_diff(ours)).filter(|it| *it > CLOCK_SKEW_MAX_MS)?;
         let direction = if theirs > ours { "ahead of" } else { "behind" };
         let (name, skew, queried) = (&node.name, format_seconds(skew_ms / 1_000), &nodes[0].name);
-        Some(Problem::diagnosis(
+        Some(Problem::new(
             format!("the clock of {name} is {skew} {direction} that of {queried}"),
             "synchronize both with NTP, for example with `timedatectl set-ntp true`: tokens and certificates depend on the time",
         ))
@@ -333,7 +338,7 @@ fn open_files(node: &NodeReport) -> Option<Problem> {
         node.name
     );
     let remedy = "raise the hard limit of open files (LimitNOFILE, --ulimit nofile, ulimit -Hn), or lower the setting";
-    (clients_reachable < clients_max).then(|| Problem::diagnosis(description, remedy))
+    (clients_reachable < clients_max).then(|| Problem::new(description, remedy))
 }
 
 /// Compares the fingerprints of the settings. They are keyed with the cluster secret, so other differences are
@@ -345,17 +350,14 @@ fn settings_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
     };
     if let Some(groups) = differing("secret") {
         let remedy = "finish the secret rotation, then run this again";
-        return vec![Problem::diagnosis(format!("nodes have different secrets: {groups}"), remedy)];
+        return vec![Problem::new(format!("nodes have different secrets: {groups}"), remedy)];
     }
     let tables: BTreeSet<_> =
         with_diagnostics(nodes).flat_map(|(_, it)| it.settings.keys()).collect();
     let remedy = "compare `orbweb config show` on both, make the settings equal, and reload (SIGHUP) or restart";
     let problem = |table: &String| {
         let description = format!("`{table}` differs between nodes: {}", differing(table)?);
-        Some(
-            Problem::diagnosis(&description, remedy)
-                .with_warning(format!("{description}: {remedy}")),
-        )
+        Some(Problem::new(description, remedy))
     };
     // A different number of keys also changes the table `api`, and is reported only once.
     let api_keys = api_keys_mismatch(nodes).filter(|_| differing("api").is_none());
@@ -367,7 +369,7 @@ fn api_keys_mismatch(nodes: &[NodeReport]) -> Option<Problem> {
     let description =
         format!("`api.keys` differs between nodes: {}", join(groups.into_values(), " / "));
     let remedy = "give all nodes the same keys, and reload (SIGHUP)";
-    Some(Problem::diagnosis(&description, remedy).with_warning(format!("{description}: {remedy}")))
+    Some(Problem::new(description, remedy))
 }
 
 fn version_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
@@ -378,7 +380,7 @@ fn version_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
     let Some(groups) = disagreement(nodes, version) else { return Vec::new() };
     let groups = join(groups.iter().map(|(version, names)| format!("{version}: {names}")), " / ");
     let remedy = "finish the upgrade: new features require all nodes to be upgraded";
-    vec![Problem::diagnosis(format!("nodes run different versions: {groups}"), remedy)]
+    vec![Problem::new(format!("nodes run different versions: {groups}"), remedy)]
 }
 
 /// Returns the nodes whose reports include diagnostics. Older versions send none.

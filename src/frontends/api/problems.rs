@@ -1,62 +1,66 @@
-//! Applies the health rules to the reports of a cluster. `orbweb status`, `orbweb top` and the admin page show the
-//! warnings, and `orbweb doctor` and the admin page the diagnoses.
+//! Applies the health rules to the reports of a cluster. `orbweb status`, `orbweb doctor`, `orbweb top`, the admin page
+//! and the metric `orbweb_findings` all show the resulting list.
 use serde::{Deserialize, Serialize};
 
-use super::health_rules::{Condition, Problem, RULES, Rule};
-pub use super::health_rules::{Diagnosis, Severity, format_slots};
+use super::health_rules::{Condition, Problem, RULES};
+pub use super::health_rules::{Severity, Topic, format_slots};
 use super::report::NodeReport;
 use super::schema::*;
 use orbweb_protocol::ids::NodeName;
 
 object! {
-    /// A problem in one sentence.
-    pub HealthWarning, HEALTH_WARNING:
-    rule: String = required(Text, "The name of the health rule.");
-    severity: Severity = required(Text, "`info`, `warning` or `critical`.");
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    node: Option<NodeName> = optional(Text, "The node, if the rule judges each node on its own.");
-    text: String = required(Text, "The problem, as `orbweb status` or `orbweb top` words it.");
-}
-
-object! {
-    /// A problem as `orbweb doctor` reports it.
+    /// One violation of a health rule.
     pub Finding, FINDING:
     rule: String = required(Text, "The name of the health rule.");
-    severity: Severity = required(Text, "`advice`, `warning` or `critical`.");
+    severity: Severity = required(Text, "`info`, `advice`, `warning` or `critical`.");
+    topic: String = required(Text, "The check of `orbweb doctor` that it belongs to.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    node: Option<NodeName> = optional(Text, "The node, if the rule judges each node on its own.");
     description: String = required(Text, "The problem.");
     remedy: String = required(Text, "The action that solves it.");
+    text: String = required(Text, "The finding in one line.");
 }
 
-/// Returns the diagnoses of all rules, the most severe first.
-pub fn findings(nodes: &[NodeReport]) -> Vec<Finding> {
-    let of_rule =
-        |(rule, severity, _): &Rule| {
-            let (rule, severity) = (*rule, *severity);
-            diagnoses(nodes, rule).into_iter().map(move |Diagnosis { description, remedy }| {
-                Finding { rule: rule.to_owned(), severity, description, remedy }
-            })
-        };
-    RULES.iter().flat_map(of_rule).collect()
-}
-
-/// Returns the warnings of at least this severity, the most severe first.
-pub fn warnings(nodes: &[NodeReport], severity_min: Severity) -> Vec<HealthWarning> {
-    let mut warnings = Vec::new();
-    for (name, severity, condition) in RULES.iter().filter(|(_, it, _)| *it >= severity_min) {
-        for (node, problem) in condition.check(nodes) {
-            let Some(text) = problem.warning else { continue };
-            let rule = (*name).to_owned();
-            warnings.push(HealthWarning { rule, severity: *severity, node, text });
+impl Finding {
+    /// The word that precedes its line.
+    pub fn label(&self) -> &'static str {
+        match self.severity {
+            // A single node may be intended, so it raises no alert. But its data has no replica.
+            Severity::Info if self.rule != "standalone" => "info",
+            Severity::Advice => "advice",
+            Severity::Info | Severity::Warning | Severity::Critical => "warning",
         }
     }
-    warnings
 }
 
-/// Returns the diagnoses of the rule with this name.
-pub fn diagnoses(nodes: &[NodeReport], rule: &str) -> Vec<Diagnosis> {
-    let selected = RULES.iter().filter(|(name, ..)| *name == rule);
-    let problems = selected.flat_map(|(.., condition)| condition.check(nodes));
-    problems.filter_map(|(_, problem)| problem.diagnosis).collect()
+/// Returns the findings of all rules, the most severe first.
+pub fn findings(nodes: &[NodeReport]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (rule, severity, topic, condition) in RULES {
+        for (node, Problem { description, remedy, text }) in condition.check(nodes) {
+            findings.push(Finding {
+                rule: (*rule).to_owned(),
+                severity: *severity,
+                topic: topic.name.to_owned(),
+                node,
+                description,
+                remedy,
+                text,
+            });
+        }
+    }
+    findings
+}
+
+/// The topics of all rules.
+pub fn topics() -> Vec<Topic> {
+    let mut topics = Vec::new();
+    for (_, _, topic, _) in RULES {
+        if !topics.contains(topic) {
+            topics.push(*topic);
+        }
+    }
+    topics
 }
 
 impl Condition {

@@ -19,7 +19,7 @@ pub(super) fn large_database(nodes: &[NodeReport]) -> Vec<Problem> {
     let remedy = format!(
         "add memory, or spread it or its largest prefix over all nodes with `orbweb layout --shard {database}:PREFIX`"
     );
-    vec![Problem::diagnosis(&description, &remedy).with_warning(format!("{description}: {remedy}"))]
+    vec![Problem::new(description, &remedy)]
 }
 
 pub(super) fn cross_slot(nodes: &[NodeReport]) -> Vec<Problem> {
@@ -28,5 +28,5 @@ pub(super) fn cross_slot(nodes: &[NodeReport]) -> Vec<Problem> {
         "{count} scripts or moves have used sharded keys of several slots, so they weren't atomic"
     );
     let remedy = "put their database into one slot with `orbweb layout --whole DATABASE`, or give their keys one {tag}";
-    (count > 0).then(|| Problem::diagnosis(description, remedy)).into_iter().collect()
+    (count > 0).then(|| Problem::new(description, remedy)).into_iter().collect()
 }

@@ -25,7 +25,7 @@ pub(super) fn no_quorum(nodes: &[NodeReport]) -> Vec<Problem> {
             "start them under these names; or if they are gone for good, run `orbweb recover`",
         ),
     };
-    vec![Problem::diagnosis(&description, remedy).with_warning(format!("{description}: {remedy}"))]
+    vec![Problem::new(description, remedy)]
 }
 
 /// Reports the nodes that others consider missing. Skips a node that is restarting, which is already listed. Without a
@@ -36,12 +36,13 @@ pub(super) fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
     }
     let mut missing: BTreeSet<_> = nodes.iter().flat_map(|node| &node.missing).collect();
     missing.retain(|name| nodes.iter().all(|node| node.name != **name));
-    let warning = |name| {
-        format!(
-            "{name} disappeared without leaving the cluster: restart it, or run `orbweb forget {name}`"
+    let problem = |name| {
+        Problem::new(
+            format!("{name} disappeared without leaving the cluster"),
+            &format!("restart it, or run `orbweb forget {name}`"),
         )
     };
-    missing.into_iter().map(warning).map(Problem::warning).collect()
+    missing.into_iter().map(problem).collect()
 }
 
 /// Reports the nodes that may take a part of the cluster for all of it, after they restart empty.
@@ -58,5 +59,5 @@ pub(super) fn bootstrap_expect(nodes: &[NodeReport]) -> Vec<Problem> {
     );
     let remedy =
         format!("set `bootstrap_expect = {}`, and restart one node at a time", nodes.len());
-    (!names.is_empty()).then(|| Problem::diagnosis(description, &remedy)).into_iter().collect()
+    (!names.is_empty()).then(|| Problem::new(description, &remedy)).into_iter().collect()
 }

@@ -17,7 +17,7 @@ pub(super) fn impaired(node: &NodeReport) -> Option<Problem> {
         true => format!("{} is on standby and owns no slots, because {cause}", node.name),
         false => format!("{} can't go on standby and keeps its slots, although {cause}", node.name),
     };
-    Some(Problem::diagnosis(&description, remedy).with_warning(format!("{description}: {remedy}")))
+    Some(Problem::new(description, remedy))
 }
 
 pub(super) fn single_zone(nodes: &[NodeReport]) -> Vec<Problem> {
@@ -28,7 +28,7 @@ pub(super) fn single_zone(nodes: &[NodeReport]) -> Vec<Problem> {
     let description =
         format!("all nodes that own slots are in zone {zone}: its loss loses all data");
     let remedy = "start nodes in another zone";
-    let problem = Problem::diagnosis(&description, remedy).with_warning(description);
+    let problem = Problem::brief(description, remedy);
     (names.len() > 1).then_some(problem).into_iter().collect()
 }
 
@@ -38,7 +38,7 @@ pub(super) fn uneven_zones(nodes: &[NodeReport]) -> Vec<Problem> {
     let problem = |(zone, names): (&Option<&str>, &Vec<&str>)| {
         let (zone, inside, outside) = ((*zone)?, names.len(), total - names.len());
         (outside > 0 && inside > UNEVEN_FACTOR * outside).then(|| {
-            Problem::diagnosis(
+            Problem::new(
                 format!("zone {zone} has {inside} of {total} nodes, so the rest store all data"),
                 "give each zone about the same number of nodes",
             )
@@ -53,7 +53,7 @@ pub(super) fn missing_zones(nodes: &[NodeReport]) -> Vec<Problem> {
     let Some(names) = zones.get(&None).filter(|_| zones.len() > 1) else { return Vec::new() };
     let names = join(names.iter().map(|name| (*name).to_owned()), ", ");
     let remedy = "set `zone` on every node: until then, all replicas of a slot may share a zone";
-    vec![Problem::diagnosis(format!("other nodes have a zone, but not {names}"), remedy)]
+    vec![Problem::new(format!("other nodes have a zone, but not {names}"), remedy)]
 }
 
 /// The names of the nodes that own slots, by zone.

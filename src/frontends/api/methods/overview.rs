@@ -12,7 +12,7 @@ use crate::Api;
 use crate::cluster_query::{ClusterEvent, EVENT};
 use crate::error::ApiError;
 use crate::params::Params;
-use crate::problems::{self, FINDING, Finding, HEALTH_WARNING, HealthWarning, Severity};
+use crate::problems::{self, FINDING, Finding, Severity};
 use crate::report::{NodeReport, REPORT};
 use crate::schema::*;
 use orbweb_config::ApiRight::Read;
@@ -37,10 +37,10 @@ object! {
     /// Result of `overview`.
     pub(super) OverviewResult, OVERVIEW:
     nodes: Vec<NodeReport> = required(List(&Object(REPORT), UNBOUNDED), "The nodes, as returned by `status`.");
-    warnings: Vec<HealthWarning> =
-        required(List(&Object(HEALTH_WARNING), UNBOUNDED), "The problems of the cluster, the most severe first.");
+    warnings: Vec<Finding> =
+        required(List(&Object(FINDING), UNBOUNDED), "The findings without advice.");
     findings: Vec<Finding> =
-        required(List(&Object(FINDING), UNBOUNDED), "The problems that `orbweb doctor` finds in these reports.");
+        required(List(&Object(FINDING), UNBOUNDED), "The findings of all health rules, the most severe first.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     events: Option<Vec<ClusterEvent>> =
         optional(List(&Object(EVENT), UNBOUNDED), "Omitted if the events haven't changed.");
@@ -106,8 +106,9 @@ impl Api {
             }
             events = Some(result.events);
         }
-        let warnings = problems::warnings(&nodes, Severity::Info);
         let findings = problems::findings(&nodes);
+        let warnings =
+            findings.iter().filter(|it| it.severity != Severity::Advice).cloned().collect();
         Ok(OverviewResult { nodes, warnings, findings, events, mark: cursor.encode() })
     }
 }

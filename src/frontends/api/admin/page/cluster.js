@@ -1,8 +1,9 @@
 // The Cluster and Events views: the health summary, the current state of each node, and the event log.
 import { rights } from "./calls.js";
 import { byId, formatBytes, formatCount, formatDuration, formatRtt, html, patchChildren, patchKeyedList, pluralize } from "./dom.js";
+import { describeOthers, groupFindings } from "./findings.js";
 import { drawRing, severityOf } from "./ring.js";
-/** @import { ClusterEvent, HealthWarning, NodeReport } from "./calls.js" */
+/** @import { ClusterEvent, Finding, NodeReport } from "./calls.js" */
 /** @import { Severity } from "./dom.js" */
 /** @import { Member } from "./ring.js" */
 
@@ -31,52 +32,19 @@ function withDownNodes(nodes, events) {
   return all.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
 }
 
-/** @param {string} text */
-const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
-
-/**
- * The health rules that the page shows. Each formats its affected nodes, or the texts of its warnings.
- * @type {Record<string, (nodes: Member[], texts: string[]) => string[]>}
- */
-const RULE_FORMATS = {
-  unresponsive: (_, texts) => texts,
-  no_quorum: (_, texts) => texts.map(capitalize),
-  missing_nodes: (_, texts) => texts,
-  missing_values: (_, texts) => texts.map(capitalize),
-  not_serving: (_, texts) => texts,
-  impaired: (_, texts) => texts,
-  single_zone: (_, texts) => texts.map(capitalize),
-  joining_or_leaving: (_, texts) => texts,
-  orphaned_replicas: (nodes) => nodes.map((node) => `${node.name} may have the only replica of some data: don't stop it yet`),
-  low_memory: (nodes) => nodes.map((node) => `${node.name} is almost out of memory`),
-  disk_lag: (nodes) => nodes.map((node) => `${node.name} has written nothing to its disk for ${formatDuration(node.data_behind_s ?? 0)}: see its log`),
-  dial_failures: (_, texts) => texts.map(capitalize),
-  certificates: (_, texts) => texts.map(capitalize),
-  degraded: (nodes) => [`Too few nodes are up, so new data has fewer replicas than configured: ${nodes.map((node) => node.name).join(", ")}`],
-  copies_mismatch: () => ["Nodes have different values of `copies`, and the smallest applies"],
-  under_replicated: (nodes) => {
-    const slots = pluralize(nodes.reduce((sum, node) => sum + node.slots_under_replicated, 0), "slot");
-    const isRepairing = nodes.some((node) => node.slots_unrepaired || node.serving === "full");
-    return [`There are too few replicas of ${slots}: ${isRepairing ? "repair is in progress" : "add nodes"}`];
-  },
-  settings_mismatch: (_, texts) => texts,
-  view_mismatch: () => ["The nodes disagree on the cluster membership. If this persists, check the network between them"],
-};
-
 /**
  * Returns the problems of the cluster, the most severe first. Only the page reports down nodes and takeovers.
  * @param {Member[]} nodes
- * @param {HealthWarning[]} warnings
+ * @param {Finding[]} warnings
  */
 function findProblems(nodes, warnings) {
   /** @type {{ severity: Severity, text: string }[]} */
   const problems = nodes.filter((node) => node.down).map((node) => ({ severity: "bad", text: `${node.name} is down. Its clients and channels fail over to other nodes.` }));
-  for (const [rule, format] of Object.entries(RULE_FORMATS)) {
-    const found = warnings.filter((warning) => warning.rule === rule);
-    if (!found.length) continue;
-    const affected = nodes.filter((node) => found.some((warning) => warning.node === node.name));
-    const severity = found[0].severity === "critical" ? "bad" : "warn";
-    for (const text of format(affected, found.map((warning) => warning.text))) problems.push({ severity, text: `${text}.` });
+  const shown = warnings.filter((warning) => warning.severity !== "info" || warning.rule === "joining_or_leaving");
+  for (const [first, ...others] of groupFindings(shown)) {
+    const isName = nodes.some((node) => first.text.startsWith(node.name)) || first.rule === "missing_nodes";
+    const text = isName ? first.text : first.text[0].toUpperCase() + first.text.slice(1);
+    problems.push({ severity: first.severity === "critical" ? "bad" : "warn", text: `${text}${describeOthers(others)}.` });
   }
   const claiming = nodes.reduce((sum, node) => sum + (node.down ? 0 : node.slots_claiming), 0);
   if (claiming) problems.push({ severity: "warn", text: `New owners are taking over ${pluralize(claiming, "slot")}.` });
@@ -85,7 +53,7 @@ function findProblems(nodes, warnings) {
 
 /**
  * @param {Member[]} nodes
- * @param {HealthWarning[] | undefined} warnings An older node behind the same load balancer sends none.
+ * @param {Finding[] | undefined} warnings An older node behind the same load balancer sends none.
  */
 function showSummary(nodes, warnings) {
   const standalone = nodes.length === 1 && nodes[0].serving === "standalone";
@@ -151,7 +119,7 @@ function renderNode(node, existing) {
 
 /**
  * @param {NodeReport[]} reports
- * @param {HealthWarning[] | undefined} warnings
+ * @param {Finding[] | undefined} warnings
  * @param {ClusterEvent[]} events
  */
 export function showCluster(reports, warnings, events) {

@@ -1,19 +1,42 @@
-// The findings of `orbweb doctor`, and the members that the nodes are missing.
+// The findings of the health rules, and the members that the nodes are missing.
 import { call, rights } from "./calls.js";
 import { byId, html, patchChildren } from "./dom.js";
 /** @import { ClusterEvent, Finding, NodeReport } from "./calls.js" */
 
 /**
- * @param {{ severity: string, description: string, remedy: string }} finding
+ * Groups the findings that several nodes share: they have the same rule and remedy.
+ * @param {Finding[]} findings
  */
-function renderFinding({ severity, description, remedy }) {
-  return html("li", { "data-severity": severity === "critical" ? "bad" : "warn" }, html("span", {}, description), html("small", {}, `→ ${remedy}`));
+export function groupFindings(findings) {
+  /** @type {Map<string, Finding[]>} */
+  const groups = new Map();
+  for (const finding of findings) {
+    const key = `${finding.rule} ${finding.remedy}`;
+    groups.set(key, [...(groups.get(key) ?? []), finding]);
+  }
+  return [...groups.values()];
+}
+
+/** @param {Finding[]} others The rest of a group. */
+export function describeOthers(others) {
+  if (!others.length) return "";
+  return others[0].node ? ` (likewise ${others.map((it) => it.node).join(", ")})` : ` (and ${others.length} more)`;
+}
+
+/**
+ * @param {{ severity: string, description: string, remedy: string }} finding
+ * @param {Finding[]} others
+ */
+function renderFinding({ severity, description, remedy }, others = []) {
+  const title = others.map((it) => it.description).join("\n");
+  const colour = { critical: "bad", info: "good" }[severity] ?? "warn";
+  return html("li", { "data-severity": colour, title }, html("span", {}, description + describeOthers(others)), html("small", {}, `→ ${remedy}`));
 }
 
 /** @param {Finding[] | undefined} findings An older node behind the same load balancer sends none. */
 export function showFindings(findings) {
   byId("checkup").hidden = !findings;
-  const rows = (findings ?? []).map(renderFinding);
+  const rows = groupFindings(findings ?? []).map(([first, ...others]) => renderFinding(first, others));
   patchChildren(byId("findings"), ...(rows.length ? rows : [html("li", { class: "muted" }, "No problems found.")]));
 }
 
