@@ -1,4 +1,4 @@
-// The graphs of the last hour: one line for each node, and a mark for each event of a node.
+// The graphs of the last hour: one line for each node, and marks for the events of nodes.
 import { byId, formatBytes, formatCount, formatDuration, formatRtt, html, patchChildren, svg } from "./dom.js";
 /** @import { ClusterEvent, Sample, Timeline } from "./calls.js" */
 
@@ -6,6 +6,7 @@ const PERIOD_MS = 10_000; // The time between two samples.
 const SPAN_MIN_MS = 60_000;
 const SPAN_MAX_MS = 3_600_000;
 const COLOURS = 8; // As many as the style sheet has.
+const MARKS_MAX = 12; // More would hide the lines.
 const PLOT = { width: 1000, height: 100 };
 
 /** @typedef {{ title: string, value: (sample: Sample) => number | undefined, format: (value: number) => string, unit: number }} Metric */
@@ -110,6 +111,19 @@ function renderGraph(metric, nodes, events, span) {
     html("small", { class: "times" }, html("span", {}, formatTime(span.startMs)), html("span", {}, formatTime(span.endMs))));
 }
 
+/**
+ * Joins the events of each part of the span into one mark. A failure stands for its part.
+ * @param {ClusterEvent[]} events
+ * @param {Span} span
+ */
+function joinEvents(events, { startMs, endMs }) {
+  /** @type {ClusterEvent[][]} */
+  const parts = Array.from({ length: MARKS_MAX }, () => []);
+  for (const event of events) parts[Math.floor(((event.time_ms - startMs) / (endMs + 1 - startMs)) * MARKS_MAX)].unshift(event);
+  return parts.filter((part) => part.length).map((part) =>
+    ({ ...(part.find((it) => it.alarming) ?? part[0]), text: part.map((it) => it.text).join("\n") }));
+}
+
 /** @param {ClusterEvent[]} events */
 export function showGraphs(events) {
   const nodes = [...samplesByNode].sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
@@ -118,9 +132,8 @@ export function showGraphs(events) {
   const endMs = Math.max(...nodes.map(([, samples]) => samples[samples.length - 1].time_ms)) + PERIOD_MS;
   const firstMs = Math.min(...nodes.map(([, samples]) => samples[0].time_ms));
   const span = { startMs: Math.min(firstMs, endMs - SPAN_MIN_MS), endMs };
-  const marked = events.filter((it) => it.time_ms >= span.startMs && it.time_ms <= endMs && !it.about.startsWith("refused "));
-  // Failures are drawn last, above other events.
-  marked.sort((a, b) => Number(a.alarming) - Number(b.alarming));
+  const visible = events.filter((it) => it.time_ms >= span.startMs && it.time_ms <= endMs && !it.about.startsWith("refused "));
+  const marked = joinEvents(visible, span);
   patchChildren(byId("timeline-title"), `The last ${formatDuration((endMs - span.startMs) / 1000)}`);
   patchChildren(byId("legend"),
     ...nodes.map(([name], index) => html("li", { "data-colour": index % COLOURS }, name)),
