@@ -3,6 +3,30 @@
 groups:
   - name: orbweb
     rules:
+      - alert: OrbwebFindingCritical
+        expr: 'max by (job, namespace, cluster, rule) (orbweb_findings{severity="critical"}) > 0'
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the health rule {{ $labels.rule }} has {{ $value }} findings; `orbweb doctor` lists them"
+          manual: docs/reference/alerts.md#orbwebfindingcritical
+      - alert: OrbwebFindingWarning
+        # A single loss is enough.
+        expr: >
+          max by (job, namespace, cluster, rule)
+          (max_over_time(orbweb_findings{rule="data_loss"}[1h]) or orbweb_findings{severity="warning"}) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the health rule {{ $labels.rule }} has {{ $value }} findings; `orbweb doctor` lists them"
+          manual: docs/reference/alerts.md#orbwebfindingwarning
+      - alert: OrbwebFindingAdvice
+        expr: 'max by (job, namespace, cluster, rule) (orbweb_findings{severity="advice"}) > 0'
+        for: 6h
+        labels: { severity: ticket }
+        annotations:
+          summary: "the health rule {{ $labels.rule }} has {{ $value }} findings; `orbweb doctor` lists them"
+          manual: docs/reference/alerts.md#orbwebfindingadvice
       - alert: OrbwebNodeDown
         expr: 'up{job="orbweb"} == 0'
         for: 1m

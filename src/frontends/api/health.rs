@@ -6,12 +6,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::text::{encode, encode_registry};
+use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use super::Api;
 use super::exposition::MetricsFormat;
+use orbweb_runtime::metrics::register;
 
 /// Body of `/readyz`.
 #[derive(Serialize, Deserialize, Debug, PartialEq, Eq)]
@@ -42,11 +44,15 @@ pub(super) async fn readyz(State(api): State<Arc<Api>>) -> (StatusCode, Json<Rea
 /// Handles `GET /metrics`.
 pub(super) async fn metrics(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
     let format = MetricsFormat::negotiate(&headers);
+    let mut findings = Registry::default();
+    register(&mut findings, api.findings.get(&*api.context).await);
+
     let registry = api.context.metrics();
     // This thread serves clients, and counting the open files takes milliseconds on some systems.
     let text = spawn_blocking(move || {
         let mut text = String::new();
-        encode(&mut text, &registry).map(|()| format.convert(text))
+        encode_registry(&mut text, &registry)?;
+        encode(&mut text, &findings).map(|()| format.convert(text))
     });
     let failed = |error: String| (StatusCode::INTERNAL_SERVER_ERROR, error).into_response();
     match text.await {

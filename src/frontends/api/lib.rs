@@ -25,6 +25,7 @@ pub mod diagnostics;
 pub mod drain;
 pub mod error;
 mod exposition;
+mod findings_metric;
 mod health;
 mod health_rules;
 mod internal;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::admin_session::AdminSessions;
 use super::auth::{self, RefusedCallers};
 use super::backup::Backups;
+use super::findings_metric::FindingsCache;
 use super::login_limiter::LoginLimiter;
 use super::owners::OwnerClient;
 use super::{ApiError, ApiMetrics, DrainState, NodeContext, Requester, welcome};
@@ -51,6 +52,7 @@ pub struct Api {
     pub(super) context: Arc<dyn NodeContext>,
     pub(super) drain_state: DrainState,
     pub(super) metrics: ApiMetrics,
+    pub(super) findings: FindingsCache,
     pub(super) memory: MemoryBudget,
     /// Logs the callers that lack a valid key or a right.
     pub(super) refused_callers: RefusedCallers,
@@ -95,6 +97,7 @@ impl Api {
             context,
             metrics,
             memory,
+            findings: FindingsCache::default(),
             refused_callers: RefusedCallers::default(),
             wall_clock,
             welcome_text: welcome::text(config),
@@ -121,6 +124,7 @@ impl Api {
             context: self.context.clone(),
             drain_state: self.drain_state.clone(),
             metrics: self.metrics.clone(),
+            findings: FindingsCache::default(),
             memory: self.memory.clone(),
             refused_callers: RefusedCallers::default(),
             tracer: self.tracer.clone(),
