@@ -32,6 +32,7 @@ mod recover;
 mod redis_check;
 mod redis_connection;
 mod redis_copy;
+mod reload;
 mod restore;
 mod secret;
 mod serve;
@@ -67,6 +68,8 @@ struct Cli {
 enum CliCommand {
     /// Run a node (the default command)
     Serve(Box<flags::ServeFlags>),
+    /// Make a node on this machine reload its configuration; exit code 0 = all of it applies
+    Reload(reload::ReloadFlags),
     /// Generate a cluster secret
     Secret,
     /// Create a user token for testing, or check a token
@@ -155,6 +158,7 @@ fn execute(cli: Cli, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     match cli.command {
         None => serve::serve(&cli.serve, env, out),
         Some(CliCommand::Serve(flags)) => serve::serve(&flags, env, out),
+        Some(CliCommand::Reload(flags)) => reload::reload(&flags, out),
         Some(CliCommand::Secret) => secret::secret(out),
         Some(CliCommand::Token(flags)) => token::token(&flags, env, out),
         Some(CliCommand::Config(command)) => config::config(&command, env, out),

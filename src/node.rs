@@ -75,7 +75,9 @@ pub use environment::{
 pub use gatewayworker::check_workers_address;
 pub use handover::InheritedSockets;
 pub use outbox::outbox_settings;
-pub use reload::{ConfigSource, Reloader};
+pub use reload::socket::request_reload;
+use reload::socket::{ReloadSocket, respond};
+pub use reload::{ChangedSettings, ConfigSource, ReloadResult, Reloader};
 pub use restart::Invocation;
 
 use crate::node::maintenance::persistence::{Persistence, member_names};
@@ -146,6 +148,7 @@ async fn serve<L: Listener>(
     // The handover is more important, so the notice period for load balancers gets at most half of the time.
     let notice_period = config.drain_notice.min(time_limit / 2);
     let mut reloader = Reloader::new(config.clone(), source);
+    let reload_socket = ReloadSocket::bind();
     let mut node = Node::start(config, environment).await?;
     process.handover.close_unclaimed();
     handover::store_listeners(&process.handover, &process.notifier).await;
@@ -154,19 +157,27 @@ async fn serve<L: Listener>(
     let restarts = loop {
         let request = tokio::select! {
             request = process.signals.next() => request,
+            caller = reload_socket.accept() => {
+                respond(caller, &reloader.reload(&node).await);
+                continue;
+            }
             () = drain_state.requested() => SignalRequest::Leave,
             error = node.wait_for_failure() => return Err(error),
             failure = tasks::next_exit() => return Err(critical_task_error(failure, "this node can't continue")),
         };
         match request {
             SignalRequest::Leave => break false,
-            SignalRequest::Reload => process.notifier.reload(reloader.reload(&node)).await,
+            SignalRequest::Reload => {
+                process.notifier.reload(async { drop(reloader.reload(&node).await) }).await
+            }
             SignalRequest::Restart => match process.invocation.check().await {
                 Ok(()) => break true,
                 Err(error) => tracing::error!(error = format!("{error:#}"), "node.not_restarted"),
             },
         }
     };
+    drop(reload_socket);
+
     tracing::info!(timeout = ?time_limit, notice = ?notice_period, restarts, "node.leaving");
     let leave = async {
         let result = node.leave(notice_period, time_limit).await;

@@ -7,7 +7,7 @@ use super::CliCommand;
 
 /// The heading of each group, and its subcommands.
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["demo", "config", "secret", "serve"]),
+    ("Get started", &["demo", "config", "secret", "serve", "reload"]),
     ("Inspect a cluster", &["status", "doctor", "top", "members", "owner", "data"]),
     ("Test an application", &["token", "publish", "tail"]),
     ("Remove nodes and recover", &["drain", "forget", "recover", "give-up-values"]),

@@ -21,6 +21,7 @@ const EXIT_STATUS: [(&str, &str); 5] = [
         "3",
         "`backup` wrote a file that may lack data; \
         `config import` wrote a file, but an important setting has no equivalent; \
+        `reload` found settings that need a restart; \
         `drain` ended with the only replica of some data; \
         `redis-check` found commands or settings that Orbweb doesn't support; or `redis-copy` left out keys.",
     ),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
 use anyhow::ensure;
+use serde::{Deserialize, Serialize};
 
 use super::config_changes::changes;
 use super::routes::routes;
@@ -15,7 +16,12 @@ use orbweb_gateway::socket::Listener;
 use orbweb_hooks::Hooks;
 use orbweb_hooks::webhooks::WebhookEndpoint;
 use orbweb_ports::PortSettings;
-use orbweb_runtime::log::SetLevel;
+use orbweb_runtime::log::{SetLevel, resolve_warning};
+
+pub(super) mod socket;
+
+/// What a reload has changed, or why the node keeps its configuration.
+pub type ReloadResult = Result<ChangedSettings, String>;
 
 /// The callbacks that the CLI provides for a reload.
 pub struct ConfigSource {
@@ -41,28 +47,15 @@ impl Reloader {
         Self { source, applied: initial.clone(), initial }
     }
 
-    /// Loads and applies the configuration, and logs what has changed and what needs a restart. Never fails: errors are
-    /// logged, and the node keeps its current configuration.
-    pub async fn reload<L: Listener>(&mut self, node: &Node<L>) {
-        match self.try_reload(node).await {
-            Ok(changed_settings) => {
-                // Either the old or the new log level may suppress this event, so it is logged under the one that shows
-                // it.
-                let is_enabled = tracing::enabled!(tracing::Level::INFO);
-                if is_enabled {
-                    changed_settings.log();
-                }
-                if let Err(error) = (self.source.set_log_level)(self.applied.log.level.as_ref()) {
-                    tracing::error!(error = format_args!("{error:#}"), "config.not_reloaded");
-                }
-                if !is_enabled {
-                    changed_settings.log();
-                }
-            }
-            Err(error) => {
-                tracing::error!(error = format_args!("{error:#}"), "config.not_reloaded");
-            }
+    /// Loads and applies the configuration, and logs what has changed and what needs a restart. After an error, the
+    /// node keeps its current configuration.
+    pub async fn reload<L: Listener>(&mut self, node: &Node<L>) -> ReloadResult {
+        let result = self.try_reload(node).await.map_err(|error| format!("{error:#}"));
+        match &result {
+            Ok(_) => resolve_warning("config.not_reloaded"),
+            Err(error) => tracing::error!(%error, "config.not_reloaded"),
         }
+        result
     }
 
     async fn try_reload<L: Listener>(&mut self, node: &Node<L>) -> anyhow::Result<ChangedSettings> {
@@ -84,6 +77,16 @@ impl Reloader {
         let changed_settings = ChangedSettings::new(&self.initial, &self.applied, &next);
         self.apply(&next, node).await?;
         self.applied = next;
+
+        // Either the old or the new log level may suppress this event, so it is logged under the one that shows it.
+        let is_enabled = tracing::enabled!(tracing::Level::INFO);
+        if is_enabled {
+            changed_settings.log();
+        }
+        (self.source.set_log_level)(self.applied.log.level.as_ref())?;
+        if !is_enabled {
+            changed_settings.log();
+        }
         Ok(changed_settings)
     }
 
@@ -173,17 +176,21 @@ impl fmt::Debug for ConfigSource {
 }
 
 /// The changed settings with their new values, formatted for the log. Secrets are masked.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct ChangedSettings {
-    changed: String,
-    needs_restart: String,
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedSettings {
+    /// Those that apply now.
+    pub changed: String,
+    /// Those that differ from the start, and can't be reloaded.
+    pub needs_restart: String,
 }
 
 impl ChangedSettings {
     fn log(&self) {
         let Self { changed, needs_restart } = self;
         tracing::info!(%changed, "config.reloaded");
-        if !needs_restart.is_empty() {
+        if needs_restart.is_empty() {
+            resolve_warning("config.needs_restart");
+        } else {
             tracing::warn!(%needs_restart, "config.needs_restart");
         }
     }

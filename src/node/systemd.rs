@@ -167,13 +167,17 @@ impl SystemdNotifier {
     }
 }
 
-/// Connects to a socket by its path or, on Linux only, by an abstract name that starts with `@`.
-fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
-    let address = match name.as_bytes().strip_prefix(b"@") {
+/// Parses the path of a socket or, on Linux only, an abstract name that starts with `@`.
+pub(super) fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
+    match name.as_bytes().strip_prefix(b"@") {
         #[cfg(target_os = "linux")]
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        _ => SocketAddr::from_pathname(name)?,
-    };
+        Some(name) => SocketAddr::from_abstract_name(name),
+        _ => SocketAddr::from_pathname(name),
+    }
+}
+
+fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
+    let address = socket_address(name)?;
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
     socket.set_nonblocking(true)?;

@@ -91,11 +91,11 @@ async fn reload_twice() {
     let address = environment.local_address;
     let node = Node::start(old.clone(), environment).await.expect("a node");
     let mut reloader = Reloader::new(old.clone(), source);
-    reloader.reload(&node).await;
+    assert!(reloader.reload(&node).await.is_err());
     assert_eq!(reloader.applied, old);
     let open = Config { dev: true, ..old.clone() };
     *next.lock().expect("no panic") = Some(open);
-    reloader.reload(&node).await;
+    assert!(reloader.reload(&node).await.is_err());
     assert_eq!(reloader.applied, old, "`dev` needs a restart");
     assert!(levels.lock().expect("no panic").is_empty());
     let mut quiet = old;
@@ -104,7 +104,7 @@ async fn reload_twice() {
     quiet.api.keys = vec![SecretString::new(KEY)].into();
     assert_eq!(status_of_call(address).await, 401);
     *next.lock().expect("no panic") = Some(quiet.clone());
-    reloader.reload(&node).await;
+    assert!(reloader.reload(&node).await.is_ok());
     assert_eq!(reloader.applied, quiet);
     assert_eq!(*levels.lock().expect("no panic"), ["warn"]);
     assert!(!node.gateway.rebalancer().is_enabled());
