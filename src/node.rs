@@ -226,8 +226,16 @@ impl Process {
         });
         notifier.stopping().await;
         // After a rollback, an older release couldn't bind an address that systemd holds.
-        let has_successor = notifier.is_connected()
-            && (!invocation.has_new_binary() || invocation.check().await.is_ok());
+        let mut has_successor = notifier.is_connected();
+        if has_successor
+            && invocation.has_new_binary()
+            && let Err(error) = invocation.check().await
+        {
+            has_successor = false;
+            if handover.keeps_listeners() {
+                tracing::warn!(error = format!("{error:#}"), "sockets.not_kept");
+            }
+        }
         if !has_successor {
             handover::release(&handover, &notifier).await;
         }
