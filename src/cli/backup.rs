@@ -33,6 +33,9 @@ pub(super) struct BackupFlags {
     /// The file to write; it must not exist, unless it is a pipe. `-` is standard output
     #[arg(id = "backup_file", value_name = "FILE")]
     file: PathBuf,
+    /// Tell the nodes the result, so that a failure is a finding until the next success
+    #[arg(long, env = "ORBWEB_BACKUP_REPORT")]
+    report: bool,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -48,18 +51,33 @@ struct Written {
 }
 
 pub(super) fn backup(flags: &BackupFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let result = write(flags, env, out);
+
+    if flags.report {
+        let error = match &result {
+            Ok(written) => written.data_loss.clone(),
+            Err(error) => Some(format!("{error:#}")),
+        };
+        if let Err(error) = flags.cluster.report_backup(env, error) {
+            print_sanitized(&format!("warning: not all nodes know the result: {error:#}"));
+        }
+    }
+    Ok(result?.exit_code())
+}
+
+fn write(flags: &BackupFlags, env: &ProcessEnv, out: &mut dyn Write) -> anyhow::Result<Written> {
     let name = pipe::display(&flags.file, "standard output");
     let failed = || format!("{name} was not written");
     let Some(pipe) = pipe::open_output(&flags.file).with_context(failed)? else {
         let written = write_file(flags, env).with_context(failed)?;
         writeln!(out, "{}", written.summary(&name))?;
-        return Ok(written.exit_code());
+        return Ok(written);
     };
     let cluster = flags.cluster.connect(env).with_context(failed)?;
     let written = copy_entries(&cluster, pipe)
         .with_context(|| format!("the backup in {name} is incomplete, and can't be restored"))?;
     print_sanitized(&written.summary(&format!("to {name}")));
-    Ok(written.exit_code())
+    Ok(written)
 }
 
 fn write_file(flags: &BackupFlags, env: &ProcessEnv) -> anyhow::Result<Written> {

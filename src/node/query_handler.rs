@@ -143,6 +143,13 @@ impl QueryHandler {
                 }
                 serde_json::to_vec(&true)
             }
+            Some(ClusterQuery::BackupResult { error }) => {
+                match error {
+                    Some(error) => tracing::error!(error, "backup.failed"),
+                    None => orbweb_runtime::log::resolve_warning("backup.failed"),
+                }
+                serde_json::to_vec(&true)
+            }
             None => Ok(UNKNOWN_QUERY_RESPONSE.to_vec()),
         };
         response.unwrap_or_else(|_| UNKNOWN_QUERY_RESPONSE.to_vec()).into()

@@ -47,6 +47,11 @@ pub enum ClusterQuery {
     },
     /// Declares that no missing member will return. The response is `true`.
     Recover,
+    /// Reports the end of a scheduled backup. The response is `true`.
+    BackupResult {
+        /// Why it has failed.
+        error: Option<String>,
+    },
 }
 
 /// A node's response to the request to forget another node.

@@ -1,6 +1,7 @@
 //! The method table of the server API. To add a method, put an [`ApiMethod`] into `METHODS` of the file that has its
 //! handler. Dispatch, authorization, metrics and the OpenAPI document are derived from it, and tests compare it with
 //! what the server reads and returns. Also add a row to the first table of `docs/reference/server-api.md`.
+mod backup_result;
 pub(super) mod channels;
 pub(super) mod closed_ports;
 pub(super) mod cluster;
@@ -31,7 +32,7 @@ use super::schema::FieldSpec;
 use orbweb_config::ApiRight;
 
 /// All methods except `batch`, which calls the others.
-const METHODS: [&[ApiMethod]; 19] = [
+const METHODS: [&[ApiMethod]; 20] = [
     channels::METHODS,
     users::METHODS,
     sessions::METHODS,
@@ -51,6 +52,7 @@ const METHODS: [&[ApiMethod]; 19] = [
     missing_values::METHODS,
     forget::METHODS,
     recover::METHODS,
+    backup_result::METHODS,
 ];
 
 /// The definition of a method.

@@ -56,6 +56,8 @@ spec:
                   orbweb backup "{{ .fullname }}-`date -u +%Y%m%dT%H%M%SZ`.orbweb"
                   ls -r {{ .fullname }}-????????T??????Z.orbweb | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
               env:
+                - name: ORBWEB_BACKUP_REPORT
+                  value: "true"
                 - name: ORBWEB_NODE
                   value: http://{{ .fullname }}:{{ .Values.adminPort | default .Values.service.port }}
                 # The command uses ORBWEB_API_KEY, or else the first of ORBWEB_API_KEYS.
