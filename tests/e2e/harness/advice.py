@@ -9,6 +9,8 @@ from .waiting import DEADLINE_S, eventually
 
 # With this limit, `orbweb doctor` is content with the open files of any machine.
 FEW_CLIENTS = "client.connections_max=1000"
+# A warning of the log is a finding for this long.
+WARNING_TTL_S = 90
 
 
 def setting(*settings: str) -> list[str]:
@@ -51,7 +53,7 @@ async def ends_healthy(node: Node) -> None:
             assert code == 0 and "warning" not in said, said
         return True
 
-    await eventually(is_healthy, 2 * DEADLINE_S, poll=0.2)
+    await eventually(is_healthy, WARNING_TTL_S + DEADLINE_S, poll=0.2)
 
 
 async def restart(node: Node, *settings: str) -> None:
