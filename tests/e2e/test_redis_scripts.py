@@ -51,6 +51,9 @@ return os.time()
 return (
 return {cjson.encode({1, 2.5, 1e20, 'a/"\n\1\127\255', {}, {k = {true, cjson.null}}}), cjson.encode({[1] = 1, [3] = 3})}
 local t = cjson.decode('{"a": [1, 2.5, null, "\\u00e4\\ud83d\\ude00"], "b": {}}') return {t.a[1], t.a[3] == cjson.null, t.a[4]}
+local t = cjson.decode('[NaN, -Infinity, 0x1f, +1, 01, "a\tb\214\208\\/\\n"]') return {t[1] ~= t[1], t[2] < 0, t[3], t[4], t[5], t[6]}
+local t = {} for n, text in ipairs({'[1,]', '{"a" 1}', '"\\x"', '"\\ud83d"', '1 2', '', '.5', '[1 2]'}) do t[n] = (pcall(cjson.decode, text)) end return t
+return {{map = {a = 'b'}}, {double = 1.5}, {double = 2}, {set = {c = true}}}
 return {(pcall(cjson.decode, '{')), (pcall(cjson.encode, {[100] = 1})), (pcall(cjson.encode, type))}
 local t = {3, 1, 2} table.sort(t) table.insert(t, 1, 0) table.insert(t, 9) return {table.remove(t, 2), t, unpack(t, 2)}
 return {('a:1'):match('(%a):(%d)'), string.format('%5.2f', math.sqrt(2)), ('ab'):rep(2), math.floor(7 / 2), 7 % 3}

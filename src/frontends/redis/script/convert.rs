@@ -53,14 +53,31 @@ fn to_reply_bounded(value: &Value, depth: usize, bytes_left: &mut usize) -> Opti
         Value::Table(table) => match (string_field(table, "err"), string_field(table, "ok")) {
             (Some(text), _) => charge(text.len()).map(|()| Resp::Error(text.into()))?,
             (None, Some(text)) => charge(text.len()).map(|()| Resp::Status(text.into()))?,
-            (None, None) => {
-                let items = table.sequence_values().map_while(Result::ok);
-                let items =
-                    items.map(|item| to_reply_bounded(&item, depth.checked_sub(1)?, bytes_left));
-                Resp::Array(items.collect::<Option<_>>()?)
-            }
+            (None, None) => table_to_reply(table, depth, bytes_left)?,
         },
         _ => Resp::Nil,
+    })
+}
+
+/// Converts an array, or a table whose one field names a type of RESP3.
+fn table_to_reply(table: &Table, depth: usize, bytes_left: &mut usize) -> Option<Resp> {
+    let convert = |item: Value| to_reply_bounded(&item, depth.checked_sub(1)?, bytes_left);
+    let field = |name: &str| table.raw_get(name).unwrap_or(Value::Nil);
+
+    Some(match (field("double"), field("map"), field("set")) {
+        (Value::Integer(number), ..) => Resp::Double(number.to_string()),
+        (Value::Number(number), ..) => Resp::Double(format_number(number).to_ascii_lowercase()),
+        (_, Value::Table(map), _) => {
+            let items = map.pairs().map_while(Result::ok).flat_map(|(key, value)| [key, value]);
+            Resp::Map(items.map(convert).collect::<Option<_>>()?)
+        }
+        (_, _, Value::Table(set)) => {
+            let items = set.pairs::<Value, Value>().map_while(Result::ok).map(|(key, _)| key);
+            Resp::Set(items.map(convert).collect::<Option<_>>()?)
+        }
+        _ => Resp::Array(
+            table.sequence_values().map_while(Result::ok).map(convert).collect::<Option<_>>()?,
+        ),
     })
 }
 

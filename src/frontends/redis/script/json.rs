@@ -1,11 +1,11 @@
 //! `cjson.encode` and `cjson.decode`, configured as in Redis.
-use std::fmt;
+mod decode;
 
 use mlua::{Error, Lua, LuaString, Table, Value};
-use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::budget::ScriptBudget;
 use super::convert::DEPTH_MAX;
+pub(super) use decode::decode;
 use orbweb_protocol::value::VALUE_BYTES_MAX;
 
 /// A sparse array is rejected if it is longer than this and less than half full.
@@ -15,12 +15,6 @@ pub(super) fn encode(lua: &Lua, budget: &ScriptBudget, value: &Value) -> mlua::R
     let mut writer = Encoder { lua, budget, out: Vec::new() };
     writer.value(value, 0)?;
     lua.create_string(writer.out)
-}
-
-pub(super) fn decode(lua: &Lua, budget: &ScriptBudget, text: &[u8]) -> mlua::Result<Value> {
-    let mut reader = serde_json::Deserializer::from_slice(text);
-    let value = Decoder { lua, budget }.deserialize(&mut reader);
-    value.and_then(|value| reader.end().map(|()| value)).map_err(Error::runtime)
 }
 
 struct Encoder<'a> {
@@ -114,67 +108,4 @@ impl Encoder<'_> {
 
 fn serialize_error(what: &str) -> Error {
     Error::runtime(format!("Cannot serialise {what}"))
-}
-
-#[derive(Clone, Copy)]
-struct Decoder<'a> {
-    lua: &'a Lua,
-    budget: &'a ScriptBudget,
-}
-
-impl<'de> DeserializeSeed<'de> for Decoder<'_> {
-    type Value = Value;
-
-    fn deserialize<D: de::Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
-        self.budget.spend(1).map_err(de::Error::custom)?;
-        reader.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Decoder<'_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::NULL)
-    }
-
-    fn visit_bool<E>(self, flag: bool) -> Result<Value, E> {
-        Ok(Value::Boolean(flag))
-    }
-
-    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
-        Ok(Value::Number(number as f64))
-    }
-
-    fn visit_u64<E>(self, number: u64) -> Result<Value, E> {
-        Ok(Value::Number(number as f64))
-    }
-
-    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
-        Ok(Value::Number(number))
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
-        self.lua.create_string(text).map(Value::String).map_err(E::custom)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let table = self.lua.create_table().map_err(de::Error::custom)?;
-        while let Some(item) = items.next_element_seed(self)? {
-            table.raw_push(item).map_err(de::Error::custom)?;
-        }
-        Ok(Value::Table(table))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
-        let table = self.lua.create_table().map_err(de::Error::custom)?;
-        while let Some((name, value)) = fields.next_entry_seed(self, self)? {
-            table.raw_set(name, value).map_err(de::Error::custom)?;
-        }
-        Ok(Value::Table(table))
-    }
 }

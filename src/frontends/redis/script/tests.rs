@@ -114,7 +114,7 @@ fn library_functions_reject_input_that_would_block_in_c() {
             "stack overflow",
         ),
         ("local function deep() table.sort({1, 2}, deep) end deep()", "stack overflow"),
-        ("return cjson.decode(('['):rep(1e5))", "recursion limit"),
+        ("return cjson.decode(('['):rep(1e5))", "too many nested"),
         ("local t = {} t.t = t return cjson.encode(t)", "excessive nesting"),
         (
             "local t = {} for n = 1, 7996 do t[n] = 'k' end return redis.call('mget', unpack(t))",
