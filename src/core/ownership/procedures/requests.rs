@@ -56,7 +56,10 @@ impl Ownership {
 
     /// The state of a key for a running script: committed or not, because the script's result follows it in the log.
     pub fn value_for_script(&self, slot: Slot, key: &ValueKey, now: Millis) -> ValueState {
-        self.slots.data(slot).map(|data| data.values.state(key, now)).unwrap_or_default()
+        self.slots
+            .data(slot)
+            .map(|data| data.values.state(key, self.script_time(slot, now)))
+            .unwrap_or_default()
     }
 
     /// Like [`Self::value_for_script`], for one page of the slot's keys.
@@ -67,7 +70,15 @@ impl Ownership {
         from: u32,
         now: Millis,
     ) -> ValueResponse {
-        self.slots.data(slot).map_or(ValueTable::EMPTY, |data| &data.values).list(space, from, now)
+        self.slots.data(slot).map_or(ValueTable::EMPTY, |data| &data.values).list(
+            space,
+            from,
+            self.script_time(slot, now),
+        )
+    }
+
+    fn script_time(&self, slot: Slot, now: Millis) -> Millis {
+        self.slots.get(slot).and_then(|state| state.owner()?.frozen_time(now)).unwrap_or(now)
     }
 
     /// Executes the result of a script, if this node still owns its slot.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
+use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame, Query};
 pub use orbweb_protocol::time::PARKED_TIMEOUT_MS;
 use orbweb_protocol::time::{Millis, extended_deadline};
 
@@ -30,6 +30,14 @@ pub struct OwnerRequest {
 }
 
 impl OwnerRequest {
+    fn is_for_values(&self) -> bool {
+        match &self.frame {
+            PeerFrame::Operation(it) => matches!(it.body, OperationBody::Values(_)),
+            PeerFrame::Query { query, .. } => query.reads_values(),
+            _ => false,
+        }
+    }
+
     /// Redirects the sender to `owner`, or asks it to retry if that is `None`.
     pub(crate) fn redirect(self, owner: Option<Incarnation>, out: &mut Output) {
         let frame = match self.frame {
@@ -130,8 +138,14 @@ impl Parked {
 
     /// Whether an earlier request of the same sender is parked for a slot. A request must not overtake it.
     pub fn has_earlier_request(&self, slot: Slot, request: &OwnerRequest) -> bool {
-        let before =
-            |other: &OwnerRequest| other.sequence < request.sequence && other.from == request.from;
+        // A read of values may wait for a script, and no channel depends on it.
+        let concerns = |other: &OwnerRequest| {
+            request.is_for_values()
+                || !matches!(other.frame, PeerFrame::Query { query: Query::Values(_), .. })
+        };
+        let before = |other: &OwnerRequest| {
+            other.sequence < request.sequence && other.from == request.from && concerns(other)
+        };
         self.slots.get(&slot).is_some_and(|queue| queue.iter().any(before))
     }
 
@@ -143,12 +157,7 @@ impl Parked {
     /// Lets the requests for the values of a busy slot wait longer.
     pub(crate) fn extend_deadlines(&mut self, slot: Slot, now: Millis) {
         for request in self.slots.get_mut(&slot).into_iter().flatten() {
-            let is_for_values = match &request.frame {
-                PeerFrame::Operation(it) => matches!(it.body, OperationBody::Values(_)),
-                PeerFrame::Query { query, .. } => query.reads_values(),
-                _ => false,
-            };
-            if is_for_values {
+            if request.is_for_values() {
                 request.deadline = extended_deadline(request.received_at, now);
             }
         }

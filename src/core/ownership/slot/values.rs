@@ -28,6 +28,7 @@ use execution::{Execution, WriteMode};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
+use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
     SCRIPT_CHANGE_BYTES_MAX, TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest,
@@ -131,6 +132,7 @@ impl OwnedValues<'_, '_> {
             return Err(ErrorCode::TooManyRequests);
         }
 
+        let time = self.0.state.frozen_time(cx.now).unwrap_or(cx.now);
         let script = self.take_script_result(id);
         if let Some(script) = &script
             && self.lacks(script.transaction.keys().chain(request.keys()), cx)
@@ -142,7 +144,7 @@ impl OwnedValues<'_, '_> {
             true => SCRIPT_CHANGE_BYTES_MAX,
             false => TRANSACTION_BYTES_MAX,
         };
-        let mut execution = self.start_execution(cx);
+        let mut execution = self.start_execution(time, cx);
         let reply = match script {
             Some(script) => {
                 execution.run(&script.transaction, bytes_max).map(|reply| match reply {
@@ -157,7 +159,7 @@ impl OwnedValues<'_, '_> {
             let refusal = self.0.state.check_value_capacity(self.0.id, growth, cx.node);
             refusal.map_or(Ok(()), Err)?;
         }
-        let (mut change, expired) = execution.into_change();
+        let (mut change, expired) = execution.into_change(cx.now);
         let bytes = change.size_bytes();
         if bytes > bytes_max {
             return Err(ErrorCode::LimitExceeded);
@@ -180,8 +182,8 @@ impl OwnedValues<'_, '_> {
         Ok(())
     }
 
-    /// Starts to compute the slot's next change.
-    fn start_execution(&self, cx: &SlotContext<'_>) -> Execution<'_> {
+    /// Starts to compute the slot's next change, from the values as they were at `time`.
+    fn start_execution(&self, time: Millis, cx: &SlotContext<'_>) -> Execution<'_> {
         debug_assert!(self.table().has_history(), "{:?} isn't taken over", self.0.id);
         let mode = WriteMode {
             is_partial: cx.node.has_missing_replicas(self.0.id),
@@ -192,7 +194,7 @@ impl OwnedValues<'_, '_> {
                 index: self.0.state.values.chosen_at_index,
             },
         };
-        Execution::new(self.table(), mode, self.0.next_stamp(), cx.now)
+        Execution::new(self.table(), mode, self.0.next_stamp(), time)
     }
 
     /// Proposes a change of values, and notifies the node of the `expired` keys once it is committed. `lowest_pending` is

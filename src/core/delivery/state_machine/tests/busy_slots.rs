@@ -6,7 +6,8 @@ use super::*;
 use crate::event::SCRIPT_HEARTBEAT_MS;
 use orbweb_protocol::time::{BUSY_EXTENSION_MS, BUSY_TIMEOUT_MS};
 use orbweb_protocol::value::{
-    ScriptRequest, ScriptResult, ValueQuery, ValueReply, ValueRequest, ValueStep,
+    ScriptRequest, ScriptResult, Ttl, ValueEdit, ValueGuard, ValueQuery, ValueReply, ValueRequest,
+    ValueStep,
 };
 
 const TIMED_OUT: Reply = Reply::Failed(ErrorCode::Internal);
@@ -140,4 +141,33 @@ fn a_write_with_a_long_timeout_is_applied_once_after_a_cut() {
         assert!(matches!(mesh.replies[&read], Reply::Value(_)));
         assert_eq!(mesh.elements(follower), ["before", "during"]);
     }
+}
+
+#[test]
+fn a_key_expires_after_the_script_that_has_read_it_and_no_later() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, _] = mesh.roles();
+    mesh.write(owner, push(["first"]));
+    mesh.write(owner, ValueStep::new(key(), ValueEdit::SetTtl(Ttl::Ms(1_000))));
+    let script = mesh.start_script(owner);
+    mesh.run_script(2_000);
+    let read = mesh.start_request(
+        follower,
+        alice(),
+        RequestKind::Read(Query::Values(ValueQuery::Read(key()))),
+    );
+    mesh.run_script(500);
+
+    let state = mesh.machines[&owner].value_for_script(&key(), Millis(mesh.now));
+    assert!(state.value.is_some());
+    let mut result = ScriptResult { transaction: push(["script"]).into(), reply: "done".into() };
+    result.transaction.guards.push(ValueGuard { key: key(), version: state.version });
+    let (_, job) = mesh.scripts.remove(0);
+    mesh.inject(owner, Event::ScriptFinished((job, result).into()));
+    mesh.run(100);
+
+    assert_eq!(mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+    assert!(
+        matches!(&mesh.replies[&read], Reply::Value(orbweb_protocol::value::ValueResponse::State(state)) if state.value.is_none())
+    );
 }

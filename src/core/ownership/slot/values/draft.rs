@@ -93,6 +93,13 @@ impl Draft {
         })
     }
 
+    /// Shortens the TTL by the time that has passed.
+    pub(super) fn age(&mut self, elapsed_ms: u64) {
+        if let Some(StoredValue { ttl_ms: Some(ttl_ms), .. }) = &mut self.value {
+            *ttl_ms = ttl_ms.saturating_sub(elapsed_ms);
+        }
+    }
+
     pub(super) fn exists(&self) -> bool {
         self.value.is_some()
     }

@@ -233,8 +233,9 @@ impl<'a> Execution<'a> {
         })
     }
 
-    /// The change for the replication log, without the reply, and the expired keys that the node is notified of.
-    pub(super) fn into_change(self) -> (ValuesSnapshot, Vec<ValueKey>) {
+    /// The change for the replication log, without the reply, and the expired keys that the node is notified of. Its
+    /// TTLs count from `now`.
+    pub(super) fn into_change(self, now: Millis) -> (ValuesSnapshot, Vec<ValueKey>) {
         let Self { stamp, mode, .. } = self;
         // Keys that move to this slot together are otherwise unrelated.
         let is_move = || self.written.keys().any(|key| key.space() == KeySpace::LAYOUT);
@@ -249,7 +250,8 @@ impl<'a> Execution<'a> {
         };
         let mut change = ValuesSnapshot::new(stamp.epoch);
         change.deltas.extend(self.flushed.into_iter().map(|key| ValueDelta::FlushSpace { key }));
-        for (key, draft) in self.written {
+        for (key, mut draft) in self.written {
+            draft.age(now.since(self.now));
             match draft.into_write(key.space() != KeySpace::Jobs) {
                 Write::Replace(value) => change.values.push(snapshot(key, value)),
                 Write::Members(members, ttl_ms) => {

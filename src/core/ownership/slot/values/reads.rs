@@ -58,7 +58,9 @@ impl OwnedValues<'_, '_> {
         if self.lacks(keys, cx) {
             return self.is_refusing(cx);
         }
-        if self.phase_for_request(cx) != ValuePhase::Serving {
+        if self.phase_for_request(cx) != ValuePhase::Serving
+            || keys.iter().any(|key| self.is_expiry_held(key, cx.now))
+        {
             return false;
         }
 

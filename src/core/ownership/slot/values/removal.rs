@@ -31,16 +31,17 @@ impl OwnedValues<'_, '_> {
     }
 
     /// Logs the removal of up to [`KEYS_PER_CHANGE`] expired or evicted keys, if possible. Returns how many were removed.
-    pub(crate) fn remove(&mut self, keys: Vec<ValueKey>, cx: &mut SlotContext<'_>) -> usize {
+    pub(crate) fn remove(&mut self, mut keys: Vec<ValueKey>, cx: &mut SlotContext<'_>) -> usize {
+        keys.retain(|key| !self.is_expiry_held(key, cx.now));
         let count = keys.len();
         if count == 0 || !self.can_remove(cx) {
             return 0;
         }
-        let mut execution = self.start_execution(cx);
+        let mut execution = self.start_execution(cx.now, cx);
         for key in keys {
             execution.remove(key);
         }
-        let (change, expired) = execution.into_change();
+        let (change, expired) = execution.into_change(cx.now);
         self.propose(change, expired, 0, cx);
         count
     }

@@ -3,12 +3,19 @@
 //!
 //! The lock only prevents conflicts: the result has a guard for each key that the script has read. A script has no
 //! effect before its result is logged, so the next owner can run it again.
+//!
+//! For a script, time stands still at its start. Otherwise any key that expired meanwhile would void the run.
 use super::OwnedValues;
+use super::removal::KEYS_PER_CHANGE;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
+use crate::slot::owned::OwnerState;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis, OWNER_TIMEOUT_MS};
-use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueRequest};
+use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueRequest};
+
+/// These changes remove more keys than a batch of scripts creates.
+const REMOVALS_PER_SCRIPT: usize = 32;
 
 /// The script that a slot's writes wait for.
 #[derive(Debug)]
@@ -37,7 +44,33 @@ impl RunningScript {
     }
 }
 
+impl OwnerState {
+    /// The time of the running script, if there is one.
+    pub(crate) fn frozen_time(&self, now: Millis) -> Option<Millis> {
+        let running = self.script.as_ref()?;
+        (now < running.expires_at).then_some(running.started_at)
+    }
+}
+
 impl OwnedValues<'_, '_> {
+    /// Scripts may follow each other without a gap, in which expired keys could be removed.
+    fn remove_expired_before_script(&mut self, cx: &mut SlotContext<'_>) {
+        for _ in 0..REMOVALS_PER_SCRIPT {
+            let expired =
+                self.table().expired_keys(cx.now).take(KEYS_PER_CHANGE).cloned().collect();
+            let removed = self.remove(expired, cx);
+            cx.node.counters.values_expired += removed as u64;
+            if removed < KEYS_PER_CHANGE {
+                break;
+            }
+        }
+    }
+
+    /// Whether a key has expired, but must stay until the running script ends.
+    pub(super) fn is_expiry_held(&self, key: &ValueKey, now: Millis) -> bool {
+        self.0.state.frozen_time(now).is_some() && self.table().has_expired(key, now)
+    }
+
     /// Whether an operation must wait for a script: that of another operation, or its own, which this starts.
     pub(in crate::slot) fn awaits_script(
         &mut self,
@@ -54,6 +87,8 @@ impl OwnedValues<'_, '_> {
                 if !self.table().replies().contains(operation)
                     && !self.lacks(request.keys(), cx) =>
             {
+                self.remove_expired_before_script(cx);
+
                 let running = RunningScript {
                     operation,
                     started_at: cx.now,
