@@ -50,7 +50,7 @@ use orbweb_protocol::value::{
 use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::pending_calls::PendingCalls;
 use orbweb_runtime::tasks::lock;
-pub use timeout::{set_timeout, with_own_timeout};
+pub use timeout::{current_timeout_ms, set_timeout, with_own_timeout};
 
 /// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
@@ -464,13 +464,8 @@ impl Store {
             return Ok(reply);
         }
         let sequence = self.inner.deferral.next_sequence();
-        let call = Call {
-            kind,
-            caller,
-            retries: RETRIES_MAX,
-            sequence,
-            timeout_ms: timeout::current_ms(),
-        };
+        let call =
+            Call { kind, caller, retries: RETRIES_MAX, sequence, timeout_ms: current_timeout_ms() };
         if let Some(call) = self.defer(call) {
             self.submit_when_grouped(call);
         }

@@ -252,6 +252,12 @@ impl RedisConnection {
 
     /// Writes the replies of the in-flight commands, until the output buffer is congested.
     async fn finish_batch(&mut self) {
+        while !self.socket.is_congested() && !self.session.pipeline.scripts.is_empty() {
+            for reply in Box::pin(self.session.run_pipelined_scripts()).await {
+                write_reply(reply, self.session.version, &mut self.socket).await;
+            }
+        }
+
         let RedisSession { pipeline, service, version, .. } = &mut self.session;
         pipeline.sync_subscriptions(&service.context.bus).await;
         while !self.socket.is_congested()

@@ -1,12 +1,14 @@
 //! Pipelining: the commands of one connection that are in flight together form a *batch*. The store keeps no order
-//! between slots, or between reads and writes. So a batch has only reads, only unconditional `SET`s, or only writes to
-//! one slot. A blocking pop may be the last of these writes. Any other command waits until the batch completes.
+//! between slots, or between reads and writes. So a batch has only reads, only unconditional `SET`s, only scripts on one
+//! slot, or only writes to one slot. A blocking pop may be the last of these writes. Any other command waits until the
+//! batch completes.
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::context::RedisContext;
 use super::errors::is_layout_changed;
 use super::resp::{Resp, RespVersion};
+use super::script::PipelinedScripts;
 use super::values::{Pop, ReplyKind, read_large};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError, StoreFuture};
@@ -30,6 +32,7 @@ pub(super) struct RedisPipeline {
     in_flight: VecDeque<InFlightCommand>,
     /// A blocking pop that follows these commands. Nothing may overtake it, because it may block.
     last_pop: Option<Box<(StoreFuture<StepOutcome>, Arc<Pop>)>>,
+    pub(super) scripts: PipelinedScripts,
     /// The property that all in-flight commands share.
     kind: BatchKind,
     len_max: usize,
@@ -91,13 +94,25 @@ impl Default for RedisPipeline {
     fn default() -> Self {
         let in_flight = VecDeque::new();
         let (kind, len_max) = (BatchKind::Reads, BATCH_LEN_MIN);
-        Self { in_flight, last_pop: None, kind, len_max, needs_sync: false }
+        Self {
+            in_flight,
+            last_pop: None,
+            scripts: PipelinedScripts::default(),
+            kind,
+            len_max,
+            needs_sync: false,
+        }
     }
 }
 
 impl RedisPipeline {
     /// Whether all earlier commands have completed.
     pub(super) fn is_idle(&self) -> bool {
+        self.has_only_scripts() && self.scripts.is_empty()
+    }
+
+    /// Whether all earlier commands have completed, apart from scripts.
+    pub(super) fn has_only_scripts(&self) -> bool {
         self.in_flight.is_empty() && !self.needs_sync
     }
 
@@ -108,7 +123,9 @@ impl RedisPipeline {
         step: ValueStep,
         reply_kind: ReplyKind,
     ) -> bool {
-        if matches!(self.in_flight.back(), Some(InFlightCommand::Deferred(..))) {
+        if !self.scripts.is_empty()
+            || matches!(self.in_flight.back(), Some(InFlightCommand::Deferred(..)))
+        {
             return false;
         } else if self.in_flight.len() >= self.len_max {
             self.len_max = BATCH_LEN_MAX.min(2 * self.len_max);
@@ -157,7 +174,7 @@ impl RedisPipeline {
 
     /// Returns whether subscriptions may change. They may not while key-value commands are in flight.
     pub(super) fn try_start_subscription_change(&mut self) -> bool {
-        self.needs_sync |= self.in_flight.is_empty();
+        self.needs_sync |= self.is_idle();
         self.needs_sync
     }
 

@@ -1,6 +1,7 @@
 //! Runs scripts and read-modify-write commands on the node that owns the slot of their keys. Other writes to the slot
 //! wait meanwhile, so nothing conflicts, and no collection crosses a link. This is the sender's side; `runner.rs` is the
 //! owner's. Work that turns out to need another slot is run by the sender instead.
+mod batcher;
 mod owned_slot;
 mod runner;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use super::resp::Resp;
 use super::script::{RemoteCall, ScriptEffects};
 use super::values::{ConflictRetry, PartResult, PlanPart};
+pub(crate) use batcher::{BATCH_LEN_MAX, ScriptBatcher};
 use orbweb_client::store::{Store, StoreError};
 use orbweb_protocol::time::BUSY_EXTENSION_MS;
 use orbweb_protocol::value::{
@@ -49,10 +51,12 @@ pub(crate) enum Work {
     Parts(Vec<PlanPart>),
     /// The request is large, so these values have its parts.
     Uploaded(Vec<ValueKey>),
+    /// Scripts that share one commit. Release 0.5 declines them.
+    Batch(Vec<RemoteCall>),
 }
 
-/// The owner's reply. Only `Script`, `Parts` and `Stored` have had an effect.
-#[derive(Debug, Serialize, Deserialize)]
+/// The owner's reply. Only `Script`, `Parts`, `Stored` and `Batch` have had an effect.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RemoteReply {
     Script(ScriptEffects),
     Parts(Vec<PartResult>),
@@ -66,6 +70,8 @@ pub(crate) enum RemoteReply {
     NeedsKeys(Vec<ValueKey>),
     /// The reply is large, so these values have its parts.
     Stored(Vec<ValueKey>),
+    /// The replies to the first scripts of a batch. All but the last are `Script`; the others haven't run.
+    Batch(Vec<RemoteReply>),
 }
 
 fn encode(message: &impl Serialize) -> Bytes {

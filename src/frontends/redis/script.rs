@@ -3,6 +3,7 @@
 //! that it read are unchanged. Otherwise it runs again. The messages of a script are published after its commit.
 //!
 //! - `remote.rs`: scripts on the owner's node.
+//! - `prepared.rs`: a script with its arguments. `pipelined.rs` collects those of a client's pipeline.
 //! - `compile.rs`: turns a source into a script.
 //! - `registry.rs`: finds scripts, in this node's cache (`cache.rs`) or in the cluster (`shared.rs`).
 //! - `contention.rs`: serializes scripts on the same key, to reduce conflicts.
@@ -19,6 +20,8 @@ mod convert;
 mod json;
 mod library;
 mod pattern;
+mod pipelined;
+mod prepared;
 mod registry;
 mod remote;
 mod sandbox;
@@ -27,7 +30,6 @@ mod shared;
 mod tests;
 mod threads;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +38,7 @@ use tokio::time::Instant;
 
 use super::errors::OOM;
 use super::errors::is_layout_changed;
-use super::remote::{BUSY_TIMEOUT, RemoteReply, Work, key_of_whole, run_at_owner};
+use super::remote::{BUSY_TIMEOUT, RemoteReply, ScriptBatcher, Work, key_of_whole, run_at_owner};
 use super::resp::{Resp, parse_integer};
 use super::values::{ValueOverlay, WatchedKeys, is_one_slot, watched_in_same_slots};
 use attempt::{ScriptAttempt, ScriptCall};
@@ -50,6 +52,8 @@ use orbweb_ports::PortRights;
 use orbweb_protocol::time::WallClock;
 use orbweb_protocol::value::{ClusterLayout, ValueGuard, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
+pub(crate) use pipelined::PipelinedScripts;
+pub(crate) use prepared::PreparedScript;
 use registry::ScriptRegistry;
 pub(crate) use remote::{CompiledScripts, RemoteCall, ScriptEffects};
 use shared::Retention;
@@ -62,7 +66,7 @@ const UNTRACKED_BYTES_MAX: usize = 16 << 10;
 const NOSCRIPT: Resp = Resp::static_error("NOSCRIPT No matching script. Please use EVAL.");
 
 /// The client that sends a script.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub struct ScriptCaller {
     /// The client's selected database.
     pub database: u8,
@@ -87,6 +91,7 @@ pub struct Scripts {
     memory: MemoryBudget,
     registry: ScriptRegistry,
     queues: KeyQueues,
+    batcher: Arc<ScriptBatcher>,
     threads: LuaThreads,
     limits: ScriptLimits,
 }
@@ -97,7 +102,17 @@ impl Scripts {
         let (queues, threads) = (KeyQueues::new(store.clone()), LuaThreads::default());
         let registry = ScriptRegistry::new(store.clone(), threads.clone());
         let limits = ScriptLimits::for_node(&memory);
-        Self { store, bus, wall_clock, memory, registry, queues, threads, limits }
+        Self {
+            store,
+            bus,
+            wall_clock,
+            memory,
+            registry,
+            queues,
+            batcher: Arc::default(),
+            threads,
+            limits,
+        }
     }
 
     /// The number of compiled scripts on this node, and their size in bytes.
@@ -148,14 +163,25 @@ impl Scripts {
         caller: ScriptCaller,
         watched: &mut WatchedKeys,
     ) -> Result<ScriptOutcome, Resp> {
+        let script = self.prepare(args, caller, self.store.layout().await?).await?;
+        self.run_prepared(script, watched).await
+    }
+
+    async fn run_prepared(
+        &self,
+        mut script: PreparedScript,
+        watched: &mut WatchedKeys,
+    ) -> Result<ScriptOutcome, Resp> {
         loop {
-            let changes = self.store.layout_changes();
-            let call = self.prepare(args, caller, self.store.layout().await?).await?.0;
-            match self.execute(call.clone(), watched).await {
-                Err(error)
-                    if is_layout_changed(&error) && self.store.layout_changes() != changes => {}
-                Err(error) => return Err(self.record_failure(Some(call.script.hash), error)),
-                outcome => return outcome,
+            let error = match self.execute(script.0.clone(), watched).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            match self.store.known_layout() {
+                Some(layout) if is_layout_changed(&error) && layout != script.0.layout => {
+                    script.place(layout)
+                }
+                _ => return Err(self.record_failure(Some(script.0.script.hash), error)),
             }
         }
     }
@@ -235,10 +261,19 @@ impl Scripts {
 
     async fn run_remotely(
         &self,
-        call: &ScriptCall,
+        call: &Arc<ScriptCall>,
         keys: &[ValueKey],
         watched: &WatchedKeys,
     ) -> Result<RemoteReply, Resp> {
+        let _reserved = reserve_memory(&self.memory, call.argv.iter().map(Bytes::len).sum())?;
+        if watched.is_empty() {
+            return Ok(self
+                .batcher
+                .run(&self.store, &keys[0], vec![PreparedScript(call.clone())])
+                .await
+                .remove(0));
+        }
+
         let run = |with_source| {
             let watched = watched_in_same_slots(watched, keys[..1].iter(), &self.store).into_iter();
             let watched =
@@ -251,7 +286,6 @@ impl Scripts {
                 watched,
             )
         };
-        let _memory = reserve_memory(&self.memory, call.argv.iter().map(Bytes::len).sum())?;
         match run(false).await? {
             RemoteReply::NeedsSource => run(true).await,
             reply => Ok(reply),
@@ -362,21 +396,6 @@ impl Scripts {
             (attempt, reply)
         };
         self.threads.run(run).await
-    }
-}
-
-/// A script with its keys and arguments.
-pub(crate) struct PreparedScript(Arc<ScriptCall>);
-
-impl PreparedScript {
-    /// The keys that it declares.
-    pub(crate) fn keys(&self) -> &[ValueKey] {
-        &self.0.keys
-    }
-
-    /// The call for the owner of its keys. Its source is included unless it is among those `sent` before it.
-    pub(crate) fn to_remote(&self, sent: &mut HashSet<ScriptHash>) -> RemoteCall {
-        RemoteCall::new(&self.0, sent.insert(self.0.script.hash))
     }
 }
 

@@ -6,6 +6,7 @@ pub(super) mod cluster;
 pub(super) mod config;
 pub(super) mod connection_commands;
 pub(super) mod info;
+mod scripts;
 pub(super) mod sentinel;
 pub(super) mod suspend;
 pub(super) mod transaction;
@@ -23,7 +24,6 @@ use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalThrottle;
 use super::resp::{Resp, RespLimits, RespVersion};
-use super::script::{ScriptCaller, ScriptOutcome};
 use super::service::RedisService;
 use super::values::{
     ValueCall, ValuePlan, WatchedKeys, plan_in_steps, reserve_for_keys, run_alone, take_members,
@@ -251,6 +251,12 @@ impl RedisSession {
                 return RequestOutcome::Accepted;
             }
         }
+        if matches!(command.kind, CommandKind::Script)
+            && Box::pin(self.try_pipeline_script(command, args)).await
+        {
+            return RequestOutcome::Accepted;
+        }
+
         let (context, is_idle) = (&self.service.context, self.pipeline.is_idle());
         let accepted_if = |is_accepted| {
             if is_accepted { RequestOutcome::Accepted } else { RequestOutcome::WaitForBatch }
@@ -420,18 +426,6 @@ impl RedisSession {
         }
         reply.get_or_insert(pop.nothing());
         RequestOutcome::Accepted
-    }
-
-    /// Runs a script command. Returns `None` if the script used a watched key that has changed.
-    async fn run_script(&mut self, args: &[&[u8]], watched: &mut WatchedKeys) -> Option<Resp> {
-        let Some(rights) = self.rights else { return Some(NOAUTH) };
-        let caller = ScriptCaller { database: self.database, rights };
-        let ScriptOutcome { reply, unknown_command: unknown } =
-            self.service.scripts.run(args, caller, watched).await;
-        if let Some(name) = unknown {
-            self.record_unknown_command(&name);
-        }
-        reply
     }
 
     fn publish(&self, space: BusSpace, args: &[&[u8]]) -> Resp {

@@ -24,7 +24,7 @@ pub fn set_timeout(timeout: Duration) {
 }
 
 /// The timeout of the calling task; 0 for the usual one.
-pub(super) fn current_ms() -> u64 {
+pub fn current_timeout_ms() -> u64 {
     TIMEOUT_MS.try_with(Cell::get).unwrap_or(0)
 }
 

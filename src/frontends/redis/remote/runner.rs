@@ -7,9 +7,10 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::batcher::BATCH_BYTES;
 use super::{OwnedSlot, RemoteReply, RemoteRequest, Work, encode};
 use crate::resp::Resp;
-use crate::script::{CompiledScripts, ScriptLimits};
+use crate::script::{CompiledScripts, RemoteCall, ScriptEffects, ScriptLimits};
 use crate::values::{ValueOverlay, complete_interrupted_moves, run_parts};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
@@ -26,6 +27,9 @@ const RUNNING_MAX: usize = 4;
 const REPLY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX / 2;
 /// The state machine has given up on a job that hasn't started after this time.
 const JOB_TIMEOUT: Duration = Duration::from_millis(OWNER_TIMEOUT_MS);
+
+/// A batch starts no further script after this time, so that the first ones get their replies.
+const BATCH_TIME: Duration = Duration::from_millis(10);
 
 /// Runs the jobs of the engine.
 #[derive(Debug)]
@@ -115,6 +119,7 @@ impl RemoteRunner {
                 RemoteReply::Parts(run_parts(parts, &layout.current, &mut values, run_script)?)
             }
             Work::Script(call) => RemoteReply::Script(run_script(call, &mut values)?),
+            Work::Batch(calls) => RemoteReply::Batch(run_batch(&calls, &mut values, run_script)),
             Work::Uploaded(_) => return Err(RemoteReply::Declined),
         };
         if values.is_over_budget() {
@@ -142,4 +147,42 @@ impl RemoteRunner {
         let parts = keys.iter().map(|key| Some(self.store.value_for_script(key)?.value?.bytes));
         orbweb_protocol::msgpack::decode(&parts.collect::<Option<Vec<_>>>()?.concat()).ok()
     }
+}
+
+/// Runs scripts on one empty overlay, until one is aborted or the batch is large enough.
+fn run_batch(
+    mut calls: &[RemoteCall],
+    values: &mut ValueOverlay,
+    run_script: impl Fn(RemoteCall, &mut ValueOverlay) -> Result<ScriptEffects, RemoteReply>,
+) -> Vec<RemoteReply> {
+    let empty = values.clone();
+    let started_at = Instant::now();
+    let mut replies = Vec::new();
+    let mut reply_bytes = 0;
+    let mut failure = None;
+
+    while let Some(call) = calls.get(replies.len()) {
+        match run_script(call.clone(), values) {
+            Ok(effects) => {
+                reply_bytes += effects.size_bytes();
+                replies.push(RemoteReply::Script(effects));
+            }
+            Err(reply) => {
+                // Its writes are mixed with those of the earlier scripts. These have had no effect yet, and run again.
+                calls = &calls[..replies.len()];
+                replies.clear();
+                *values = empty.clone();
+                failure = Some(reply);
+            }
+        }
+
+        let is_full =
+            values.size_bytes() + reply_bytes >= BATCH_BYTES || started_at.elapsed() >= BATCH_TIME;
+        if is_full && failure.is_none() {
+            break;
+        }
+    }
+
+    replies.extend(failure);
+    replies
 }

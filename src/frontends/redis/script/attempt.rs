@@ -24,6 +24,7 @@ use orbweb_protocol::value::{ClusterLayout, ValueKey};
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 /// A script with the keys and arguments from its client.
+#[derive(Clone, Debug)]
 pub(super) struct ScriptCall {
     pub(super) script: Arc<Script>,
     pub(super) keys: Vec<ValueKey>,

@@ -58,6 +58,13 @@ pub(crate) struct ScriptEffects {
     pub(super) written: Vec<ValueKey>,
 }
 
+impl ScriptEffects {
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.reply.encoded_size()
+            + self.messages.iter().map(|message| message.payload.len()).sum::<usize>()
+    }
+}
+
 /// The scripts that this node has run as an owner.
 #[derive(Debug)]
 pub(crate) struct CompiledScripts {
