@@ -40,18 +40,10 @@ struct CommandFamily {
 }
 
 const FAMILIES: [CommandFamily; 5] = [
-    CommandFamily {
-        name: "streams",
-        commands: "x*",
-        used_by: "Socket.IO's streams adapter, Symfony Messenger, BullMQ",
-    },
+    CommandFamily { name: "consumer groups", commands: "x*", used_by: "Symfony Messenger" },
     CommandFamily { name: "geo", commands: "geo*", used_by: "searches by distance" },
     CommandFamily { name: "HyperLogLog", commands: "pf*", used_by: "counts of distinct visitors" },
-    CommandFamily {
-        name: "bitmaps",
-        commands: "bit* getbit setbit",
-        used_by: "Sidekiq's metrics, daily check-ins",
-    },
+    CommandFamily { name: "bitmaps", commands: "bit* getbit setbit", used_by: "daily check-ins" },
     CommandFamily { name: "others", commands: "*", used_by: "" },
 ];
 

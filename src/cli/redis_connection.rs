@@ -23,8 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_BYTES_MAX: u64 = 64 << 20;
 /// The maximum size of a reply's first line in bytes.
 const LINE_BYTES_MAX: u64 = 1024;
-/// The maximum nesting of arrays in a reply. That of `SCAN` has two levels.
-const DEPTH_MAX: usize = 2;
+/// The maximum nesting of arrays in a reply. That of `XINFO STREAM` or `XRANGE` has three levels.
+const DEPTH_MAX: usize = 3;
 const NOT_REDIS: &str = "the server doesn't speak the Redis protocol";
 const URL_FORMAT_ERROR: &str = "the URL must be redis://[[USER]:PASSWORD@]HOST[:PORT], rediss://… or unix:///PATH; \
     encode characters such as / # ? in a password as %2F %23 %3F";

@@ -215,8 +215,10 @@ impl RedisCopy<'_> {
 
     /// Copies small collections in batches, and large ones page by page.
     fn collections(&mut self, collections: &[SourceCollection<'_>]) -> anyhow::Result<()> {
-        let (small, large): (Vec<_>, Vec<_>) =
-            collections.iter().copied().partition(|it| it.bytes <= BATCH_BYTES / 2);
+        let (small, large): (Vec<_>, Vec<_>) = collections
+            .iter()
+            .copied()
+            .partition(|it| it.bytes <= BATCH_BYTES / 2 && it.kind != CollectionKind::Stream);
         for batch in members::batches(&small, |it| it.bytes) {
             self.small_collections(batch)?;
         }

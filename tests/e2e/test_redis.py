@@ -164,14 +164,14 @@ async def test_an_unknown_command_is_logged_once_counted_and_throttled():
         client = await connect(c[0])
         await client.pipeline([["CLIENT", "SETNAME", "worker-1"], ["CLIENT", "SETINFO", "LIB-NAME", "queues"]])
         started = time.monotonic()
-        await client.pipeline([["XADD", "jobs", 1]] * 180 + [["hunter2"], ["CONFIG", "hunter2"]] * 50 + [["PFADD"]])
+        await client.pipeline([["XACK", "jobs", 1]] * 180 + [["hunter2"], ["CONFIG", "hunter2"]] * 50 + [["PFADD"]])
         # The rate limit allows a burst of 200 refusals, and then 100 a second.
         assert time.monotonic() - started > 0.7
-        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="xadd") == 180
+        assert await c[0].counter("orbweb_redis_unknown_commands_total", command="xack") == 180
         assert await c[0].counter("orbweb_redis_unknown_commands_total", command="other") == 100
         await c[0].wait_for_log("pfadd")
         assert "hunter2" not in c[0].log, "an unknown word may be a password"
-        (line,) = [line for line in c[0].log.splitlines() if "xadd" in line]
+        (line,) = [line for line in c[0].log.splitlines() if "xack" in line]
         assert all(arg in line for arg in ("redis.unknown_command", "worker-1", "queues"))
 
 

@@ -40,12 +40,13 @@ async def test_the_check_reports_unsupported_commands() -> None:
         client.eval("return redis.call('pfadd', 'visitors', 'ann')", 0)
         client.rpush("jobs", "job")
         client.xadd("events", {"job": 1})
-        client.xlen("events")
+        client.xgroup_create("events", "workers")
+        client.xack("events", "workers", "1-1")
         done = check(url)
         assert done.returncode == 3, done
         for args in [
-            "MISSING  streams: xadd (1), xlen (1)\n",
-            "BullMQ",
+            "MISSING  consumer groups: xack (1), xgroup",
+            "Symfony Messenger",
             "HyperLogLog: pfadd (1)",
             "doesn't support 3 of",
         ]:

@@ -1,5 +1,7 @@
 //! Copies one large hash, set, list or sorted set, page by page. The pages go to a temporary key, which then replaces
 //! the target's value. So applications never see a part of a collection.
+mod streams;
+
 use std::time::Duration;
 
 use anyhow::bail;
@@ -112,6 +114,10 @@ impl CollectionCopy<'_> {
     fn upload(&mut self, upload: &Bytes) -> anyhow::Result<Result<usize, Stop>> {
         let SourceCollection { key, kind, len, bytes } = self.collection;
         let page_members = (len * BATCH_BYTES / bytes.max(1)).clamp(1, FIRST_PAGE_MEMBERS_MAX);
+        if kind == CollectionKind::Stream {
+            return self.upload_stream(upload, page_members);
+        }
+
         let mut pages = Pages { cursor: Some("0".into()), page_members, count: 0, last: None };
         while let Some(cursor) = pages.cursor.clone() {
             let items = match self.read_page(cursor, &mut pages)? {
@@ -149,6 +155,7 @@ impl CollectionCopy<'_> {
             vec![name, key.clone(), cursor.clone(), "COUNT".into(), number(pages.page_members)]
         };
         let request = match kind {
+            CollectionKind::Stream => unreachable!("entries have no fixed number of items"),
             CollectionKind::Hash => scan("HSCAN".into()),
             CollectionKind::Set => scan("SSCAN".into()),
             CollectionKind::SortedSet => scan("ZSCAN".into()),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::BATCH_BYTES;
 use super::server::{Command, Server, command};
 use super::source::Features;
-use orbweb_protocol::collection::CollectionKind::{self, Hash, List, Set, SortedSet};
+use orbweb_protocol::collection::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use orbweb_protocol::collection::Score;
 use orbweb_protocol::value::{KeySpace, Layout, STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, ValueKey};
 use orbweb_redis::resp::Resp;
@@ -44,6 +44,7 @@ pub(super) fn measure<'a>(
         Set => command("SCARD", key),
         List => command("LLEN", key),
         SortedSet => command("ZCARD", key),
+        Stream => command("XLEN", key),
     })?;
     let usages = source.run(if features.reports_memory { keys } else { &[] }, |(key, _)| {
         vec![
@@ -98,7 +99,7 @@ pub(super) fn members(kind: CollectionKind, items: &[Bytes]) -> std::slice::Chun
 fn member_bytes(kind: CollectionKind, member: &[Bytes]) -> usize {
     match kind {
         SortedSet => member[0].len() + size_of::<Score>(),
-        Hash | Set | List => member.iter().map(Bytes::len).sum(),
+        Hash | Set | List | Stream => member.iter().map(Bytes::len).sum(),
     }
 }
 
@@ -128,6 +129,7 @@ pub(super) fn add_command(kind: CollectionKind, key: &Bytes, items: &[Bytes]) ->
         Hash => "HSET",
         Set => "SADD",
         List => "RPUSH",
+        Stream => "XADD",
         SortedSet => {
             let score_first = members(kind, items).flat_map(|member| member.iter().rev().cloned());
             return command("ZADD", key).into_iter().chain(score_first).collect();

@@ -133,6 +133,9 @@ impl WholeCollection<'_> {
 fn read_all(collection: &SourceCollection<'_>) -> Command {
     let (name, arguments): (_, &[&'static str]) = match collection.kind {
         Hash => ("HGETALL", &[]),
+        orbweb_protocol::collection::CollectionKind::Stream => {
+            unreachable!("streams are copied in pages")
+        }
         Set => ("SMEMBERS", &[]),
         List => ("LRANGE", &["0", "-1"]),
         SortedSet => ("ZRANGE", &["0", "-1", "WITHSCORES"]),

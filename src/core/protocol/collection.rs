@@ -6,11 +6,13 @@
 //! | set | the member | empty | by a hash of the name |
 //! | list | a position | the element | by position |
 //! | sorted set | the member | a [`Score`] | by score, then by name |
+//! | stream | an [`EntryId`] | the fields | by id |
 //!
 //! A [`CollectionOp`] reads a collection and returns [`MemberChange`]s. The owner replicates only these, and every
 //! replica applies them. Each member has the stamp of its last change, so two collections can be merged.
 //!
-//! - `hash.rs`, `set.rs`, `list.rs` and `sorted_set.rs` have the operations of each type, `members.rs` the shared ones.
+//! - `hash.rs`, `set.rs`, `list.rs`, `sorted_set.rs` and `stream.rs` have the operations of each type, and `members.rs`
+//!   the shared ones.
 //! - `editor.rs` collects the changes of one operation, and `batch.rs` applies many at once.
 //! - `merge.rs` merges two collections, and `insertion.rs` rebuilds one.
 //! - `packed_map.rs` stores the members. A clone shares its memory, so it is a snapshot at almost no cost.
@@ -27,6 +29,7 @@ mod packed_map;
 mod selection;
 mod set;
 mod sorted_set;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -53,6 +56,7 @@ use packed_map::PackedMap;
 pub use selection::Selection;
 pub use set::SetOp;
 pub use sorted_set::{AddOptions, Score, SortedSetOp};
+pub use stream::{EntryId, NewId, PROTOCOL_OF_STREAMS, StreamOp, Trim};
 
 /// The length of the hash that precedes a name in its key.
 const PREFIX_BYTES: usize = 4;
@@ -73,15 +77,23 @@ named_enum! {
         List: "list",
         /// Distinct members, ordered by their scores.
         SortedSet: "zset",
+        /// Entries in the order of their ids (version 7).
+        Stream: "stream",
     }
 }
 
 impl CollectionKind {
+    /// Whether members are in the order of their names, so that one change can remove a range.
+    fn is_sequence(self) -> bool {
+        matches!(self, Self::List | Self::Stream)
+    }
+
     /// Whether an untrusted member is valid in this type.
     pub fn accepts(self, name: &[u8], value: &[u8]) -> bool {
         name.len() + value.len() <= TRANSACTION_BYTES_MAX
             && match self {
                 Self::Hash => true,
+                Self::Stream => name.len() == EntryId::BYTES,
                 Self::Set => value.is_empty(),
                 Self::List => list::is_position(name),
                 Self::SortedSet => {
@@ -101,7 +113,7 @@ pub enum MemberChange {
     Put(Bytes, Bytes),
     /// Removes the member with this name.
     Remove(Bytes),
-    /// Removes the elements of a list between two positions, inclusive.
+    /// Removes the members of a list or a stream between two names, inclusive.
     RemoveRange(Bytes, Bytes),
 }
 
@@ -117,13 +129,13 @@ impl MemberChange {
     }
 }
 
-/// A hash, a set, a list or a sorted set. A stored one is never empty, so an empty one stands for omitted members.
+/// A hash, a set, a list, a sorted set or a stream. A stored one is never empty, so an empty one stands for omitted members.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Collection {
     kind: CollectionKind,
     /// The change with which this collection has replaced another value. No member counts as older.
     floor: MemberStamp,
-    /// By name. Except in a list, a hash precedes the name, so that a number can be the cursor of a scan.
+    /// By name. Except in a sequence, a hash precedes the name, so that a number can be the cursor of a scan.
     members: PackedMap,
     /// For a sorted set: the score and the name of each member. Snapshots carry it, so that no node must sort it.
     by_score: PackedMap,
@@ -211,12 +223,12 @@ impl Collection {
     }
 
     fn prefix_bytes(&self) -> usize {
-        if self.kind == CollectionKind::List { 0 } else { PREFIX_BYTES }
+        if self.kind.is_sequence() { 0 } else { PREFIX_BYTES }
     }
 
     fn key_of<'a>(&self, name: &'a [u8]) -> Cow<'a, [u8]> {
         match self.kind {
-            CollectionKind::List => name.into(),
+            CollectionKind::List | CollectionKind::Stream => name.into(),
             _ => [&xxh3_64(name).to_be_bytes()[..PREFIX_BYTES], name].concat().into(),
         }
     }
@@ -262,7 +274,7 @@ impl Collection {
         match change {
             MemberChange::Put(name, value) => self.put(name, value, stamp),
             MemberChange::Remove(name) => self.remove(name),
-            MemberChange::RemoveRange(first, last) if self.kind == CollectionKind::List => {
+            MemberChange::RemoveRange(first, last) if self.kind.is_sequence() => {
                 self.members.remove_ranks(self.members.ranks_between(first, last));
             }
             MemberChange::RemoveRange(..) => {}

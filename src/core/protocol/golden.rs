@@ -129,6 +129,7 @@ fn peer_frames_match_released_versions() {
         fanout::frames(),
         replicas::with_revocations(),
         sessions::frames_of_version_7(),
+        collections::stream_frames(),
         large_slots::frames(),
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
     ]

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
-use super::collection::{Collection, CollectionKind, CollectionOp};
+use super::collection::{Collection, CollectionKind, CollectionOp, EntryId};
 use super::ids::{Epoch, Slot};
 use super::user::Stamp;
 pub use cache::{CacheRule, ValueSettings, ValueUsage};
@@ -147,6 +147,11 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    /// Whether nodes before version 7 can't read it.
+    pub fn uses_streams(&self) -> bool {
+        self.steps.iter().any(|step| matches!(&step.edit, ValueEdit::Collection(op) if op.kind() == CollectionKind::Stream))
+    }
+
     /// The keys of all guards and steps.
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let guarded = self.guards.iter().map(|guard| &guard.key);
@@ -345,16 +350,29 @@ pub enum ValueQuery {
         /// Whether the response has the bytes of strings. It never has members.
         needs_bytes: bool,
     },
+
+    // Version 7.
+    /// Like `Reserve`, but the response comes once a stream has an entry after this id, or changes.
+    AwaitEntries(ValueKey, EntryId),
 }
 
 impl ValueQuery {
+    /// Whether nodes before version 7 can't read it.
+    pub fn uses_streams(&self) -> bool {
+        match self {
+            Self::Members(_, op) => op.kind() == CollectionKind::Stream,
+            query => matches!(query, Self::AwaitEntries(..)),
+        }
+    }
+
     /// The slot whose owner answers the query, in a cluster with this many slots.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
-            | Self::AwaitMembers(key, _) => key.slot(slots),
+            | Self::AwaitMembers(key, _)
+            | Self::AwaitEntries(key, _) => key.slot(slots),
             Self::Many { keys, .. } => keys.first().map(|key| key.slot(slots)).unwrap_or_default(),
             Self::List { slot, .. } => *slot,
             Self::Reserve(queue) => queue.slot(slots),
@@ -367,7 +385,8 @@ impl ValueQuery {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
-            | Self::AwaitMembers(key, _) => std::slice::from_ref(key),
+            | Self::AwaitMembers(key, _)
+            | Self::AwaitEntries(key, _) => std::slice::from_ref(key),
             Self::Many { keys, .. } => keys,
             Self::List { .. } | Self::Reserve(_) => &[],
         }
@@ -379,7 +398,8 @@ impl ValueQuery {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
-            | Self::AwaitMembers(key, _) => std::slice::from_mut(key),
+            | Self::AwaitMembers(key, _)
+            | Self::AwaitEntries(key, _) => std::slice::from_mut(key),
             Self::Many { keys, .. } => keys,
             Self::List { .. } | Self::Reserve(_) => &mut [],
         }
@@ -387,13 +407,16 @@ impl ValueQuery {
 
     /// Whether it only waits for a job or a member, and reads nothing.
     pub fn is_wait(&self) -> bool {
-        matches!(self, Self::Reserve(_) | Self::AwaitMembers(..))
+        matches!(self, Self::Reserve(_) | Self::AwaitMembers(..) | Self::AwaitEntries(..))
     }
 
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::Read(key) | Self::Metadata(key) | Self::AwaitMembers(key, _) => key.name().len(),
+            Self::Read(key)
+            | Self::Metadata(key)
+            | Self::AwaitMembers(key, _)
+            | Self::AwaitEntries(key, _) => key.name().len(),
             Self::Members(key, op) => key.name().len() + op.size_bytes(),
             Self::Many { keys, .. } => {
                 keys.iter().map(|key| key.name().len() + STEP_OVERHEAD_BYTES).sum()

@@ -1,5 +1,6 @@
 //! Blocking pops. A blocked client waits until one of its keys has members, and then sends an ordinary pop. So a client
 //! that has disconnected takes nothing. The clients of a node that wait for one key are served in order of arrival.
+//! A blocked `XREAD` takes nothing, so all readers wait at once.
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::errors::is_layout_changed;
 use super::resp::Resp;
 use super::service::RedisService;
-use super::values::{Pop, ValuePlan, take_members};
-use orbweb_protocol::collection::CollectionKind;
+use super::values::{Pop, StreamRead, ValuePlan, take_members};
+use orbweb_protocol::collection::{CollectionKind, EntryId};
 use orbweb_protocol::value::ValueKey;
 use orbweb_runtime::tasks::lock;
 
@@ -85,19 +86,22 @@ impl Drop for Position {
     }
 }
 
-/// A pop that has found no members, and waits for them.
-pub(super) struct BlockedPop {
+enum Action {
+    Pop(ValuePlan, Arc<Pop>),
+    Read(StreamRead),
+}
+
+/// A command that has found no members, and waits for them.
+pub(super) struct BlockedCommand {
     service: Arc<RedisService>,
-    plan: ValuePlan,
-    pop: Arc<Pop>,
+    action: Action,
     /// Yields a key whenever it has members.
     ready_keys: SelectAll<BoxStream<'static, ValueKey>>,
     deadline: Option<Instant>,
 }
 
-impl BlockedPop {
-    /// A `timeout` of zero is none.
-    pub(super) fn new(
+impl BlockedCommand {
+    pub(super) fn pop(
         service: Arc<RedisService>,
         plan: ValuePlan,
         pop: Arc<Pop>,
@@ -112,9 +116,37 @@ impl BlockedPop {
             };
             stream::unfold(position, wait).boxed()
         }));
+        Self::new(service, Action::Pop(plan, pop), ready_keys, timeout)
+    }
+
+    /// The positions must be resolved.
+    pub(super) fn read(service: Arc<RedisService>, read: StreamRead, timeout: Duration) -> Self {
+        let ready_keys = stream::select_all(read.positions.iter().map(|(key, after)| {
+            let after = after.unwrap_or(EntryId::MAX);
+            stream::unfold(
+                (service.context.store.clone(), key.clone()),
+                move |(store, key)| async move {
+                    while store.wait_for_entries(&key, after).await.is_err() {
+                        sleep(RETRY_INTERVAL).await;
+                    }
+                    Some((key.clone(), (store, key)))
+                },
+            )
+            .boxed()
+        }));
+        Self::new(service, Action::Read(read), ready_keys, timeout)
+    }
+
+    /// A `timeout` of zero is none.
+    fn new(
+        service: Arc<RedisService>,
+        action: Action,
+        ready_keys: SelectAll<BoxStream<'static, ValueKey>>,
+        timeout: Duration,
+    ) -> Self {
         service.wait_queues.clients.fetch_add(1, Ordering::Relaxed);
         let deadline = Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero());
-        Self { service, plan, pop, ready_keys, deadline }
+        Self { service, action, ready_keys, deadline }
     }
 
     /// Waits for a key with members. `None` after the timeout. Cancel-safe.
@@ -128,19 +160,25 @@ impl BlockedPop {
     /// Returns the reply, unless another client has taken the members first.
     pub(super) async fn take_from(&mut self, key: ValueKey) -> Option<Resp> {
         let context = &self.service.context;
+        let (plan, pop) = match &mut self.action {
+            Action::Pop(plan, pop) => (plan, pop),
+            Action::Read(read) => {
+                return read.run(&context.store, Some(&key)).await.unwrap_or_else(Some);
+            }
+        };
+
         let layout = context.store.known_layout()?;
-        if !self.plan.keys().all(|key| layout.current.has_placed(key)) {
-            self.plan = self.plan.placed_by(&layout.current)?;
-            self.pop = self.plan.pop()?;
+        if !plan.keys().all(|key| layout.current.has_placed(key)) {
+            *plan = plan.placed_by(&layout.current)?;
+            *pop = plan.pop()?;
         }
         let sources = [layout.current.place(key)];
-        let reply =
-            take_members(&context.store, &context.memory, &self.plan, &self.pop, &sources).await;
+        let reply = take_members(&context.store, &context.memory, plan, pop, &sources).await;
         reply.filter(|reply| !is_layout_changed(reply))
     }
 }
 
-impl Drop for BlockedPop {
+impl Drop for BlockedCommand {
     fn drop(&mut self) {
         self.service.wait_queues.clients.fetch_sub(1, Ordering::Relaxed);
     }

@@ -89,6 +89,12 @@ impl LookupError {
         match (self, lookup_top_level(args[0])) {
             (Self::WrongArity(command), _) => wrong_arity(command.name),
             (Self::Unknown(_), Some(_)) => unknown_subcommand(args),
+            (Self::Unknown(name), None) if let Some(feature) = missing_feature(name) => {
+                Resp::error(format!(
+                    "ERR unknown command '{}': Orbweb has no {feature}",
+                    quoted(args[0])
+                ))
+            }
             (Self::Unknown(_), None) => {
                 let mut quoted_args = String::new();
                 for arg in &args[1..] {
@@ -104,6 +110,17 @@ impl LookupError {
                 ))
             }
         }
+    }
+}
+
+/// The feature of Redis that an unknown command belongs to, if that is left out as a whole.
+fn missing_feature(name: &str) -> Option<&'static str> {
+    match name {
+        "xgroup" | "xreadgroup" | "xack" | "xackdel" | "xpending" | "xclaim" | "xautoclaim" => {
+            Some("consumer groups")
+        }
+        "pfadd" | "pfcount" | "pfmerge" => Some("HyperLogLog"),
+        _ => name.starts_with("geo").then_some("geospatial indexes"),
     }
 }
 
@@ -249,7 +266,7 @@ mod tests {
 
     #[test]
     fn other_names_are_unknown() {
-        for name in ["xadd", "get\0", "", "client|id", "a-name-of-many-letters"] {
+        for name in ["xack", "get\0", "", "client|id", "a-name-of-many-letters"] {
             assert!(
                 matches!(lookup(&[name.as_bytes()]), Err(LookupError::Unknown(it)) if it == name)
             );

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::blocking::BlockedPop;
+use super::blocking::BlockedCommand;
 use super::errors::NO_MEMORY_FOR_REPLY;
 use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
@@ -225,7 +225,7 @@ impl RedisConnection {
     }
 
     /// Replies to a blocked pop once it has members, or else at its timeout or when the connection ends.
-    async fn serve_blocked(&mut self, mut pop: BlockedPop) -> Result<(), ConnectionError> {
+    async fn serve_blocked(&mut self, mut pop: BlockedCommand) -> Result<(), ConnectionError> {
         self.session.report_commands();
         self.session.report_activity(true);
         let (mut reply, mut has_memory) = (None, true);

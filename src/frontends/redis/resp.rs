@@ -81,6 +81,8 @@ pub enum Resp {
     Pairs(Vec<Resp>),
     /// A large reply that is already encoded for its connection, in parts.
     Encoded(Vec<Bytes>),
+    /// Like `Map`, but in RESP2 each pair is an array.
+    NestedMap(Vec<Resp>),
 }
 
 impl From<Option<Bytes>> for Resp {
@@ -135,6 +137,7 @@ impl Resp {
                 | Self::Set(items)
                 | Self::Map(items)
                 | Self::Push(items)
+                | Self::NestedMap(items)
                 | Self::Pairs(items) => items.iter().map(Self::encoded_size).sum(),
                 Self::Integer(_) | Self::Nil | Self::NilArray => 0,
             }
@@ -146,7 +149,10 @@ impl Resp {
             Self::Array(items) => (b'*', 1, items),
             Self::Set(items) => (b'~', 1, items),
             Self::Push(items) => (b'>', 1, items),
-            Self::Map(items) => (b'%', 2, items),
+            Self::NestedMap(items) if version == RespVersion::Two => {
+                return Some((b'*', items.len() / 2, items));
+            }
+            Self::NestedMap(items) | Self::Map(items) => (b'%', 2, items),
             Self::Pairs(items) => (b'*', 2, items),
             _ => return None,
         };
@@ -163,7 +169,10 @@ impl Resp {
         out: &mut BytesMut,
     ) -> Option<(u8, usize)> {
         let (type_byte, len, items) = self.aggregate(version)?;
-        let nests_pairs = version == RespVersion::Three && matches!(self, Self::Pairs(_));
+        let nests_pairs = matches!(
+            (self, version),
+            (Self::Pairs(_), RespVersion::Three) | (Self::NestedMap(_), RespVersion::Two)
+        );
         for (index, item) in items.iter().enumerate() {
             if nests_pairs && index.is_multiple_of(2) {
                 write_header(b'*', 2, out);
@@ -180,7 +189,12 @@ impl Resp {
             write_header(type_byte, len, out);
         }
         match self {
-            Self::Array(_) | Self::Set(_) | Self::Push(_) | Self::Map(_) | Self::Pairs(_) => {
+            Self::Array(_)
+            | Self::Set(_)
+            | Self::Push(_)
+            | Self::Map(_)
+            | Self::NestedMap(_)
+            | Self::Pairs(_) => {
                 self.write_items(version, out);
             }
             Self::Status(text) => write_line(b'+', text, out),

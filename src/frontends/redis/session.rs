@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::blocking::BlockedPop;
+use super::blocking::BlockedCommand;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
 use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH, is_layout_changed};
 use super::outage;
@@ -77,8 +77,8 @@ pub struct RedisSession {
 pub(super) enum RequestOutcome {
     /// The request has been answered or is in flight.
     Accepted,
-    /// The request is a pop that waits for members. Later requests wait for its reply.
-    Blocked(Box<BlockedPop>),
+    /// The request is a pop or a read that waits for members. Later requests wait for its reply.
+    Blocked(Box<BlockedCommand>),
     /// The request must be retried after the current batch has completed.
     WaitForBatch,
     /// The request must be retried when the bus has capacity.
@@ -407,6 +407,22 @@ impl RedisSession {
         reply: &mut Option<Resp>,
     ) -> RequestOutcome {
         let context = &self.service.context;
+        if let Some(mut read) = plan.stream_read() {
+            let result = async {
+                read.resolve(&context.store).await?;
+                read.run(&context.store, None).await
+            };
+            match (result.await.unwrap_or_else(Some), read.timeout) {
+                (None, Some(timeout)) => {
+                    return RequestOutcome::Blocked(
+                        BlockedCommand::read(self.service.clone(), read, timeout).into(),
+                    );
+                }
+                (found, _) => *reply = found.or(Some(Resp::NilArray)),
+            }
+            return RequestOutcome::Accepted;
+        }
+
         let Some(pop) = plan.pop() else {
             *reply = Some(run_alone(&context.store, &plan, memory).await);
             return RequestOutcome::Accepted;
@@ -420,7 +436,7 @@ impl RedisSession {
             self.has_blocked = reply.is_none();
             if self.has_blocked {
                 return RequestOutcome::Blocked(
-                    BlockedPop::new(self.service.clone(), plan, pop, timeout).into(),
+                    BlockedCommand::pop(self.service.clone(), plan, pop, timeout).into(),
                 );
             }
         }

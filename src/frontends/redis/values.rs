@@ -38,6 +38,7 @@ use super::resp::Resp;
 pub(super) use batch::{LargeCommand, PlanReplies, build_reply, parts_of, run_plans};
 use collections::OpResult;
 pub(super) use collections::pop::Pop;
+pub(super) use collections::streams::read::StreamRead;
 pub(super) use commit::{read_keys, record_partial_write};
 pub(super) use many_keys::{plan_in_steps, reserve_for_keys};
 pub(super) use moves::complete_interrupted_moves;
@@ -175,6 +176,11 @@ impl ValuePlan {
     /// The pop, if the plan is one that may use several keys, or block.
     pub(super) fn pop(&self) -> Option<Arc<Pop>> {
         if let Procedure::Pop(pop) = self.procedure()? { Some(pop.clone()) } else { None }
+    }
+
+    /// The read, if the plan is that of `XREAD`.
+    pub(super) fn stream_read(&self) -> Option<StreamRead> {
+        if let Procedure::Read(read) = self.procedure()? { Some(read.clone()) } else { None }
     }
 
     /// The plan of a command with invalid arguments.

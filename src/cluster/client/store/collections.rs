@@ -5,7 +5,7 @@ use tokio::task::coop;
 use super::{Store, StoreError, StoreFuture};
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::collection::{
-    Collection, CollectionKind, CollectionOp, ListOp, MemberChange, MemberOp, MemberStamp,
+    Collection, CollectionKind, CollectionOp, EntryId, ListOp, MemberChange, MemberOp, MemberStamp,
     PAGE_BYTES, Parts, RangeRead, Returned, Selection,
 };
 use orbweb_protocol::ids::Slot;
@@ -163,12 +163,21 @@ impl Store {
         key: &ValueKey,
         kind: CollectionKind,
     ) -> Result<(), StoreError> {
+        self.wait_for(ValueQuery::AwaitMembers(key.clone(), kind)).await
+    }
+
+    /// Waits until a stream may have an entry after this id.
+    pub async fn wait_for_entries(&self, key: &ValueKey, after: EntryId) -> Result<(), StoreError> {
+        self.wait_for(ValueQuery::AwaitEntries(key.clone(), after)).await
+    }
+
+    async fn wait_for(&self, query: ValueQuery) -> Result<(), StoreError> {
         let extract =
             |reply| matches!(reply, Reply::Value(ValueResponse::JobAvailable)).then_some(());
         let mut layouts = self.inner.conditions.watch_layout();
         loop {
             tokio::select! {
-                result = self.query(ValueQuery::AwaitMembers(key.clone(), kind), extract) => match result {
+                result = self.query(query.clone(), extract) => match result {
                     Err(StoreError::ReadTimeout) => {}
                     result => return result,
                 },

@@ -453,8 +453,11 @@ impl Queries {
 
     /// Whether no query is pending, except those of clients that block until a collection has members.
     pub(super) fn is_idle(&self) -> bool {
-        self.pending
-            .values()
-            .all(|it| matches!(it.query, Query::Values(ValueQuery::AwaitMembers(..))))
+        self.pending.values().all(|it| {
+            matches!(
+                it.query,
+                Query::Values(ValueQuery::AwaitMembers(..) | ValueQuery::AwaitEntries(..))
+            )
+        })
     }
 }

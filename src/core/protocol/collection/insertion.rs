@@ -32,7 +32,7 @@ impl Insertion {
         let [(name, value)] = members else { return None };
         let increment = match kind {
             _ if name.len().max(value.len()) > VALUE_BYTES_MAX => return None,
-            CollectionKind::Set => return None,
+            CollectionKind::Set | CollectionKind::Stream => return None,
             CollectionKind::List => return Some(Self::LargeElement((name.clone(), value.clone()))),
             CollectionKind::Hash => {
                 CollectionOp::Hash(HashOp::Add(name.clone(), add_to_integer(Some(value), 0).ok()?))

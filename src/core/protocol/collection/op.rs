@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::editor::{Editor, Edits};
 use super::{
     Collection, CollectionKind, HashOp, ListOp, MemberOp, MemberStamp, Pair, SetOp, SortedSetOp,
+    StreamOp,
 };
 use crate::value::{STEP_OVERHEAD_BYTES, StepStatus};
 
@@ -29,6 +30,8 @@ pub enum CollectionOp {
     List(ListOp),
     /// An operation on a sorted set.
     SortedSet(SortedSetOp),
+    /// An operation on a stream.
+    Stream(StreamOp),
 }
 
 /// The data that an operation returns besides its number.
@@ -84,6 +87,7 @@ impl CollectionOp {
             Self::Set(_) => CollectionKind::Set,
             Self::List(_) => CollectionKind::List,
             Self::SortedSet(_) => CollectionKind::SortedSet,
+            Self::Stream(_) => CollectionKind::Stream,
         }
     }
 
@@ -91,6 +95,7 @@ impl CollectionOp {
     pub fn writes(&self) -> bool {
         match self {
             Self::Any(_, op) => op.writes(),
+            Self::Stream(op) => *op != StreamOp::LastId,
             Self::List(ListOp::Find(_)) | Self::SortedSet(SortedSetOp::Rank { .. }) => false,
             Self::Hash(_) | Self::Set(_) | Self::List(_) | Self::SortedSet(_) => true,
         }
@@ -109,7 +114,9 @@ impl CollectionOp {
     pub fn may_grow(&self) -> bool {
         match self {
             Self::Any(_, op) => matches!(op, MemberOp::Insert(_)),
-            Self::Set(_) | Self::List(ListOp::RemoveEqual(_) | ListOp::Trim(..)) => false,
+            Self::Stream(StreamOp::Trim(_))
+            | Self::Set(_)
+            | Self::List(ListOp::RemoveEqual(_) | ListOp::Trim(..)) => false,
             _ => self.writes(),
         }
     }
@@ -122,6 +129,7 @@ impl CollectionOp {
             Self::Set(_) => (0, 0),
             Self::List(op) => op.arguments(),
             Self::SortedSet(op) => op.arguments(),
+            Self::Stream(op) => op.arguments(),
         }
     }
 
@@ -166,6 +174,7 @@ impl CollectionOp {
             Self::Set(op) => op.run(&mut editor),
             Self::List(op) => op.run(&mut editor, stamp.owner),
             Self::SortedSet(op) => op.run(&mut editor),
+            Self::Stream(op) => op.run(&mut editor),
         };
         let (output, edits) = editor.finish();
         let status = match result {

@@ -80,7 +80,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
     fn a_batch_has_the_result_of_its_single_changes(
-        kind in prop::sample::select(&[Hash, Set, List, SortedSet]),
+        kind in prop::sample::select(&CollectionKind::ALL),
         names in prop::sample::select(&[20_u16, 200, 4_000]),
         runs in prop::collection::vec((0..6_u8, prop::collection::vec(any::<(u16, u8)>(), 0..700)), 1..10),
     ) {
@@ -89,7 +89,7 @@ proptest! {
         let value = |n: u8| match kind {
             Set => Bytes::new(),
             SortedSet => Score::new((n % 4).into()).expect("a number").to_bytes(),
-            Hash | List => vec![n; n.into()].into(),
+            Hash | List | CollectionKind::Stream => vec![n; n.into()].into(),
         };
         let (mut batched, mut single) = (Collection::new(kind), Collection::new(kind));
         for (index, request) in (1..).zip(runs.chunks(2)) {

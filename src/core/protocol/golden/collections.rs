@@ -151,6 +151,32 @@ pub(super) fn frames() -> Vec<PeerFrame> {
     operations.into_iter().chain(queries).chain(others).collect()
 }
 
+/// Streams, which version 7 adds.
+pub(super) fn stream_frames() -> Vec<PeerFrame> {
+    let trim = Trim { len_max: 5, id_min: EntryId::MIN, limit: 2 };
+    let appends = [NewId::NotBefore(1), NewId::At(2), NewId::Exact(EntryId::MIN)]
+        .map(|id| StreamOp::Append { id, fields: A, if_exists: false, trim });
+    let ops = appends
+        .into_iter()
+        .chain([StreamOp::Trim(trim), StreamOp::LastId])
+        .map(CollectionOp::Stream)
+        .chain([CollectionOp::Any(CollectionKind::Stream, MemberOp::Count(Selection::ALL))]);
+
+    let queries = ops
+        .map(|op| ValueQuery::Members(key(), op.into()))
+        .chain([ValueQuery::AwaitEntries(key(), EntryId::MIN)]);
+    queries
+        .map(|query| PeerFrame::Query {
+            number: 1,
+            slot: SLOT,
+            epoch: EPOCH,
+            channel: channel(),
+            options: OPTIONS,
+            query: Query::Values(query),
+        })
+        .collect()
+}
+
 /// Checks that the frames contain every variant of the enums for collections.
 pub(super) fn assert_covered(encoded: &[Vec<u8>]) {
     assert_all_covered::<CollectionOp>(encoded);
@@ -159,6 +185,8 @@ pub(super) fn assert_covered(encoded: &[Vec<u8>]) {
     assert_all_covered::<SetOp>(encoded);
     assert_all_covered::<ListOp>(encoded);
     assert_all_covered::<SortedSetOp>(encoded);
+    assert_all_covered::<StreamOp>(encoded);
+    assert_all_covered::<NewId>(encoded);
     assert_all_covered::<Selection>(encoded);
     assert_all_covered::<Returned>(encoded);
     assert_all_covered::<MemberChange>(encoded);

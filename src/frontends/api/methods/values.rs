@@ -112,7 +112,7 @@ object! {
     /// The value of a key in one database.
     ValueInfo, VALUE_INFO:
     database: u8 = required(Unsigned, "The number of the database.");
-    kind: String = required(Text, "`string`, `hash`, `set`, `list` or `zset`.");
+    kind: String = required(Text, "`string`, `hash`, `set`, `list`, `zset` or `stream`.");
     length: u64 = required(Unsigned, "The bytes of a string, or the number of members.");
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64> = optional(Unsigned, "The remaining TTL in milliseconds, if the value has one.");
@@ -187,11 +187,18 @@ impl ApiValues {
                 .key(database, name.as_bytes())
                 .map_err(StoreError::from)?;
             let state = self.0.read_after(None, key, false).await?.without_bytes();
-            values.extend(state.value.map(|value| ValueInfo {
-                database,
-                kind: value.type_name().into(),
-                length: state.omitted_bytes.unwrap_or(0).into(),
-                ttl_ms: value.ttl_ms,
+            values.extend(state.value.map(|value| {
+                ValueInfo {
+                    database,
+                    kind: value.type_name().into(),
+                    // The head of a stream is no entry.
+                    length: state
+                        .omitted_bytes
+                        .unwrap_or(0)
+                        .saturating_sub((value.type_name() == "stream").into())
+                        .into(),
+                    ttl_ms: value.ttl_ms,
+                }
             }));
         }
         Ok(InfoResult { values })
@@ -294,6 +301,7 @@ impl From<StoreError> for ApiError {
             StoreError::Limit(_) | StoreError::TooLarge | StoreError::TooManyMembers(_) => {
                 Self::LimitExceeded(error.to_string())
             }
+            StoreError::NoStreams => Self::NotAvailable(error.to_string()),
             StoreError::Busy => Self::Busy,
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),

@@ -16,7 +16,7 @@ use crate::values::collections::algebra::Output::{Count, Members, Store};
 use crate::values::collections::algebra::{self, of_sets, of_sorted_sets};
 use crate::values::collections::ranges::RangeBy::{Name, Rank, Score};
 use crate::values::collections::ranges::{self, zrange};
-use crate::values::collections::{self, hashes, lists, pop, sets, sorted_sets};
+use crate::values::collections::{self, hashes, lists, pop, sets, sorted_sets, streams};
 use crate::values::expiry::{self, EX, EXAT, PX, PXAT};
 use crate::values::{keyspace, strings};
 use orbweb_client::bus::BusSpace::{Redis, RedisSharded};
@@ -161,6 +161,14 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyed("zinterstore", -4, ONE_KEY, Write(|call| of_sorted_sets(call, Intersection, Store))),
     keyed("zdiffstore", -4, ONE_KEY, Write(|call| of_sorted_sets(call, Difference, Store))),
     keyless("zintercard", -3, Read(|call| of_sorted_sets(call, Intersection, Count))),
+    // Streams.
+    keyed("xadd", -5, ONE_KEY, Write(streams::xadd)),
+    keyed("xtrim", -4, ONE_KEY, Write(streams::xtrim)),
+    keyed("xdel", -3, ONE_KEY, Write(streams::xdel)),
+    keyed("xlen", 2, ONE_KEY, Read(streams::xlen)),
+    keyed("xrange", -4, ONE_KEY, Read(|call| streams::xrange(call, false))),
+    keyed("xrevrange", -4, ONE_KEY, Read(|call| streams::xrange(call, true))),
+    keyless("xread", -4, Read(streams::read::xread)),
     // Expiry
     keyed("ttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, EX))),
     keyed("pttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, PX))),

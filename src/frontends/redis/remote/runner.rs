@@ -130,6 +130,7 @@ impl RemoteRunner {
             .is_some()
             .then(|| (layout.clone(), values.used_keys().cloned().collect()));
         let (mut transaction, mut reply) = (values.into_transaction(), encode(&reply));
+        self.store.check_types(&transaction).map_err(|error| RemoteReply::Failed(error.into()))?;
         transaction.guards.extend(watched);
         if reply.len() > REPLY_BYTES_MAX {
             let steps = self.store.steps_to_upload(job.slot, &reply);

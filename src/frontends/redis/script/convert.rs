@@ -20,6 +20,10 @@ pub(super) fn to_lua(lua: &Lua, reply: Resp) -> mlua::Result<Value> {
         Resp::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
         Resp::Verbatim(text) | Resp::Double(text) => lua.create_string(text).map(Value::String),
         Resp::Nil | Resp::NilArray | Resp::Encoded(_) => Ok(Value::Boolean(false)),
+        Resp::NestedMap(items) => to_lua(
+            lua,
+            Resp::Array(items.chunks(2).map(|pair| Resp::Array(pair.to_vec())).collect()),
+        ),
         Resp::Array(items)
         | Resp::Set(items)
         | Resp::Map(items)

@@ -1,4 +1,4 @@
-//! The commands of hashes, sets, lists and sorted sets, each type in its own file. This file has what they share.
+//! The commands of hashes, sets, lists, sorted sets and streams, each type in its own file. This file has what they share.
 //!
 //! - `ranges.rs`: the commands that select a range of a sorted set. `score.rs` parses and formats scores.
 //! - `algebra.rs`: unions, intersections and differences.
@@ -11,6 +11,7 @@ pub(crate) mod ranges;
 mod score;
 pub(crate) mod sets;
 pub(crate) mod sorted_sets;
+pub(crate) mod streams;
 
 use bytes::Bytes;
 
@@ -49,13 +50,25 @@ impl TryFrom<StepOutcome> for OpResult {
     type Error = Resp;
 
     fn try_from(StepOutcome { status, previous, output }: StepOutcome) -> Result<Self, Resp> {
-        let is_hash = previous.as_ref().and_then(|it| it.kind()) == Some(CollectionKind::Hash);
+        let kind = previous.as_ref().and_then(|it| it.kind());
+        let is_hash = kind == Some(CollectionKind::Hash);
+        let is_stream = kind == Some(CollectionKind::Stream);
         let error = |text| Err(Resp::static_error(text));
         let number = match status {
             StepStatus::Done(number) => Some(number),
             StepStatus::Skipped => None,
             StepStatus::NotANumber if is_hash => return error("ERR hash value is not an integer"),
             StepStatus::NotANumber => return error("ERR resulting score is not a number (NaN)"),
+            StepStatus::OutOfRange if is_stream => {
+                return error(
+                    "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+                );
+            }
+            StepStatus::Overflow if is_stream => {
+                return error(
+                    "ERR The stream has exhausted the last possible ID, unable to add more items",
+                );
+            }
             StepStatus::OutOfRange => return error("ERR index out of range"),
             StepStatus::Overflow => return Err(OVERFLOW),
             StepStatus::TooLong => return Err(StoreError::TooLarge.into()),
@@ -231,7 +244,7 @@ pub(super) fn scan_reply(result: OpResult, kind: CollectionKind, pattern: Option
             match kind {
                 CollectionKind::Hash => items.push(Resp::Bulk(value)),
                 CollectionKind::SortedSet => items.push(Resp::bulk(score::format(&value))),
-                CollectionKind::Set | CollectionKind::List => {}
+                CollectionKind::Set | CollectionKind::List | CollectionKind::Stream => {}
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::collections::sets::MemberMove;
-use super::{LargeCommand, OpResult, Pop, ValuePlan, run_plans};
+use super::{LargeCommand, OpResult, Pop, StreamRead, ValuePlan, run_plans};
 use crate::errors::REPLY_BYTES_MAX;
 use crate::resp::Resp;
 use orbweb_client::store::Store;
@@ -16,6 +16,7 @@ use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 pub(crate) enum Procedure {
     Pop(Arc<Pop>),
     Move(MemberMove),
+    Read(StreamRead),
 }
 
 /// Runs a plan that isn't a pop.

@@ -103,6 +103,9 @@ impl OwnedValues<'_, '_> {
             ValueQuery::Reserve(queue) => {
                 return self.reserve(&Awaited::Job(queue.clone()), to, number, cx);
             }
+            ValueQuery::AwaitEntries(key, after) => {
+                return self.await_entries(key, *after, to, number, cx);
+            }
             ValueQuery::AwaitMembers(key, kind) => {
                 return self.reserve(&Awaited::Members(key.clone(), *kind), to, number, cx);
             }

@@ -8,7 +8,7 @@ use crate::cluster::state::ClusterState;
 use crate::slot::log::DeferredResponse;
 use crate::slot::node_state::SlotContext;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::collection::CollectionKind;
+use orbweb_protocol::collection::{CollectionKind, EntryId};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Response, ValueDelta, ValuesSnapshot};
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
@@ -93,14 +93,39 @@ impl OwnedValues<'_, '_> {
         number: u64,
         cx: &mut SlotContext<'_>,
     ) {
-        let workers = self.0.state.workers.get_or_insert_default();
-        if workers.add(queue, IdleWorker { requester, number }, cx.now) {
+        self.enqueue(queue, IdleWorker { requester, number }, cx);
+        self.wake_workers(queue, cx);
+    }
+
+    /// Enqueues a reader of a stream, unless that has later entries. A reader takes nothing, so it must not wake others.
+    pub(super) fn await_entries(
+        &mut self,
+        key: &ValueKey,
+        after: EntryId,
+        requester: Incarnation,
+        number: u64,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let stream = self.table().value(key, cx.now).and_then(|value| value.collection);
+        if stream.is_some_and(|stream| stream.last_entry() > after) {
+            let response = Response::Value(ValueResponse::JobAvailable);
+            return DeferredResponse { to: requester, number, response }.send(cx.out);
+        }
+        self.enqueue(
+            &Awaited::Members(key.clone(), CollectionKind::Stream),
+            IdleWorker { requester, number },
+            cx,
+        );
+    }
+
+    fn enqueue(&mut self, queue: &Awaited, worker: IdleWorker, cx: &mut SlotContext<'_>) {
+        if self.0.state.workers.get_or_insert_default().add(queue, worker, cx.now) {
             // Expiry runs only for slots with data.
             self.0.open_data(cx.node);
-            return self.wake_workers(queue, cx);
+            return;
         }
         let response = Response::Failed(ErrorCode::TooManyRequests);
-        DeferredResponse { to: requester, number, response }.send(cx.out);
+        DeferredResponse { to: worker.requester, number: worker.number, response }.send(cx.out);
     }
 
     /// Notifies the first idle worker of a job, and all that wait for members: each node has one query for all of its

@@ -4,6 +4,7 @@ use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::{CommandKind, LookupError, RedisCommand, find_by_full_name, lookup};
 use crate::resp::{Resp, parse_integer};
 use crate::session::RedisSession;
+use crate::values::collections::streams::read::keys_and_ids;
 
 fn top_level_commands() -> impl Iterator<Item = &'static RedisCommand> {
     COMMANDS.iter().filter(|command| !command.is_subcommand())
@@ -59,6 +60,8 @@ pub(super) fn getkeys(_: &mut RedisSession, args: &[&[u8]]) -> Result<Resp, Resp
         keys.extend(
             counted.ok_or(Resp::static_error("ERR Invalid arguments specified for command"))?,
         );
+    } else if command.name == "xread" {
+        keys.extend(keys_and_ids(request)?[0]);
     } else if keys.is_empty() {
         return Err(Resp::static_error("ERR The command has no key arguments"));
     }
@@ -89,7 +92,8 @@ fn describe_command(command: &RedisCommand) -> Resp {
     };
     let (keys, number) = (command.keys, |number: i8| Resp::Integer(number.into()));
     let mut fields = vec![Resp::bulk(command.name), number(command.arity)];
-    let movable = key_count_position(command).map(|_| "movablekeys");
+    let movable =
+        (key_count_position(command).is_some() || command.name == "xread").then_some("movablekeys");
     fields.push(Resp::Set(flag.into_iter().chain(movable).map(Resp::status).collect()));
     fields.extend([keys.first, keys.last, keys.step].map(number));
     // ACL categories, tips and key specifications.

@@ -22,7 +22,7 @@ use orbweb_protocol::collection::{CollectionOp, End, ListOp, MemberOp, Pair, Sea
 use orbweb_protocol::value::{StepOutcome, ValueKey, ValueStep};
 
 /// Each key of a blocked client is a pending request of its node.
-const BLOCKING_KEYS_MAX: usize = 1024;
+pub(super) const BLOCKING_KEYS_MAX: usize = 1024;
 const LIST_ENDS: [&str; 2] = ["left", "right"];
 
 /// A parsed command.
