@@ -13,6 +13,7 @@
 //!   `parts.rs` has what a batch consists of, and `procedures.rs` runs a single plan.
 //!   `moves.rs` moves a member to another slot.
 mod batch;
+pub(super) mod bitfield;
 pub(super) mod collections;
 mod commit;
 mod decimal;

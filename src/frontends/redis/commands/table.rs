@@ -11,6 +11,7 @@ use crate::pubsub::PubSubType;
 use crate::resp::Resp;
 use crate::session::transaction::{self, TransactionCommand};
 use crate::session::{client, cluster, config, connection_commands, info, sentinel};
+use crate::values::bitfield::bitfield;
 use crate::values::collections::algebra::Operator::{Difference, Intersection, Union};
 use crate::values::collections::algebra::Output::{Count, Members, Store};
 use crate::values::collections::algebra::{self, of_sets, of_sorted_sets};
@@ -67,6 +68,8 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyed("incrbyfloat", 3, ONE_KEY, Write(strings::incrbyfloat)),
     keyed("append", 3, ONE_KEY, Write(strings::append)),
     keyed("setrange", 4, ONE_KEY, Write(strings::setrange)),
+    keyed("bitfield", -2, ONE_KEY, Write(|call| bitfield(call, true))),
+    keyed("bitfield_ro", -2, ONE_KEY, Read(|call| bitfield(call, false))),
     // Hashes
     keyed("hset", -4, ONE_KEY, Write(hashes::hset)),
     keyed("hmset", -4, ONE_KEY, Write(hashes::hmset)),
