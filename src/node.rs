@@ -21,6 +21,7 @@ mod outbox;
 mod port_probe;
 mod ports;
 mod query_handler;
+mod redis_peers;
 mod reload;
 mod restart;
 mod routes;

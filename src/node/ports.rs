@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::certificates::clients::CertificateFiles;
 use super::handover;
+use super::redis_peers::ClusterPeers;
 use super::task_set::TaskSet;
 use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
 use orbweb_client::bus::Bus;
@@ -22,7 +23,7 @@ use orbweb_membership::{MemberState, Membership, Snapshot};
 use orbweb_ownership::state::ClusterState;
 use orbweb_ports::{PortListener, PortProtocol, PortService, PortTls, Ports, RedisAddresses};
 use orbweb_protocol::time::WallClock;
-use orbweb_redis::{RedisContext, RedisService};
+use orbweb_redis::{LocalRedis, RedisContext, RedisService};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_workerman::{ChannelService, GlobalDataService};
 
@@ -45,6 +46,7 @@ pub(super) struct PortDependencies<'a> {
     pub(super) bus: Bus,
     pub(super) wall: WallClock,
     pub(super) redis: RedisAddresses,
+    pub(super) local_redis: LocalRedis,
 }
 
 /// The bound sockets of the ports.
@@ -135,13 +137,19 @@ fn redis_service(deps: &PortDependencies<'_>, registry: &mut Registry) -> Arc<Re
         memory: deps.memory.clone(),
         wall_clock: deps.wall,
         addresses: deps.redis.clone(),
+        peers: Arc::new(ClusterPeers {
+            node: deps.config.name.clone(),
+            context: deps.node_context.clone(),
+        }),
         sentinel_name: deps.config.ports.redis.sentinel_name.clone(),
         outage_wait: deps.config.ports.redis.outage_wait,
         replication_factor: deps.config.copies.into(),
         caches: deps.config.values.to_settings().caches,
         notifies_expired: deps.config.values.notify_expired,
     };
-    Arc::new(RedisService::new(context, registry))
+    let service = Arc::new(RedisService::new(context, registry));
+    deps.local_redis.set_service(&service);
+    service
 }
 
 /// The listeners that aren't assigned to a protocol yet.

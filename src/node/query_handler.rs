@@ -23,6 +23,8 @@ use orbweb_gateway::{GatewayStats, SubscriberLister};
 use orbweb_ports::{PortProtocol, Ports};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
+use orbweb_redis::LocalRedis;
+use orbweb_redis::script::kill_long_scripts;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 
 /// The maximum size of a query in bytes: two names in which every character may be escaped.
@@ -43,6 +45,7 @@ pub(super) struct QueryHandler {
     pub(super) drain_state: DrainState,
     pub(super) memory: MemoryBudget,
     pub(super) ports: Ports,
+    pub(super) redis: LocalRedis,
     pub(super) jwks: Arc<JwksKeys>,
     /// `None` on a standalone node.
     pub(super) membership: Option<MembershipControl>,
@@ -135,6 +138,8 @@ impl QueryHandler {
                 self.drain_state.advance_to(DrainStage::Requested);
                 serde_json::to_vec(&true)
             }
+            Some(ClusterQuery::RedisClients) => serde_json::to_vec(&self.redis.named_clients()),
+            Some(ClusterQuery::KillScripts) => serde_json::to_vec(&kill_long_scripts()),
             Some(ClusterQuery::GiveUpValues) => serde_json::to_vec(&self.give_up_values().await),
             Some(ClusterQuery::Forget { node }) => serde_json::to_vec(&self.forget(node).await),
             Some(ClusterQuery::Recover) => {

@@ -34,6 +34,7 @@ pub(super) struct SharedHandles {
     pub(super) engine_handle: EngineHandle,
     pub(super) engine_busy_time: Arc<BusyTime>,
     pub(super) gatewayworker_stats: Arc<GatewayWorkerStats>,
+    pub(super) local_redis: orbweb_redis::LocalRedis,
     /// Carries messages between backend processes.
     pub(super) bus: Bus,
     /// Receives the link traffic that isn't for the state machines.

@@ -190,6 +190,7 @@ fn create_shared<L>(
         engine_handle,
         notifications,
         gatewayworker_stats: Arc::default(),
+        local_redis: Default::default(),
         engine_busy_time: Arc::default(),
         status: Arc::default(),
         cluster_state: Arc::default(),
@@ -458,6 +459,7 @@ fn serve_ports(
         bus: shared.bus.clone(),
         wall: shared.clocks.wall,
         redis,
+        local_redis: shared.local_redis.clone(),
     };
     sockets.serve(&dependencies, &mut *node_context.registry_mut()?, tasks);
     Ok(dependencies.ports)
@@ -494,6 +496,7 @@ fn start_diagnostics<L: Listener>(
         drain_state: node_context.drain_state(),
         memory: memory.clone(),
         ports: node.ports.clone(),
+        redis: shared.local_redis.clone(),
         jwks: node.jwks.clone(),
         membership: node.membership.as_ref().map(|it| MembershipControl {
             snapshots: it.snapshots(),

@@ -47,6 +47,10 @@ pub enum ClusterQuery {
     },
     /// Declares that no missing member will return. The response is `true`.
     Recover,
+    /// Requests the named connections of the Redis port. The response is their text in `CLIENT LIST`.
+    RedisClients,
+    /// Aborts long scripts. The response is whether there were any.
+    KillScripts,
     /// Reports the end of a scheduled backup. The response is `true`.
     BackupResult {
         /// Why it has failed.
@@ -88,7 +92,7 @@ pub struct QueryResponses {
 
 impl QueryResponses {
     /// Parses the responses. A node whose response fails to parse counts as missing.
-    pub(super) fn parse<T: DeserializeOwned>(self) -> (Vec<(NodeName, T)>, Vec<String>) {
+    pub fn parse<T: DeserializeOwned>(self) -> (Vec<(NodeName, T)>, Vec<String>) {
         let Self { responses, missing } = self;
         let mut missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
         let mut parsed = Vec::with_capacity(responses.len());

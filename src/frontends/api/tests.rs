@@ -164,7 +164,11 @@ impl NodeContext for FakeContext {
                 {"time_ms": since_ms, "clients": 4, "messages_per_s": 9, "memory_bytes": 70, "latency_us": 250}
             ]}),
             ClusterQuery::TokenKeys => json!(null),
-            ClusterQuery::Leave | ClusterQuery::BackupResult { .. } | ClusterQuery::Recover => {
+            ClusterQuery::Leave
+            | ClusterQuery::BackupResult { .. }
+            | ClusterQuery::RedisClients
+            | ClusterQuery::KillScripts
+            | ClusterQuery::Recover => {
                 json!(true)
             }
             ClusterQuery::Forget { .. } => json!("forgotten"),

@@ -1,6 +1,8 @@
 //! The dependencies that the node passes to this frontend.
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::RedisPeers;
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_ports::{Ports, RedisAddresses};
@@ -15,6 +17,8 @@ pub struct RedisContext {
     pub store: Store,
     /// The cluster's messaging between backend processes, which carries Pub/Sub.
     pub bus: Bus,
+    /// The other nodes.
+    pub peers: Arc<dyn RedisPeers>,
     /// The connection list.
     pub ports: Ports,
     /// The node's memory budget.

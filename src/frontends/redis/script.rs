@@ -18,6 +18,7 @@ mod compile;
 mod contention;
 mod convert;
 mod json;
+mod kill;
 mod library;
 mod pattern;
 mod pipelined;
@@ -46,6 +47,7 @@ pub(crate) use budget::ScriptLimits;
 pub use compile::SCRIPT_BYTES_MAX;
 use compile::{DeclaredAccess, Script, ScriptHash};
 use contention::{KeyPermit, KeyQueues};
+pub use kill::kill_long_scripts;
 use orbweb_client::bus::Bus;
 use orbweb_client::store::{Store, StoreError};
 use orbweb_ports::PortRights;
@@ -151,8 +153,6 @@ impl Scripts {
                 self.registry.flush().await.map(|()| Resp::OK)
             }
             (b"flush", _) => Err(Resp::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-            // A script ends at its limits instead.
-            (b"kill", _) => Err(Resp::error("NOTBUSY No scripts in execution right now.")),
             _ => Err(Resp::error("ERR syntax error")),
         }
     }

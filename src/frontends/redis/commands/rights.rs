@@ -65,7 +65,7 @@ impl RedisCommand {
                 rights.manage && (rights.read || BLIND_WRITES.contains(&self.name))
             }
             CommandKind::ClusterWide(ClusterWideCommand::Flush { .. }) => rights.manage,
-            CommandKind::Script if self.name == "script|flush" => rights.manage,
+            _ if matches!(self.name, "script|flush" | "script|kill") => rights.manage,
             CommandKind::Publish(_) => rights.publish,
             CommandKind::Read(_)
             | CommandKind::Subscribe(_)

@@ -214,7 +214,7 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyless("script|load", 3, Script),
     keyless("script|exists", -3, Script),
     keyless("script|flush", -2, Script),
-    keyless("script|kill", 2, Script),
+    keyless("script|kill", 2, LocalAsync(|session, _| Box::pin(session.kill_scripts()))),
     // Pub/Sub
     keyless("publish", 3, Publish(Redis)),
     keyless("spublish", 3, Publish(RedisSharded)),

@@ -1,10 +1,11 @@
 //! The instruction and CPU time budget of one script attempt. An exhausted budget stays exhausted, so a script can't
 //! catch that error.
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use super::kill::{KILLABLE_AFTER, KillFlag};
 use crate::resp::Resp;
 use orbweb_protocol::value::SCRIPT_CHANGE_BYTES_MAX;
 use orbweb_runtime::memory::MemoryBudget;
@@ -68,16 +69,24 @@ pub(super) struct ScriptBudget {
     instructions_left: Cell<usize>,
     /// When the script exceeds its CPU time at the earliest, and the thread's CPU time at that limit.
     deadline: Cell<Option<(Instant, Duration)>>,
+    killable_at: Cell<Option<Instant>>,
+    kill_flag: RefCell<Option<KillFlag>>,
 }
 
 impl ScriptBudget {
     pub(super) fn unlimited() -> Self {
-        Self { instructions_left: Cell::new(usize::MAX), deadline: Cell::new(None) }
+        Self {
+            instructions_left: Cell::new(usize::MAX),
+            deadline: Cell::new(None),
+            killable_at: Cell::new(None),
+            kill_flag: RefCell::default(),
+        }
     }
 
     /// Starts the budget of the next script.
     pub(super) fn reset(&self, limits: ScriptLimits) {
         self.instructions_left.set(limits.instructions);
+        self.killable_at.set(Some(Instant::now() + KILLABLE_AFTER));
         let earliest = Instant::now().checked_add(limits.cpu_time);
         self.deadline.set(earliest.map(|it| (it, cpu_time().saturating_add(limits.cpu_time))));
     }
@@ -85,8 +94,15 @@ impl ScriptBudget {
     /// Charges instructions. Fails if the script must stop.
     pub(super) fn spend(&self, instructions: usize) -> mlua::Result<()> {
         self.instructions_left.update(|left| left.saturating_sub(instructions));
+        let now = Instant::now();
+        if self.killable_at.get().is_some_and(|at| now > at)
+            && self.kill_flag.borrow_mut().get_or_insert_with(KillFlag::register).is_set()
+        {
+            self.exhaust();
+        }
+
         // Check the monotonic clock first, because it needs no system call.
-        if self.deadline.get().is_some_and(|(at, cpu)| Instant::now() > at && cpu_time() > cpu) {
+        if self.deadline.get().is_some_and(|(at, cpu)| now > at && cpu_time() > cpu) {
             self.exhaust();
         }
         if self.is_exhausted() { Err(mlua::Error::runtime("the script must stop")) } else { Ok(()) }
@@ -103,6 +119,11 @@ impl ScriptBudget {
     /// Lets a script whose result is discarded run a little longer.
     pub(super) fn limit_to_speculation(&self) {
         self.instructions_left.update(|left| left.min(SPECULATIVE_INSTRUCTIONS));
+    }
+
+    /// Call this when the script has ended. Returns whether it was killed.
+    pub(super) fn finish(&self) -> bool {
+        self.kill_flag.take().is_some_and(|flag| flag.is_set())
     }
 
     /// Forces the script to stop.

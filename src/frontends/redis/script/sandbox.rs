@@ -90,6 +90,9 @@ pub(super) fn run(attempt: &mut ScriptAttempt) -> Result<Resp, Resp> {
     let mut sandbox = IDLE.take().map_or_else(Sandbox::new, Ok).map_err(failure)?;
     let (limits, result) = (attempt.limits, run_in(&mut sandbox, attempt));
     let result = match result {
+        _ if sandbox.budget.finish() => {
+            Err(Resp::static_error("ERR Script killed by user with SCRIPT KILL..."))
+        }
         _ if let Some(error) = attempt.exceeded.take() => Err(error),
         Err(Error::MemoryError(_)) => Err(limits.memory_error()),
         _ if sandbox.budget.is_exhausted() => Err(limits.time_error()),

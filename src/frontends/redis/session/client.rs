@@ -1,16 +1,20 @@
-//! `CLIENT` and its subcommands: connection names, and the list of this node's connections.
+//! `CLIENT` and its subcommands: connection names, and the list of connections.
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::RedisSession;
 use super::activity::Activity;
+use crate::RedisService;
 use crate::errors::{SYNTAX, quoted};
 use crate::resp::{Resp, parse_integer};
 use orbweb_ports::{ConnectionInfo, PortProtocol, SocketInfo, yield_if_due};
 
 /// Maximum length of a client name, library name or library version.
 const NAME_BYTES_MAX: usize = 1 << 10;
+
+/// A node sends no more of its list to another one.
+const SHARED_BYTES_MAX: usize = 512 << 10;
 
 /// The names that a client has reported.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -86,7 +90,24 @@ pub(crate) async fn list(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
         }
         yield_if_due().await;
     }
+
+    if matches!(filter, ClientFilter::All) {
+        lines.extend(session.service.context.peers.named_clients().await);
+    }
     Ok(Resp::Verbatim(lines))
+}
+
+pub(crate) fn named_clients(service: &RedisService) -> String {
+    let mut lines = String::new();
+    for client in service.context.ports.list_connections() {
+        if client.protocol == PortProtocol::Redis
+            && !client.name.is_empty()
+            && lines.len() < SHARED_BYTES_MAX
+        {
+            lines += &format_client(&client, &service.activities.get(client.id));
+        }
+    }
+    lines
 }
 
 /// The options of `CLIENT LIST`.

@@ -50,6 +50,14 @@ impl RedisSession {
             .collect()
     }
 
+    /// `SCRIPT KILL`. A script runs on the node of its slot's owner, which may be any.
+    pub(crate) async fn kill_scripts(&mut self) -> Result<Resp, Resp> {
+        match self.service.context.peers.kill_scripts().await {
+            true => Ok(Resp::OK),
+            false => Err(Resp::static_error("NOTBUSY No scripts in execution right now.")),
+        }
+    }
+
     fn reply_of_script(&mut self, outcome: ScriptOutcome) -> Option<Resp> {
         if let Some(name) = outcome.unknown_command {
             self.record_unknown_command(&name);
