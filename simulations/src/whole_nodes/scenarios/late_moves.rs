@@ -1,6 +1,6 @@
 //! Requests that are late in a conversion, which random faults hardly ever cause. In each round, one node has slow
 //! links, and writes with the old layout to keys that have moved meanwhile. Another node interrupts its moves at every
-//! stage, and continues them after their keys were overwritten. No write may be lost.
+//! stage, and continues them after a third one has overwritten their keys. No write may be lost.
 use std::pin::pin;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let nodes = cluster.running();
     for (round, slow) in nodes.iter().enumerate() {
         let fast_store = cluster.with_node(nodes[(round + 1) % nodes.len()], Node::store)?;
+        let mover = cluster.with_node(nodes[(round + 2) % nodes.len()], Node::store)?;
         let (slow_store, wanted) = (cluster.with_node(*slow, Node::store)?, &layouts[round % 2]);
         let before = slow_store.layout().await?;
         try_join_all((0..KEYS).map(|number| set(&slow_store, &before, number, "old"))).await?;
@@ -35,7 +36,8 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         fast_store.change_layout(wanted.clone()).await?;
         cluster.note(format_args!("conversion to the sharded databases {:?}", wanted.sharded()));
         let during = fast_store.layout().await?;
-        let interrupted = (0..INTERRUPTED_KEYS).map(|it| interrupt_move(&fast_store, &during, it));
+        let interrupted =
+            (0..INTERRUPTED_KEYS).map(|it| interrupt_move(&mover, &fast_store, &during, it));
         let late = (INTERRUPTED_KEYS..KEYS).map(|it| set(&slow_store, &before, it, "new"));
         let moved: Vec<_> = (INTERRUPTED_KEYS..KEYS).map(|it| key(&during, it)).collect();
         // A move fails if the conversion ends first. It must only do no harm.
@@ -59,9 +61,14 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.quiesce().await
 }
 
-async fn interrupt_move(store: &Store, layout: &ClusterLayout, number: u64) -> anyhow::Result<()> {
+async fn interrupt_move(
+    mover: &Store,
+    store: &Store,
+    layout: &ClusterLayout,
+    number: u64,
+) -> anyhow::Result<()> {
     let keys = [key(layout, number)];
-    let mut moving = pin!(store.move_keys(layout, &keys));
+    let mut moving = pin!(mover.move_keys(layout, &keys));
     let result = timeout(Duration::from_millis(2 * number), &mut moving).await;
     set(store, layout, number, "new").await?;
     if result.is_err() {

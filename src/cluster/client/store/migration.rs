@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream;
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::layout::guard_version;
 use super::{Store, StoreError};
@@ -28,6 +29,22 @@ const CONCURRENT_PAIRS: usize = 64;
 const KEYS_PER_COPY: usize = 256;
 /// A transaction that copies several values ends at about this size.
 const BYTES_PER_COPY: usize = 256 << 10;
+
+/// Lets one task of a node move keys between two slots. The others then find them moved, and copy nothing.
+#[derive(Debug)]
+pub(super) struct MoveLocks([Mutex<()>; 4 * CONCURRENT_PAIRS]);
+
+impl Default for MoveLocks {
+    fn default() -> Self {
+        Self([const { Mutex::const_new(()) }; _])
+    }
+}
+
+impl MoveLocks {
+    async fn acquire(&self, source: Slot, target: Slot) -> MutexGuard<'_, ()> {
+        self.0[(source.index() + target.index()) % self.0.len()].lock().await
+    }
+}
 
 /// A key in its source and in its target.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -124,6 +141,7 @@ impl Store {
         layout: &ClusterLayout,
         mut moves: Vec<Move>,
     ) -> Result<(), StoreError> {
+        let _turn = self.inner.move_locks.acquire(source, target).await;
         loop {
             let (source_fence, target_fence) =
                 tokio::try_join!(self.fence(source, layout), self.fence(target, layout))?;
