@@ -33,16 +33,6 @@ pub enum LayoutChangeError {
     /// Keys are still moving to another layout.
     #[error("a conversion is running: wait for it, or go back to the layout from before it")]
     Converting,
-    /// A database would be larger than the memory for values.
-    #[error("database {database} has about {} MB, and a node has {} MB for values", .bytes / 1_000_000, .bytes_max / 1_000_000)]
-    TooLarge {
-        /// The database that would become whole.
-        database: u8,
-        /// An estimate of its size.
-        bytes: u64,
-        /// The limit on this node.
-        bytes_max: u64,
-    },
 }
 
 /// How far a conversion is.
@@ -80,7 +70,6 @@ impl Store {
             } else if layout.previous.as_ref().is_some_and(|previous| *previous != wanted) {
                 return Err(LayoutChangeError::Converting);
             }
-            self.check_memory(&layout, &wanted).await?;
             if layout.is_inherited() {
                 self.direct().prepare_all_groups().await?;
             }
@@ -89,29 +78,6 @@ impl Store {
                 self.inner.conditions.adopt_layout(converting);
             }
         }
-    }
-
-    async fn check_memory(
-        &self,
-        layout: &ClusterLayout,
-        wanted: &Layout,
-    ) -> Result<(), LayoutChangeError> {
-        let counts = self.key_counts().await.unwrap_or_default();
-        self.wait_for_engine().await;
-        let bytes_max = self.local_usage().map_or(u64::MAX, |usage| usage.bytes_max);
-        let becomes_whole = |it: &u8| {
-            wanted.is_whole(*it) && layout.current.is_sharded(*it) && layout.previous.is_none()
-        };
-        for database in (0..KeySpace::DATABASES).filter(becomes_whole) {
-            let space = KeySpace::Database(database);
-            let keys = counts.get(&space).map_or(0, |count| count.keys);
-            // A few large collections make a sample of the keys meaningless.
-            let bytes = self.bytes_per_key(space).filter(|_| keys >= 1_000).unwrap_or(0) * keys;
-            if bytes > bytes_max {
-                return Err(LayoutChangeError::TooLarge { database, bytes, bytes_max });
-            }
-        }
-        Ok(())
     }
 
     /// The progress of the conversion to a layout. It is empty until all slots are fenced.

@@ -171,6 +171,18 @@ impl Store {
         let mut failures: BTreeMap<ValueKey, StoreError> = self.migrate(&layout, keys).await;
         // The caller then prepares the batch again.
         failures.retain(|_, error| *error != StoreError::LayoutChanged);
+        // Until a key has left its source, that has its value. Afterwards it refuses the read, which then comes again.
+        for call in &mut placed {
+            if let RequestKind::Read(Query::Values(query)) = &mut call.kind
+                && !query.is_wait()
+                && let [key] = query.keys_mut()
+                && failures.contains_key(key)
+                && let Some(source) = layout.source_of(key)
+            {
+                *key = source;
+            }
+        }
+
         let failure_of = |call: &Call| call.keys().find_map(|key| failures.get(key).copied());
         for call in placed.extract_if(.., |call| failure_of(call).is_some()) {
             let failure = failure_of(&call);

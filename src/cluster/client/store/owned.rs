@@ -84,14 +84,6 @@ impl Store {
         Some(self.inner.local.as_ref()?.state_machine.read().ownership().value_usage())
     }
 
-    /// The average memory of a key on this node.
-    pub(super) fn bytes_per_key(&self, space: KeySpace) -> Option<u64> {
-        let state_machine = &self.inner.local.as_ref()?.state_machine;
-        let mut usage = std::collections::BTreeMap::new();
-        state_machine.read().ownership().add_space_usage(Slot(0), &mut usage);
-        usage.get(&space).and_then(|it| it.bytes.checked_div(it.keys))
-    }
-
     pub(super) async fn owns(&self, slot: Slot) -> bool {
         self.wait_for_engine().await;
         self.inner.local.as_ref().is_some_and(|it| it.state_machine.read().ownership().owns(slot))

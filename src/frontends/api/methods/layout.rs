@@ -2,13 +2,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ApiMethod, run};
+use crate::Api;
+use crate::cluster_query::{ClusterQuery, NodeStats, QueryTarget};
 use crate::error::ApiError;
 use crate::params::Params;
 use crate::schema::*;
 use crate::state::ApiValues;
 use orbweb_client::store::{ConversionProgress, LayoutChangeError};
 use orbweb_config::ApiRight::{Manage, Read};
-use orbweb_protocol::value::Layout;
+use orbweb_protocol::value::{KeySpace, Layout};
 
 pub(super) const METHODS: &[ApiMethod] = &[
     ApiMethod {
@@ -36,7 +38,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
             ),
         ]],
         result: LAYOUT_RESULT,
-        run: run!(values.change_layout),
+        run: run!(change_layout),
     },
 ];
 
@@ -64,22 +66,6 @@ impl ApiValues {
         self.describe_layout().await
     }
 
-    async fn change_layout(&self, mut fields: Params<'_>) -> Result<LayoutResult, ApiError> {
-        let (sharded, groups) = (fields.nullable("sharded")?, fields.nullable("groups")?);
-        fields.reject_unknown()?;
-        let current = self.describe_layout().await?;
-        let (sharded, groups): (Vec<String>, Vec<String>) =
-            (sharded.unwrap_or(current.sharded), groups.unwrap_or(current.groups));
-        let wanted = Layout::new(&sharded, &groups)
-            .map_err(|error| ApiError::BadRequest(error.to_string()))?;
-        self.0.change_layout(wanted).await.map_err(|error| match error {
-            LayoutChangeError::Store(error) => error.into(),
-            LayoutChangeError::Converting => ApiError::BadRequest(error.to_string()),
-            LayoutChangeError::TooLarge { .. } => ApiError::LimitExceeded(error.to_string()),
-        })?;
-        self.describe_layout().await
-    }
-
     async fn describe_layout(&self) -> Result<LayoutResult, ApiError> {
         let layout = self.0.latest_layout().await?;
         let mut conversion = None;
@@ -90,5 +76,64 @@ impl ApiValues {
         }
         let groups = layout.current.groups().configured().map(str::to_owned).collect();
         Ok(LayoutResult { sharded: layout.current.sharded(), groups, conversion })
+    }
+}
+
+impl Api {
+    async fn change_layout(&self, mut fields: Params<'_>) -> Result<LayoutResult, ApiError> {
+        let sharded: Option<Vec<String>> = fields.nullable("sharded")?;
+        let groups: Option<Vec<String>> = fields.nullable("groups")?;
+        fields.reject_unknown()?;
+
+        let current = self.values.describe_layout().await?;
+        let wanted =
+            Layout::new(&sharded.unwrap_or(current.sharded), &groups.unwrap_or(current.groups))
+                .map_err(|error| ApiError::BadRequest(error.to_string()))?;
+        // The way back from a running conversion is always open.
+        if current.conversion.is_none() {
+            self.check_fits(&wanted).await?;
+        }
+
+        self.values.0.change_layout(wanted).await.map_err(|error| match error {
+            LayoutChangeError::Store(error) => error.into(),
+            LayoutChangeError::Converting => ApiError::BadRequest(error.to_string()),
+        })?;
+        self.values.describe_layout().await
+    }
+
+    /// Fails if a database that becomes whole is larger than a node's memory for values, or if its size is unknown.
+    async fn check_fits(&self, wanted: &Layout) -> Result<(), ApiError> {
+        let store = &self.values.0;
+        let layout = store.layout().await?;
+        let becomes_whole =
+            |database: &u8| wanted.is_whole(*database) && !layout.current.is_whole(*database);
+        let databases: Vec<u8> = (0..KeySpace::DATABASES).filter(becomes_whole).collect();
+        if databases.is_empty() {
+            return Ok(());
+        }
+
+        let (stats, missing) =
+            self.context.query(ClusterQuery::Survey, QueryTarget::All).await.parse::<NodeStats>();
+        if !missing.is_empty() {
+            return Err(ApiError::Unreachable(format!(
+                "the sizes of the databases are unknown without {}",
+                missing.join(", ")
+            )));
+        }
+
+        store.wait_for_engine().await;
+        let bytes_max = store.local_usage().map_or(u64::MAX, |usage| usage.bytes_max);
+        for database in databases {
+            let usages = stats.iter().flat_map(|(_, stats)| &stats.databases);
+            let bytes: u64 =
+                usages.filter(|usage| usage.database == database).map(|usage| usage.bytes).sum();
+            if bytes > bytes_max {
+                let [size, limit] = [bytes, bytes_max].map(|bytes| bytes / 1_000_000);
+                return Err(ApiError::LimitExceeded(format!(
+                    "database {database} has about {size} MB, and a node has {limit} MB for values"
+                )));
+            }
+        }
+        Ok(())
     }
 }
