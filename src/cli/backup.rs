@@ -92,6 +92,8 @@ fn write_file(flags: &BackupFlags, env: &ProcessEnv) -> anyhow::Result<Written> 
 fn copy_entries(cluster: &Cluster, file: impl Write) -> anyhow::Result<Written> {
     // No `io::Error`: for other commands a closed pipe is a success.
     let write_error = |error: io::Error| anyhow!("can't write: {error}");
+    cluster.ensure_no_conversion()?;
+
     let started_at_ms = now_ms();
     let id = u128::from(started_at_ms) << 64 | u128::from(rand::random::<u64>());
     let header = Header { id, started_at_ms, version: env!("CARGO_PKG_VERSION").to_owned() };
@@ -123,6 +125,7 @@ fn copy_entries(cluster: &Cluster, file: impl Write) -> anyhow::Result<Written> 
         let done = next.as_ref().map_or(response.slots, |next| next.slot);
         progress.update(done.into(), Some(response.slots.into()), entries);
     }
+    cluster.ensure_no_conversion()?;
     let data_loss = cluster.possible_data_loss(0)?;
     let bytes = writer.finish().map_err(write_error)?;
     Ok(Written { bytes, counts, changed_slots: changed_slots.len(), data_loss })

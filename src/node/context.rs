@@ -400,7 +400,7 @@ impl NodeContext for LocalNodeContext {
                 self.peers.as_ref(),
                 &links,
                 &self.dial_failures(),
-                self.conditions.cross_slot_in_layout(),
+                &self.conditions,
                 status.largest_database,
             ))),
         }

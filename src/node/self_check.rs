@@ -8,6 +8,7 @@ use ring::hmac;
 
 use super::config_changes::{changes, compare_namespace};
 use orbweb_api::{Diagnostics, LinkDiagnostics, NodeReport};
+use orbweb_client::store::ClusterConditions;
 use orbweb_config::settings::find_setting;
 use orbweb_config::{Config, Namespace, SecretString};
 use orbweb_gateway::ConnectionLimits;
@@ -67,7 +68,7 @@ impl SelfCheck {
         peers: Option<&Peers>,
         links: &[LinkStatus],
         unreachable: &[DialFailure],
-        cross_slot: u64,
+        conditions: &ClusterConditions,
         largest_database: Option<(u8, u64)>,
     ) -> Diagnostics {
         let with_setting = |setting: &'static str| {
@@ -84,7 +85,8 @@ impl SelfCheck {
             clock_ms: self.now_ms(),
             heard_ms: None,
             logged: orbweb_runtime::log::current_warnings(),
-            cross_slot,
+            cross_slot: conditions.cross_slot_in_layout(),
+            layout: conditions.layout().as_deref().cloned(),
             largest_database,
             clients_max: self.clients_max,
             clients_reachable: self.clients_effective_max,

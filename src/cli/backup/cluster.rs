@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use humantime_serde::re::humantime::format_duration;
 use serde::de::DeserializeOwned;
@@ -17,6 +17,7 @@ use orbweb_protocol::backup::api::{
 };
 use orbweb_protocol::backup::file::RECORD_BYTES_MAX;
 use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::value::ClusterLayout;
 use orbweb_runtime::log::print_stderr;
 use orbweb_runtime::sanitize::SanitizingWriter;
 
@@ -87,6 +88,25 @@ impl Cluster {
             .get_mut("result")
             .map(Value::take)
             .unwrap_or_default())
+    }
+
+    /// The layout when the command started, if the cluster has one.
+    pub(in crate::cli) fn layout(&self) -> Option<&ClusterLayout> {
+        latest_layout(&self.nodes)
+    }
+
+    /// Fails if keys may have moved between slots since the command started: they can pass a reader's position.
+    pub(super) fn ensure_no_conversion(&self) -> anyhow::Result<()> {
+        let ClusterStatus { nodes } = serde_json::from_value(self.call("status", &json!({}))?)?;
+        let Some(layout) = latest_layout(&nodes) else { return Ok(()) };
+
+        let is_unchanged =
+            self.layout().map_or(!layout.has_been_changed(), |first| first == layout);
+        ensure!(
+            is_unchanged && layout.previous.is_none(),
+            "keys move to another layout: repeat this when `orbweb layout` shows no conversion"
+        );
+        Ok(())
     }
 
     /// The number of replicas of each entry.
@@ -199,6 +219,11 @@ impl Cluster {
             Some(_) => Failure::Permanent(anyhow!("{url}: {message}")),
         })
     }
+}
+
+fn latest_layout(nodes: &[NodeReport]) -> Option<&ClusterLayout> {
+    let layouts = nodes.iter().filter_map(|node| node.checkup.as_ref()?.layout.as_ref());
+    layouts.max_by_key(|layout| layout.version)
 }
 
 /// Prints to standard error. The line may contain text from the network.

@@ -35,7 +35,7 @@ pub use conditions::{ClusterConditions, StoreStats};
 pub use conversion::{ConversionProgress, LayoutChangeError};
 use deferral::Deferral;
 use groups::Groups;
-pub use keys::KeyPage;
+pub use keys::{CURSOR_POSITION_BITS, KeyPage};
 use layout::LayoutState;
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::{Channel, ChannelOptions};

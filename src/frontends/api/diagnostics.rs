@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use orbweb_protocol::ids::NodeName;
+use orbweb_protocol::value::ClusterLayout;
 
 /// The data about one node that `orbweb doctor` checks.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -39,6 +40,9 @@ pub struct Diagnostics {
     /// The largest whole database on the node that has no cache, and its share of `values.memory_max` in percent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub largest_database: Option<(u8, u64)>,
+    /// The layout of the keys, if the node knows one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layout: Option<ClusterLayout>,
     /// The detail of each current warning of its log.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub logged: BTreeMap<String, String>,

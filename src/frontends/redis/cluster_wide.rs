@@ -155,7 +155,10 @@ fn scan_overlay(
 ) -> Option<Result<(u64, Resp), Resp>> {
     let (slot, mut found, mut examined) =
         (values.slot_cursor()?, MatchingKeys::new(options.pattern), 0);
-    let mut cursor = u32::try_from(options.cursor.saturating_sub(slot)).ok();
+    let mut cursor = u32::try_from(
+        (options.cursor % (1 << orbweb_client::store::CURSOR_POSITION_BITS)).saturating_sub(slot),
+    )
+    .ok();
     while let Some(from) = cursor.filter(|_| examined < options.count) {
         let (keys, next) = values.list_keys(database, from)?;
         (examined, cursor) = (examined + keys.len(), next);
@@ -243,7 +246,13 @@ impl<'a> ScanOptions<'a> {
 
 async fn scan(store: &Store, space: KeySpace, args: &[&[u8]]) -> Result<Resp, Resp> {
     let options = ScanOptions::parse(args)?;
-    let mut page = store.keys(space, options.cursor, options.count).await?;
+    let mut page = match store.keys(space, options.cursor, options.count).await {
+        // A scan may return a key twice, but must miss none.
+        Err(orbweb_client::store::StoreError::LayoutChanged) => {
+            store.keys(space, 0, options.count).await?
+        }
+        page => page?,
+    };
     if options.wanted_type.is_some() {
         read_keys(store, std::mem::take(&mut page.keys), false, |key, state| {
             page.keys.extend(options.accepts(state.value.as_ref()).then_some(key));

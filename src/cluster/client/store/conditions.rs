@@ -123,7 +123,8 @@ impl ClusterConditions {
         self.layout.subscribe()
     }
 
-    pub(super) fn layout(&self) -> Option<Arc<ClusterLayout>> {
+    /// The latest layout that this node knows.
+    pub fn layout(&self) -> Option<Arc<ClusterLayout>> {
         self.layout.borrow().clone()
     }
 

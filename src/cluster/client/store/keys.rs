@@ -23,12 +23,15 @@ const SLOT_BATCH_MAX: u16 = 512;
 /// How many keys are deleted per batch.
 const DELETE_BATCH_SIZE: usize = 4_096;
 
+/// Above the slot and the position, a cursor has five bits that identify its layout; 0 if that is unknown.
+pub const CURSOR_POSITION_BITS: u32 = 48;
+
 /// One page of a key scan.
 #[derive(Debug, Default)]
 pub struct KeyPage {
     /// The keys, grouped by slot.
     pub keys: Vec<ValueKey>,
-    /// The cursor of the next page; 0 if there is none. It has at most 48 bits.
+    /// The cursor of the next page; 0 if there is none. It has at most 53 bits.
     pub next: u64,
 }
 
@@ -42,6 +45,40 @@ impl Store {
         min_keys: usize,
     ) -> Result<KeyPage, StoreError> {
         self.await_conversion(space).await?;
+        let tag = self.layout_tag(space);
+        let cursor_tag = cursor >> CURSOR_POSITION_BITS;
+        if cursor_tag >= 32 {
+            return Ok(KeyPage::default());
+        }
+
+        let mut page =
+            self.read_page(space, cursor % (1 << CURSOR_POSITION_BITS), min_keys).await?;
+
+        // After a conversion, keys that were ahead of the cursor may be behind it.
+        let latest = self.layout_tag(space);
+        if latest != 0 && [cursor_tag, tag].iter().any(|earlier| ![0, latest].contains(earlier)) {
+            return Err(StoreError::LayoutChanged);
+        }
+        if page.next != 0 {
+            page.next |= latest << CURSOR_POSITION_BITS;
+        }
+        Ok(page)
+    }
+
+    /// Nodes of release 0.5 would take a cursor with a tag for the end.
+    fn layout_tag(&self, space: KeySpace) -> u64 {
+        if self.is_direct || !space.is_database() || self.inner.conditions.is_upgrading() {
+            return 0;
+        }
+        self.known_layout().map_or(0, |layout| 1 + layout.version % 31)
+    }
+
+    async fn read_page(
+        &self,
+        space: KeySpace,
+        cursor: u64,
+        min_keys: usize,
+    ) -> Result<KeyPage, StoreError> {
         let mut page = KeyPage { keys: Vec::new(), next: cursor };
         if let Some(slot) = self.only_slot_of(space) {
             let is_done = cursor >> 32 > u64::from(slot.0)

@@ -205,6 +205,11 @@ impl ClusterLayout {
         self.version == Self::INHERITED
     }
 
+    /// Whether a conversion has ever started.
+    pub fn has_been_changed(&self) -> bool {
+        self.version > Self::INHERITED
+    }
+
     /// The state while the keys move to another layout.
     #[must_use]
     pub fn converting_to(&self, current: Layout) -> Self {
