@@ -96,7 +96,12 @@ fn copy_entries(cluster: &Cluster, file: impl Write) -> anyhow::Result<Written> 
 
     let started_at_ms = now_ms();
     let id = u128::from(started_at_ms) << 64 | u128::from(rand::random::<u64>());
-    let header = Header { id, started_at_ms, version: env!("CARGO_PKG_VERSION").to_owned() };
+    let layout = cluster
+        .layout()
+        .filter(|layout| layout.has_been_changed())
+        .map(|layout| layout.current.clone());
+    let header =
+        Header { id, started_at_ms, version: env!("CARGO_PKG_VERSION").to_owned(), layout };
     let mut writer = Writer::new(BufWriter::new(file), header).map_err(write_error)?;
     let (mut progress, mut changed_slots) = (Progress::new("backup"), BTreeSet::new());
     let (mut next, mut slots, mut entries) = (Some(BackupRequest::default()), None, 0);

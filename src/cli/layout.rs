@@ -14,7 +14,7 @@ use orbweb_config::ProcessEnv;
 use orbweb_protocol::value::{KeySpace, Layout};
 
 /// How often the progress is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this many failed polls in a row, the command gives up. The conversion goes on.
 const FAILED_POLLS_MAX: usize = 20;
 

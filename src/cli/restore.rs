@@ -1,6 +1,7 @@
 //! `orbweb restore`: loads a backup into a running cluster. A file is verified before the first write. A pipe can be read
 //! only once, so each of its blocks is verified before it is written.
 mod batches;
+mod layout;
 mod marker;
 mod plan;
 
@@ -43,6 +44,9 @@ pub(super) struct RestoreFlags {
     /// Restore even if the cluster has data; that data is kept wherever it differs from the backup
     #[arg(long)]
     merge: bool,
+    /// Keep the cluster's layout, even if the backup has one; --merge does, too
+    #[arg(long)]
+    keep_layout: bool,
     /// Don't count the time since the backup towards TTLs
     #[arg(long)]
     pause_ttl: bool,
@@ -105,7 +109,13 @@ pub(super) fn restore(
         check_cluster(&cluster, &marker, flags.merge, live_bytes).with_context(refused)?;
     if is_repeated {
         writeln!(out, "continuing an interrupted restore of this file")?;
+    } else if let Some(wanted) = &source.header.layout
+        && !flags.merge
+        && !flags.keep_layout
+    {
+        layout::adopt(wanted, &cluster, out).with_context(refused)?;
     }
+
     let restored = marker.set_if_absent(clock()).and_then(|first_attempt_ms| {
         let plan = Plan::new(source.header.id, first_attempt_ms);
         let restored = copy_entries(source, plan, clock, &cluster)?;

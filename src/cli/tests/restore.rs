@@ -7,7 +7,7 @@ use orbweb_protocol::backup::file::{Header, Writer};
 #[test]
 fn check_verifies_each_file_and_names_the_damaged_ones() {
     let files = ["", "no backup", ""].map(temp_file);
-    let header = Header { id: 1, started_at_ms: 0, version: "0.1.0".to_owned() };
+    let header = Header { id: 1, started_at_ms: 0, version: "0.1.0".to_owned(), layout: None };
     Writer::new(files[0].as_file(), header).and_then(Writer::finish).expect("a writable file");
     let [intact, other, empty] = files.each_ref().map(|file| file.path().display().to_string());
 

@@ -42,6 +42,10 @@ pub struct Header {
     pub started_at_ms: u64,
     /// The version of Orbweb that wrote the file.
     pub version: String,
+    /// The layout of the keys, if a conversion has chosen it: the configuration may then have another. Release 0.5 can't
+    /// read this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<crate::value::Layout>,
 }
 
 /// Entries that were read at about the same time.

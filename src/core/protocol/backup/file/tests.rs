@@ -36,7 +36,7 @@ fn publication(message: Message) -> Entry {
 
 fn header() -> Header {
     let id = u128::from(STARTED_AT_MS) << 64 | 7;
-    Header { id, started_at_ms: STARTED_AT_MS, version: "0.4.0".to_owned() }
+    Header { id, started_at_ms: STARTED_AT_MS, version: "0.4.0".to_owned(), layout: None }
 }
 
 /// Every kind of entry that format 1 has.
