@@ -147,6 +147,7 @@ impl OwnedValues<'_, '_> {
         let mut execution = self.start_execution(time, cx);
         let reply = match script {
             Some(script) => {
+                execution.lone_keys = script.lone_keys;
                 execution.run(&script.transaction, bytes_max).map(|reply| match reply {
                     ValueReply::Executed(_) => ValueReply::Script(script.reply),
                     refusal => refusal,

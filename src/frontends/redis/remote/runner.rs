@@ -1,5 +1,6 @@
 //! Runs the work that other nodes, or this one, have sent to the slots that this node owns. Every node has a runner,
 //! with or without a Redis port.
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_protocol::time::{OWNER_TIMEOUT_MS, WallClock};
 use orbweb_protocol::value::{
-    ClusterLayout, ScriptJob, ScriptResult, TRANSACTION_BYTES_MAX, Transaction, ValueKey,
+    ClusterLayout, ScriptJob, ScriptResult, TRANSACTION_BYTES_MAX, ValueKey,
 };
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::offload::offload;
@@ -49,7 +50,7 @@ struct Finished {
 impl From<RemoteReply> for Finished {
     fn from(reply: RemoteReply) -> Self {
         Self {
-            result: ScriptResult { transaction: Transaction::default(), reply: encode(&reply) },
+            result: ScriptResult { reply: encode(&reply), ..ScriptResult::default() },
             used: None,
         }
     }
@@ -114,12 +115,17 @@ impl RemoteRunner {
         let run_script = |call, values: &mut _| {
             self.scripts.run(call, layout.clone(), values, self.limits, lists_written)
         };
+        let mut lone_keys = BTreeSet::new();
         let reply = match work {
             Work::Parts(parts) => {
                 RemoteReply::Parts(run_parts(parts, &layout.current, &mut values, run_script)?)
             }
             Work::Script(call) => RemoteReply::Script(run_script(call, &mut values)?),
-            Work::Batch(calls) => RemoteReply::Batch(run_batch(&calls, &mut values, run_script)),
+            Work::Batch(calls) => {
+                let (replies, linked) = run_batch(&calls, &mut values, run_script);
+                lone_keys.extend(values.written().filter(|key| !linked.contains(*key)).cloned());
+                RemoteReply::Batch(replies)
+            }
             Work::Uploaded(_) => return Err(RemoteReply::Declined),
         };
         if values.is_over_budget() {
@@ -138,7 +144,7 @@ impl RemoteRunner {
                 encode(&RemoteReply::Stored(steps.iter().map(|step| step.key.clone()).collect()));
             transaction.steps.extend(steps);
         }
-        Ok(Finished { result: ScriptResult { transaction, reply }, used })
+        Ok(Finished { result: ScriptResult { transaction, reply, lone_keys }, used })
     }
 
     /// `None` if a later version has sent the request, or if its parts have expired.
@@ -150,12 +156,14 @@ impl RemoteRunner {
     }
 }
 
-/// Runs scripts on one empty overlay, until one is aborted or the batch is large enough.
+/// Runs scripts on one empty overlay, until one is aborted or the batch is large enough. Also returns the keys that a
+/// script has written together with others.
 fn run_batch(
     mut calls: &[RemoteCall],
     values: &mut ValueOverlay,
     run_script: impl Fn(RemoteCall, &mut ValueOverlay) -> Result<ScriptEffects, RemoteReply>,
-) -> Vec<RemoteReply> {
+) -> (Vec<RemoteReply>, BTreeSet<ValueKey>) {
+    let mut linked = BTreeSet::new();
     let empty = values.clone();
     let started_at = Instant::now();
     let mut replies = Vec::new();
@@ -163,8 +171,16 @@ fn run_batch(
     let mut failure = None;
 
     while let Some(call) = calls.get(replies.len()) {
+        values.written_by_script = Some(BTreeSet::new());
         match run_script(call.clone(), values) {
             Ok(effects) => {
+                linked.extend(
+                    values
+                        .written_by_script
+                        .take_if(|written| written.len() > 1)
+                        .into_iter()
+                        .flatten(),
+                );
                 reply_bytes += effects.size_bytes();
                 replies.push(RemoteReply::Script(effects));
             }
@@ -185,5 +201,5 @@ fn run_batch(
     }
 
     replies.extend(failure);
-    replies
+    (replies, linked)
 }

@@ -55,6 +55,8 @@ pub struct ValueOverlay {
     combined_members: usize,
     /// A key of each database whose stored keys are all deleted in one step.
     flushed: Vec<ValueKey>,
+    /// The keys that the running script of a batch has written; `None` outside a batch.
+    pub(crate) written_by_script: Option<BTreeSet<ValueKey>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -272,6 +274,9 @@ impl ValueOverlay {
                 _ => step.edit.size_bytes() + STEP_OVERHEAD_BYTES,
             };
             key.record(step.edit.clone());
+            if let Some(written) = &mut self.written_by_script {
+                written.insert(step.key.clone());
+            }
         }
         if step.writes() || outcome.rest().is_none() {
             return outcome;
@@ -310,6 +315,9 @@ impl ValueOverlay {
         let entry = self.keys.entry(to.clone()).or_default();
         self.size_bytes = self.size_bytes + value.bytes.len() - value_len(&entry.state);
         (entry.state.value, entry.edits) = (Some(value), edits);
+        if let Some(written) = &mut self.written_by_script {
+            written.insert(to.clone());
+        }
     }
 
     /// Replaces the value of a key with a collection of these members. Returns their number as a reply.

@@ -1,4 +1,6 @@
 //! Executes one request on a slot's values, and collects its writes. The table itself isn't modified.
+use std::collections::BTreeSet;
+
 use smallvec::SmallVec;
 
 use super::draft::{Draft, Write};
@@ -58,6 +60,8 @@ pub(super) struct Execution<'a> {
     flushed: Vec<ValueKey>,
     /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
+    /// The keys that are part of no transaction, although other keys are written with them.
+    pub(super) lone_keys: BTreeSet<ValueKey>,
     /// Whether the steps may depend on values that their sender has read.
     has_guards: bool,
     /// Whether a step could have added data.
@@ -78,6 +82,7 @@ impl<'a> Execution<'a> {
             removed,
             flushed: Vec::new(),
             continues_transaction: false,
+            lone_keys: BTreeSet::new(),
             has_guards: false,
             may_grow: false,
             expired: SmallMap::new(),
@@ -183,8 +188,10 @@ impl<'a> Execution<'a> {
             && (&step.edit, &step.condition) == (&ValueEdit::Delete, &Condition::Always);
         if step.writes() && outcome.is_done() || deletes_unseen {
             // A plain `SET` doesn't build on the transaction, so a merge must not undo it.
-            self.continues_transaction |=
-                in_transaction && draft.exists() && (self.has_guards || !step.is_blind_write());
+            if in_transaction && draft.exists() && (self.has_guards || !step.is_blind_write()) {
+                self.continues_transaction = true;
+                self.lone_keys.remove(&step.key);
+            }
             self.removed.remove(&step.key);
             self.written.insert(step.key.clone(), draft);
         }
@@ -240,7 +247,7 @@ impl<'a> Execution<'a> {
         // Keys that move to this slot together are otherwise unrelated.
         let is_move = || self.written.keys().any(|key| key.space() == KeySpace::LAYOUT);
         let in_transaction = self.written.len() > 1 && !is_move() || self.continues_transaction;
-        let snapshot = |key, value| ValueSnapshot {
+        let snapshot = |key, value, in_transaction| ValueSnapshot {
             key,
             stamp,
             value,
@@ -251,9 +258,10 @@ impl<'a> Execution<'a> {
         let mut change = ValuesSnapshot::new(stamp.epoch);
         change.deltas.extend(self.flushed.into_iter().map(|key| ValueDelta::FlushSpace { key }));
         for (key, mut draft) in self.written {
+            let in_transaction = in_transaction && !self.lone_keys.contains(&key);
             draft.age(now.since(self.now));
             match draft.into_write(key.space() != KeySpace::Jobs) {
-                Write::Replace(value) => change.values.push(snapshot(key, value)),
+                Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
                 Write::Members(members, ttl_ms) => {
                     change.deltas.push(members.into_delta(key, ttl_ms))
                 }
