@@ -41,7 +41,7 @@ async def database() -> AsyncIterator[Database]:
 
 @pytest.mark.parametrize(
     "scenario",
-    [[*NODE, "bee-queue"], [*NODE, "bull"], [*PHP, "symfony_tags"], [*PHP, "laravel_newsletter"]],
+    [[*NODE, "bee-queue"], [*NODE, "bull"], [*NODE, "bullmq"], [*NODE, "socket.io streams"], [*PHP, "symfony_tags"], [*PHP, "laravel_newsletter"]],
     ids=lambda scenario: scenario[-1],
 )
 async def test_a_library(scenario: list[object]) -> None:

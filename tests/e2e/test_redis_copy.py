@@ -34,7 +34,7 @@ async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
         values = {b"k%d" % n: b"v%d" % n for n in range(1500)} | {b"\0\xff\n": b"", b"large": b"x" * (2 << 20)}
         old.mset(values)
         old.set("session", "alice", ex=1440)
-        old.xadd("jobs", {"job": 1})
+        old.xgroup_create("jobs", "workers", mkstream=True)
         old.setrange("huge", 10 << 20, "x")
         old.set("n" * 20_000, 1)
         old.script_load("return 1")
@@ -43,7 +43,7 @@ async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
 
         done = await copy(*urls)
         assert done.returncode == 3 and "keys done; the source has 1508" in done.stderr, done
-        for line in ['db0 "jobs" (stream)', '"huge" (value too large)', "(key too long)", 'db17 "far"', "its 1 scripts"]:
+        for line in ['db0 "jobs" (stream with consumer groups)', '"huge" (value too large)', "(key too long)", 'db17 "far"', "its 1 scripts"]:
             assert line in done.stdout, done.stdout
         assert "Copied 1504 keys, left out 1" in done.stdout
         assert new.mget(list(values)) == list(values.values()) and client(c[1].redis_port, 3).get("three") == b"3"
@@ -223,3 +223,20 @@ async def test_a_copy_to_a_full_target_fails_and_says_so() -> None:
         done = await copy(url(server.port), url(c[0].redis_port), "--retry-for", "1s")
         assert done.returncode == 1 and "incomplete" in done.stderr and "the target is full" in done.stderr, done
         assert 0 < int(done.stdout.split()[1]) <= sum(map(client(c[0].redis_port).exists, keys)) < len(keys)
+
+
+async def test_streams_keep_their_ids() -> None:
+    async with redis_cluster(1) as c, redis_server() as server:
+        old, new = client(server.port), client(c[0].redis_port)
+        for name, count, deleted in (("long", 300, 150), ("cut", 3, 3), ("empty", 1, 1)):
+            for number in range(1, count + 1):
+                old.xadd(name, {"number": number, "": b"\xff"}, id=f"7-{number}")
+            old.xdel(name, f"7-{deleted}")
+        old.expire("cut", 600)
+
+        done = await copy(url(server.port), url(c[0].redis_port))
+        assert done.returncode == 0, done
+        assert new.dbsize() == 3 and new.ttl("cut") > 500 and new.ttl("long") == -1
+        for name in old.scan_iter():
+            assert new.xrange(name) == old.xrange(name)
+            assert new.xadd(name, {"a": 1}, id="7-*") == old.xadd(name, {"a": 1}, id="7-*")

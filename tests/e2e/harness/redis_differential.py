@@ -233,3 +233,47 @@ class CollectionCommands(ValueCommands):
             pick([["ZPOPMIN", key], ["ZPOPMAX", key, 2], ["BZPOPMIN", key, 0.001], ["ZMPOP", *inputs, "MAX"]]),
             pick([[combine, *inputs, *weights], [f"{combine}STORE", self.key("z"), *inputs, *weights]]),
         ]
+
+
+class StreamCommands(ValueCommands):
+    """Generates commands on streams and bit fields. No id comes from a clock, and no trim is approximate."""
+
+    def command(self) -> Command:
+        pick: Callable[[Sequence[Any]], Any] = self.random.choice
+
+        def stream() -> Arg:
+            return pick(["one"] * 6 + ["other"] * 3 + ["bits"])
+
+        def entry_id() -> str:
+            ms = self.random.randrange(12)
+            return pick([f"{ms}-{self.random.randrange(3)}"] * 8 + [str(ms)] * 3 + ["1-x"])
+
+        def bounds() -> Command:
+            return [pick([end, end, entry_id(), f"({entry_id()}"]) for end in "-+"]
+
+        def trim() -> Command:
+            return pick([["MAXLEN", pick([-1, 0, 2, 5, 9])], ["MAXLEN", "=", 4], ["MINID", entry_id()], ["MAXLEN", 1, "LIMIT", 1]])
+
+        def count() -> Command:
+            return pick([[], [], ["COUNT", pick([-1, 0, 1, 3])]])
+
+        def bit_action() -> Command:
+            field = [pick(["u1", "u4", "u16", "u63", "i1", "i5", "i64"] * 4 + ["u64"]), pick([0, 3, 60, "#1"])]
+            number = pick([0, 1, -1, 7, 200, -200, 2**40, -(2**40)])
+            return pick([["GET", *field], ["SET", *field, number], ["INCRBY", *field, number], ["OVERFLOW", pick(["WRAP", "SAT", "FAIL"])]])
+
+        makers: list[Callable[[], Command]] = [
+            *[lambda: ["XADD", stream(), f"{pick([0, 3, 6, 11, 11, 11])}-*", "field", pick(VALUES)]] * 4,
+            lambda: ["XADD", stream(), *pick([[], ["NOMKSTREAM"]]), *trim(), pick([entry_id(), "11-*"]), "a", 1, "", ""],
+            lambda: ["XADD", stream(), entry_id(), "a", 1, *pick([[], [], ["odd"]])],
+            lambda: ["XTRIM", stream(), *trim()],
+            lambda: ["XDEL", stream(), *(f"{pick([0, 3, 11])}-{pick([0, 1, 2])}" for _ in range(2))],
+            lambda: ["XRANGE", stream(), *bounds(), *count()],
+            lambda: ["XREVRANGE", stream(), *bounds()[::-1], *count()],
+            lambda: ["XREAD", *count(), "STREAMS", "one", "other", entry_id(), pick(["$", 0])],
+            lambda: ["EVAL", "return redis.call('XREAD', 'STREAMS', KEYS[1], 0)", 1, "one"],
+            lambda: [pick(["XLEN", "XLEN", "TYPE", "DEL", "GET"]), stream()],
+            lambda: ["COPY", "one", "other", "REPLACE"],
+            *[lambda: [pick(["BITFIELD"] * 5 + ["BITFIELD_RO"]), "bits", *bit_action(), *bit_action()]] * 3,
+        ]
+        return pick(makers)()

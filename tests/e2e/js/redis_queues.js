@@ -2,6 +2,7 @@
 // A scenario prints `ready` while jobs run; the test then kills the owner of the database, and answers with a line.
 import assert from 'node:assert/strict';
 import { EventEmitter, once } from 'node:events';
+import { createServer } from 'node:http';
 
 const [use, ...rest] = process.argv.slice(2);
 const servers = rest.map((port) => ({ host: '127.0.0.1', port: Number(port) }));
@@ -57,6 +58,41 @@ const uses = {
     await runBatches(async (numbers) => {
       for (const number of numbers) await queues[number % 2].createJob({ number }).save();
     });
+  },
+
+  async bullmq() {
+    const { Queue, QueueEvents, Worker } = await load('bullmq');
+    const queue = new Queue('mail', { connection: servers[0] }).on('error', fail).setMaxListeners(0);
+    const events = new QueueEvents('mail', { connection: servers[0], lastEventId: '0' }).on('error', fail).setMaxListeners(0);
+    const double = async (/** @type {any} */ job) => work(job).then(() => 2 * job.data.number);
+    for (const connection of servers) new Worker('mail', double, { connection }).on('error', fail);
+    await runBatches((numbers) => Promise.all(numbers.map(async (number) => {
+      const job = await queue.add('send', { number }, { delay: (number % 3) * 100 });
+      assert.equal(await job.waitUntilFinished(events), 2 * number);
+    })));
+    assert.equal((await queue.getWorkers()).length, servers.length);
+  },
+
+  /** A page that is away during a broadcast gets it when it returns. */
+  async 'socket.io streams'() {
+    const names = ['socket.io', 'socket.io-client', '@socket.io/redis-streams-adapter', 'ioredis'];
+    const [{ Server }, { io }, { createAdapter }, { Redis }] = await Promise.all(names.map((name) => import(name)));
+    const [sender, receiver] = servers.map((redis) =>
+      new Server(createServer().listen(0, '127.0.0.1'), { adapter: createAdapter(new Redis(redis)), connectionStateRecovery: {} }));
+    await once(receiver.httpServer, 'listening');
+    const page = io(`http://127.0.0.1:${receiver.httpServer.address().port}`, { transports: ['websocket'] }).on('job', work);
+    // The adapter doesn't say when it has begun to read.
+    const probes = setInterval(() => sender.emit('probe'), 50);
+    await once(page, 'probe');
+    clearInterval(probes);
+    await runBatches(async (numbers) => {
+      if (numbers[0] === 2 * BATCH) {
+        await jobsHaveRun(2 * BATCH);
+        page.io.engine.close();
+      }
+      for (const number of numbers) sender.emit('job', { data: { number } });
+    });
+    assert.ok(page.recovered);
   },
 
   async bull() {

@@ -1,0 +1,89 @@
+"""Streams at the Redis port."""
+
+import asyncio
+import pathlib
+
+import pytest
+from harness import backup, eventually
+from harness.advice import restart, run
+from harness.layouts import in_both_versions_and_layouts
+from harness.node import BINARY
+from harness.redis import RedisClient, owner_first, redis_cluster, redis_server, start_all
+from harness.redis_differential import ConnectionPair, StreamCommands
+from test_redis_collections import FEW_SLOTS, blocked, connect
+
+
+@in_both_versions_and_layouts
+async def test_commands_get_the_same_replies_as_from_redis(version: int, layout: str) -> None:
+    async with redis_cluster(2, more=FEW_SLOTS + layout) as c, redis_server() as reference:
+        pairs = [await ConnectionPair.connect(reference.port, node.redis_port, version) for node in c]
+        commands = StreamCommands(seed=version)
+        for _ in range(400):
+            batch = [commands.command() for _ in range(commands.random.randint(1, 5))]
+            if commands.random.random() < 0.2:
+                batch = [["MULTI"], *batch, ["EXEC"]]
+            await commands.random.choice(pairs).assert_same_replies(batch)
+
+
+async def test_all_blocked_readers_get_each_entry_in_order_through_a_kill() -> None:
+    async with redis_cluster(3) as c:
+        owner, one, other = await owner_first(c)
+        writer = await RedisClient.connect(one.redis_port)
+        await writer("XADD", "events", "*", "number", "old")
+        assert await writer("XREAD", "BLOCK", 10, "STREAMS", "events", "$") is None
+
+        async def read() -> list[bytes]:
+            client, ids = await RedisClient.connect(other.redis_port), ["$"]
+            while len(ids) <= 100:
+                [[_, entries]] = await client("XREAD", "BLOCK", 0, "STREAMS", "unused", "events", "$", ids[-1])
+                ids += [entry[0] for entry in entries]
+            return ids[1:]
+
+        readers = asyncio.gather(read(), read(), read())
+        await blocked(await RedisClient.connect(other.redis_port), 3)
+        added = []
+        for number in range(100):
+            if number == 50:
+                owner.kill()
+            added.append(await writer("XADD", "events", "MAXLEN", "~", 100, "*", "number", number))
+        assert await readers == [added] * 3
+        assert await writer("XLEN", "events") == 100
+        assert "no consumer groups" in str(await writer("XGROUP", "CREATE", "events", "workers", "$"))
+
+
+async def test_streams_survive_a_restart_a_conversion_and_a_backup(tmp_path: pathlib.Path) -> None:
+    entries = [[b"7-%d" % number, [b"text", b"x" * 10_000]] for number in range(300)]
+    async with redis_cluster(2, on_disk=True, more=FEW_SLOTS) as c:
+        writes = [["XADD", "long", entry_id, *fields] for entry_id, fields in entries]
+        await (await connect(c))[0].pipeline([*writes, ["XADD", "empty", "MAXLEN", 0, "9-9", "a", 1]])
+        for node in c:
+            node.terminate()
+        for node in c:
+            await node.exit_code()
+        await start_all(c)
+        assert (await run(c[0], "layout", "--shard", "0"))[0] == 0
+        await backup.run("backup", tmp_path / "backup", c[0])
+
+    async with redis_cluster(1, more=FEW_SLOTS) as c:
+        await backup.run("restore", tmp_path / "backup", c[0])
+        assert (await c[0].call("layout"))["sharded"] == ["0"]
+        commands = [["XRANGE", "long", "-", "+"], ["XLEN", "empty"], ["XADD", "empty", "9-*", "a", 1]]
+        assert await (await connect(c))[0].pipeline(commands) == [entries, 0, b"9-10"]
+
+
+@pytest.mark.upgrade
+async def test_scripts_run_during_an_upgrade_and_streams_wait_for_its_end(released: str) -> None:
+    async with redis_cluster(2, peers=True, binary=released) as c:
+        old, new = await owner_first(c)
+        new.binary = BINARY
+        await restart(new)
+        client = await RedisClient.connect(new.redis_port)
+        assert await client.pipeline([["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]] * 9) == [*range(1, 10)]
+        assert "release 0.6 on all nodes" in str(await client("XADD", "events", "*", "a", 1))
+
+        async def has_added() -> bool:
+            return await client("XADD", "events", "1-1", "a", 1) == b"1-1"
+
+        old.binary = BINARY
+        await restart(old)
+        await eventually(has_added)
