@@ -214,6 +214,8 @@ orbweb_protocol::rules! {
     ReplicateRemovals = "replicate-removals",
     /// While a script runs, other writes to the values of its slot wait.
     ScriptLocksSlot = "script-locks-slot",
+/// A request for a channel doesn't wait behind requests for values.
+ChannelsOvertakeValues = "channels-overtake-values",
     /// Requests for values don't time out while their owner runs a long script or replicates a large write.
     WaitWhileBusy = "wait-while-busy",
     /// An owner doesn't append a publication after a later one of the same requester.

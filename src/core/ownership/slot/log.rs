@@ -6,7 +6,7 @@ mod followers;
 mod outcomes;
 mod uncommitted;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::data::slot_data::ENTRY_OVERHEAD_BYTES;
@@ -60,6 +60,9 @@ pub(crate) struct Log {
     /// For each requester, the first and the last number of a contiguous range of operations. This owner knows the
     /// outcome of each. Some changed nothing, so they aren't in the log.
     decided: SmallMap<Incarnation, (u64, u64)>,
+    /// Operations on values that haven't run, although later operations on channels have. The next owner doesn't know
+    /// that, and reports their outcome as unknown.
+    overtaken: BTreeSet<OperationId>,
     /// Operations that were refused. If a duplicate of one is still in flight, it is refused again.
     refused: BTreeMap<OperationId, ErrorCode>,
     /// The index of the last change at the previous call of `shrink`.
@@ -88,6 +91,7 @@ impl Log {
             owner_delivers_up_to: 0,
             followers: SmallMap::default(),
             decided: SmallMap::default(),
+            overtaken: BTreeSet::new(),
             refused: BTreeMap::new(),
             last_at_shrink: 0,
             last_large_change: (0, Millis(0)),

@@ -2,6 +2,7 @@
 //! bounded. If the queue is full, the sender is notified and retries.
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame, Query};
@@ -36,6 +37,11 @@ impl OwnerRequest {
             PeerFrame::Query { query, .. } => query.reads_values(),
             _ => false,
         }
+    }
+
+    fn is_for_channel(&self) -> bool {
+        !self.is_for_values()
+            && !matches!(self.frame, PeerFrame::Query { query: Query::Values(_), .. })
     }
 
     /// Redirects the sender to `owner`, or asks it to retry if that is `None`.
@@ -131,6 +137,22 @@ impl Parked {
         self.slots.get(&slot).into_iter().flatten()
     }
 
+    /// The numbers of a requester's parked operations on values, in order of arrival.
+    pub(crate) fn value_operations(
+        &self,
+        slot: Slot,
+        requester: Incarnation,
+    ) -> impl Iterator<Item = u64> {
+        self.iter(slot).filter_map(move |request| match &request.frame {
+            PeerFrame::Operation(operation)
+                if request.from == requester && request.is_for_values() =>
+            {
+                Some(operation.number)
+            }
+            _ => None,
+        })
+    }
+
     /// Whether a slot has parked requests.
     pub fn has_requests(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)
@@ -138,10 +160,11 @@ impl Parked {
 
     /// Whether an earlier request of the same sender is parked for a slot. A request must not overtake it.
     pub fn has_earlier_request(&self, slot: Slot, request: &OwnerRequest) -> bool {
-        // A read of values may wait for a script, and no channel depends on it.
+        // Values may wait for a script, and no channel depends on them.
         let concerns = |other: &OwnerRequest| {
-            request.is_for_values()
-                || !matches!(other.frame, PeerFrame::Query { query: Query::Values(_), .. })
+            !request.is_for_channel()
+                || other.is_for_channel()
+                || is_disabled(Rule::ChannelsOvertakeValues)
         };
         let before = |other: &OwnerRequest| {
             other.sequence < request.sequence && other.from == request.from && concerns(other)

@@ -66,6 +66,31 @@ fn requests_wait_for_a_script_that_outlasts_their_timeout() {
 }
 
 #[test]
+fn publications_overtake_a_script_and_the_writes_behind_it() {
+    for role in 0..3 {
+        let mut mesh = Mesh::new();
+        let node = mesh.roles()[role];
+        mesh.start_script(node);
+        let mut writes = Vec::new();
+        for _ in 0..300 {
+            let publish = mesh.start_request(node, alice(), publication("1"));
+            writes.push(mesh.start_push(node));
+            assert!(matches!(mesh.replies.get(&publish), Some(Reply::Published { .. })));
+        }
+        mesh.run_script(1_000);
+
+        let (owner, result) = mesh.script_result(push(["script"]));
+        mesh.inject(owner, result);
+        for write in writes {
+            assert!(matches!(mesh.replies[&write], Reply::Values(ValueReply::Executed(_))));
+        }
+        let elements = mesh.elements(mesh.roles()[1]);
+        assert_eq!(elements[..2], ["before", "script"]);
+        assert_eq!(elements.len(), 302);
+    }
+}
+
+#[test]
 fn a_script_waits_for_a_replication_that_outlasts_its_timeout() {
     let mut mesh = Mesh::new();
     let [_, follower, requester] = mesh.roles();
@@ -86,9 +111,8 @@ fn a_script_that_never_ends_times_out_and_unlocks_its_slot() {
     let mut mesh = Mesh::new();
     let [.., requester] = mesh.roles();
     let script = mesh.start_script(requester);
-    let publish = mesh.start_request(requester, alice(), publication("1"));
     mesh.run_script(OPERATION_TIMEOUT_MS + 500);
-    assert_eq!((mesh.replies.get(&script), &mesh.replies[&publish]), (None, &TIMED_OUT));
+    assert_eq!(mesh.replies.get(&script), None);
     mesh.run_script(BUSY_TIMEOUT_MS - OPERATION_TIMEOUT_MS);
     assert_eq!(mesh.replies[&script], TIMED_OUT);
     mesh.write(requester, push(["after"]));

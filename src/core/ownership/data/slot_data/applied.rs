@@ -125,6 +125,8 @@ impl AppliedOperations {
         range.last = operation.number.max(before);
         if operation.number > before + 1 {
             self.record_gap(operation, before);
+        } else if operation.number < before && self.gaps.contains(operation) {
+            self.gaps.fill(operation.requester, operation.number, operation.number);
         }
     }
 

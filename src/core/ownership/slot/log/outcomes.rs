@@ -10,6 +10,7 @@ const REFUSED_MAX: usize = 8_192;
 impl Log {
     /// Records that the outcome of an operation is known. The requester's next operation can follow.
     pub(crate) fn mark_decided(&mut self, operation: OperationId) {
+        self.overtaken.remove(&operation);
         let (first, last) = self.decided.get_or_default(operation.requester);
         if operation.number > *last + 1 {
             *first = operation.number;
@@ -27,6 +28,23 @@ impl Log {
     /// The number of a requester's last operation whose outcome is known here; 0 = none.
     pub(crate) fn last_decided(&self, requester: Incarnation) -> u64 {
         self.decided.get(&requester).map_or(0, |(_, last)| *last)
+    }
+
+    /// Records that an operation on values is still to run, whichever later ones on channels are decided.
+    pub(crate) fn mark_overtaken(&mut self, operation: OperationId) {
+        self.overtaken.insert(operation);
+    }
+
+    /// The number of a requester's first overtaken operation. Drops those below `lowest`, which it has given up.
+    pub(crate) fn first_overtaken(&mut self, requester: Incarnation, lowest: u64) -> Option<u64> {
+        let id_of = |number| OperationId { requester, number };
+        loop {
+            let first = *self.overtaken.range(id_of(0)..=id_of(u64::MAX)).next()?;
+            if first.number >= lowest {
+                return Some(first.number);
+            }
+            self.overtaken.remove(&first);
+        }
     }
 
     /// Records that an operation is refused permanently, and why.
@@ -53,6 +71,7 @@ impl Log {
 
     /// Drops the state of requesters that aren't live.
     pub(crate) fn retain_requesters(&mut self, is_live: impl Fn(Incarnation) -> bool) {
+        self.overtaken.retain(|operation| is_live(operation.requester));
         self.decided.retain(|requester, _| is_live(*requester));
         self.refused.retain(|operation, _| is_live(operation.requester));
     }

@@ -68,6 +68,35 @@ impl OwnedSlot<'_> {
         }
     }
 
+    /// The number that an operation must have to run next. One on a channel overtakes the parked ones on values.
+    fn expected_number(
+        &mut self,
+        requester: Incarnation,
+        operation: &Operation,
+        cx: &mut SlotContext<'_>,
+    ) -> u64 {
+        let applied = self.open_data(cx.node).applied().last(requester);
+        let decided = self.log_mut().map_or(0, |log| log.last_decided(requester));
+        let next = operation.lowest_pending.max(applied.max(decided) + 1);
+
+        let overtaken =
+            self.log_mut().and_then(|log| log.first_overtaken(requester, operation.lowest_pending));
+        if matches!(operation.body, OperationBody::Values(_)) {
+            return overtaken.unwrap_or(next);
+        } else if operation.number <= next {
+            return next;
+        }
+
+        let mut expected = next;
+        for number in cx.node.parked.value_operations(self.id, requester) {
+            expected += u64::from(number == expected);
+        }
+        for number in next..expected {
+            self.log_or_open(cx).mark_overtaken(OperationId { requester, number });
+        }
+        expected
+    }
+
     /// Applies an operation if it is the next in sequence. `None`: the sender gets the result once the change is
     /// committed.
     fn apply_in_order(
@@ -76,11 +105,9 @@ impl OwnedSlot<'_> {
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
+        let expected = self.expected_number(requester, &operation, cx);
         let Operation { lowest_pending: lowest, number, channel, options, body, .. } = operation;
         let id = OperationId { requester, number };
-        let applied = self.open_data(cx.node).applied().last(requester);
-        let decided = self.log_mut().map_or(0, |log| log.last_decided(requester));
-        let expected = lowest.max(applied.max(decided) + 1);
         if number > expected {
             return Some(Outcome::Expected(expected));
         }
