@@ -1,5 +1,5 @@
-"""Unmodified queue libraries on three nodes. The owner of the queue is killed while jobs run, and no acknowledged job is
-lost."""
+"""Unmodified queue libraries on three nodes. The owner of the queue is killed while jobs run. Each job runs once, and
+none stays in the queue."""
 
 import asyncio
 import contextlib
@@ -8,64 +8,80 @@ import sys
 
 import pytest
 from channels_redis.core import RedisChannelLayer
-from harness import DEADLINE_S, Node, eventually
+from harness import DEADLINE_S, eventually
 from harness.layouts import in_both_layouts
-from harness.redis import owner_first, redis_cluster
-from harness.subprocesses import started
+from harness.redis import RedisClient, owner_first, redis_cluster
+from harness.subprocesses import run_through_fault, started
 
 HERE = pathlib.Path(__file__).parent
 JOBS = 200
 
 
-async def next_number(process: asyncio.subprocess.Process) -> int | None:
-    """The next number that a process prints; `None` for `failed`."""
-    while line := await process.stdout.readline():
-        if line.strip().isdigit() or line == b"failed\n":
-            return None if line == b"failed\n" else int(line)
+async def next_number(process: asyncio.subprocess.Process) -> int:
+    """Skips other lines, such as Workerman's banner."""
+    while line := await asyncio.wait_for(process.stdout.readline(), DEADLINE_S):
+        assert line != b"failed\n"
+        if line.strip().isdigit():
+            return int(line)
     raise AssertionError("the process has ended")
 
 
-async def assert_no_job_is_lost(key: str, *command: object, layout: str = "") -> None:
+async def assert_each_job_runs_once(keys: list[str], *command: object, layout: str = "") -> None:
+    """The library keeps its waiting jobs in the first key, and its delayed, running or failed jobs in the others."""
+    done = []
+
+    async def collect(worker: asyncio.subprocess.Process) -> None:
+        async for line in worker.stdout:
+            if line.strip().isdigit():
+                done.append(int(line))
+
     async with redis_cluster(3, more=layout) as c, contextlib.AsyncExitStack() as stack:
-        owner, *others = await owner_first(c, key)
+        owner, *others = await owner_first(c, keys[0])
+        client = await RedisClient.connect(others[0].redis_port)
         producer = await stack.enter_async_context(started(*command, "push", others[0].redis_port))
-        acknowledged, done = set(), []
+        workers = [await stack.enter_async_context(started(*command, "work", node.redis_port)) for node in others]
+        collected = asyncio.gather(*map(collect, workers))
 
-        async def collect(node: Node) -> None:
-            async with started(*command, "work", node.redis_port) as worker:
-                while True:
-                    done.append(await next_number(worker))
+        for number in range(JOBS):
+            if number == JOBS // 2:
+                await eventually(lambda: done, what="a job has run")
+            producer.stdin.write(b"%d\n" % number)
+            if number == JOBS // 2:
+                owner.kill()
+            assert await next_number(producer) == number
 
-        workers = [asyncio.create_task(collect(node)) for node in others]
-        try:
-            for number in range(JOBS):
-                producer.stdin.write(b"%d\n" % number)
-                if number == JOBS // 2:
-                    await eventually(lambda: done, what="a job has run")
-                    owner.kill()
-                acknowledged.add(await asyncio.wait_for(next_number(producer), DEADLINE_S))
-            acknowledged.discard(None)
-            assert len(acknowledged) > JOBS - 10
-            await eventually(lambda: acknowledged <= set(done), what="all acknowledged jobs have run")
-            assert len(done) < JOBS + 10 and not any(worker.done() for worker in workers)
-        finally:
-            for worker in workers:
-                worker.cancel()
-            await asyncio.gather(*workers, return_exceptions=True)
+        async def queue_is_empty() -> bool:
+            return await client("EXISTS", *keys) == 0
+
+        await eventually(lambda: len(set(done)) == JOBS, what="all jobs have run")
+        await eventually(queue_is_empty)
+        assert [worker.returncode for worker in workers] == [None, None]
+
+    await collected
+    assert sorted(done) == list(range(JOBS))
 
 
 @in_both_layouts
 async def test_laravels_queue(layout: str) -> None:
-    await assert_no_job_is_lost("queues:probe", "php", HERE / "php" / "laravel_queue.php", layout=layout)
-
-
-async def test_rq() -> None:
-    await assert_no_job_is_lost("rq:probe", sys.executable, HERE / "python" / "rq_roles.py")
+    keys = [f"shop_database_queues:default{suffix}" for suffix in ("", ":delayed", ":reserved")]
+    await assert_each_job_runs_once(keys, "php", HERE / "php" / "laravel_queue.php", layout=layout)
 
 
 @pytest.mark.originals
 async def test_workermans_queue(tmp_path: pathlib.Path) -> None:
-    await assert_no_job_is_lost("{redis-queue}", "php", HERE / "php" / "workerman_queue.php", "start", tmp_path)
+    keys = ["{redis-queue}-waitingnumbers", "{redis-queue}-delayed", "{redis-queue}-failed"]
+    await assert_each_job_runs_once(keys, "php", HERE / "php" / "workerman_queue.php", "start", tmp_path)
+
+
+@pytest.mark.parametrize(
+    "application",
+    [[sys.executable, HERE / "python" / "rq_queue.py"], ["ruby", HERE / "ruby" / "sidekiq_queue.rb"]],
+    ids=["rq", "sidekiq"],
+)
+async def test_a_library_with_its_own_worker_program(application: list[object]) -> None:
+    async with redis_cluster(3) as c:
+        owner, *others = await owner_first(c)
+        await run_through_fault(owner.kill, [*application, *(node.redis_port for node in others)])
 
 
 async def test_laravels_cache_tags() -> None:

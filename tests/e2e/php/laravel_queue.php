@@ -23,11 +23,20 @@ class PrintNumber
     }
 }
 
+/** The extension doesn't throw for errors that begin with ERR. */
+function throw_last_error(RedisManager $redis): void
+{
+    if ($error = $redis->connection()->client()->getLastError()) {
+        throw new Exception($error);
+    }
+}
+
 $redis = new RedisManager(null, 'phpredis', [
     'options' => ['prefix' => 'shop_database_'],
     'default' => ['host' => '127.0.0.1', 'port' => (int) $argv[2], 'read_timeout' => 60],
 ]);
-$queue = new RedisQueue($redis, 'default', null, retryAfter: 3, blockFor: 1);
+// No reservation expires during a test, so a retry can neither hide a lost reply nor repeat a slow job.
+$queue = new RedisQueue($redis, 'default', null, retryAfter: 3600, blockFor: 1);
 $queue->setContainer(new Container());
 
 if ($argv[1] === 'tags') {
@@ -41,19 +50,13 @@ if ($argv[1] === 'tags') {
     $found = array_values(array_filter(range(1, 1200), $isCached));
     exit($found === range(2, 1200, 2) ? 0 : throw new Exception(json_encode($found)));
 }
-while ($argv[1] === 'work' || ($line = fgets(STDIN)) !== false) {
-    try {
-        if ($argv[1] === 'work') {
-            $queue->pop()?->fire();
-            continue;
-        }
-        $number = (int) $line;
-        $redis->connection()->client()->clearLastError();
-        $number % 10 ? $queue->push('PrintNumber', $number) : $queue->later(1, 'PrintNumber', $number);
-        // The extension doesn't throw for errors that begin with ERR.
-        echo $redis->connection()->client()->getLastError() ? "failed\n" : $line;
-    } catch (Throwable $error) {
-        fwrite(STDERR, $error->getMessage() . "\n");
-        echo $argv[1] === 'push' ? "failed\n" : '';
-    }
+while ($argv[1] === 'work') {
+    $queue->pop()?->fire();
+    throw_last_error($redis);
+}
+while (($line = fgets(STDIN)) !== false) {
+    $number = (int) $line;
+    $number % 10 ? $queue->push('PrintNumber', $number) : $queue->later(1, 'PrintNumber', $number);
+    throw_last_error($redis);
+    echo $line;
 }
