@@ -41,7 +41,10 @@ async def database() -> AsyncIterator[Database]:
 
 @pytest.mark.parametrize(
     "scenario",
-    [[*NODE, "bee-queue"], [*NODE, "bull"], [*NODE, "bullmq"], [*NODE, "socket.io streams"], [*PHP, "symfony_tags"], [*PHP, "laravel_newsletter"]],
+    [
+        *([*NODE, use] for use in ("bee-queue", "bull", "bullmq", "socket.io streams")),
+        *([*PHP, use] for use in ("symfony_tags", "laravel_newsletter")),
+    ],
     ids=lambda scenario: scenario[-1],
 )
 async def test_a_library(scenario: list[object]) -> None:
@@ -155,4 +158,6 @@ async def test_dramatiq_runs_the_jobs_of_dead_workers() -> None:
             survivor.join("default", timeout=1000 * DEADLINE_S)
         finally:
             worker.stop(timeout=1000)
+        assert done.empty(), "a job has run twice"
+        assert survivor.client.keys("dramatiq:*default*") == [], "a job is waiting, unacknowledged or dead"
         assert survivor.client.zrange("dramatiq:__heartbeats__", 0, -1) == [survivor.broker_id.encode()]

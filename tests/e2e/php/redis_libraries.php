@@ -148,7 +148,13 @@ function laravel_newsletter(int ...$ports): void
     }
     same($redis->zCard('queues:mail:delayed'), 0);
     same($redis->lLen('queues:mail') + $redis->zCard('queues:mail:reserved'), 10_000);
-    same(json_decode($redis->lIndex('queues:mail', -1))->data[0], 10_000);
+    $jobs = $redis->zRange('queues:mail:reserved', 0, -1);
+    foreach (range(0, 9_000, 1_000) as $first) {
+        array_push($jobs, ...$redis->lRange('queues:mail', $first, $first + 999));
+    }
+    $numbers = array_map(fn (string $job) => json_decode($job)->data[0], $jobs);
+    same(end($numbers), 10_000);
+    same(array_diff(range(1, 10_000), $numbers), []);
 }
 
 set_error_handler(fn (int $level, string $text) => throw new ErrorException($text), E_ALL & ~E_DEPRECATED);
