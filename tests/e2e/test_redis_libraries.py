@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import pathlib
 import random
 from collections.abc import Iterator
@@ -96,7 +97,10 @@ async def test_the_workerman_client(ports: list[int], tmp_path: pathlib.Path) ->
 
 async def test_action_cable(ports: list[int]) -> None:
     output = await run("ruby", pathlib.Path(__file__).parent / "ruby" / "action_cable.rb", *ports[:2])
-    assert output.split() == ["subscribed", '{"text":"hi"}']
+    confirmation, *messages = output.split()
+    assert confirmation == "subscribed"
+    # Action Cable runs callbacks on a thread pool, in any order.
+    assert sorted(json.loads(message)["number"] for message in messages) == list(range(1, 20, 2))
 
 
 def test_action_cable_commands_in_resp3(ports: list[int]) -> None:

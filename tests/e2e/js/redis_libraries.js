@@ -116,11 +116,11 @@ const uses = {
     const { RedisPubSub } = await load('graphql-redis-subscriptions');
     const [a, b, c] = ports.map((port) => new RedisPubSub({ connection: { host, port } }));
     const events = new EventEmitter();
-    await b.subscribe('post.added', (/** @type {object} */ post) => events.emit('post', post));
-    await c.subscribe('post.*', (/** @type {object} */ post) => events.emit('post', post), { pattern: true });
-    const received = next(events, 'post', 2);
-    await a.publish('post.added', { id: 7 });
-    assert.deepEqual(await received, [{ id: 7 }, { id: 7 }]);
+    await b.subscribe('post.added', (/** @type {object} */ post) => events.emit('exact', post));
+    await c.subscribe('post.*', (/** @type {object} */ post) => events.emit('pattern', post), { pattern: true });
+    const received = Promise.all([next(events, 'exact', 2), next(events, 'pattern', 3)]);
+    for (const [id, topic] of ['post.added', 'user.added', 'post.edited', 'post.added'].entries()) await a.publish(topic, { id });
+    assert.deepEqual(await received, [[{ id: 0 }, { id: 3 }], [{ id: 0 }, { id: 2 }, { id: 3 }]]);
   },
 
   async 'resumable-stream'() {
@@ -170,7 +170,7 @@ const uses = {
     const editors = [];
     for (const port of ports) {
       // It is called only while the extension holds its lock.
-      const onStoreDocument = async () => events.emit('stored');
+      const onStoreDocument = async (/** @type {any} */ { document }) => events.emit('stored', String(document.getText('text')));
       const server = new Hocuspocus({ quiet: true, debounce: 0, onStoreDocument, extensions: [new Redis({ host, port })] });
       editors.push(await server.openDirectConnection('notes'));
     }
@@ -178,7 +178,8 @@ const uses = {
     const changed = texts.map((text) => new Promise((done) => text.observe(done)));
     const stored = once(events, 'stored');
     await editors[0].transact(() => texts[0].insert(0, 'hello'));
-    await Promise.all([stored, ...changed]);
+    assert.deepEqual(await stored, ['hello']);
+    await Promise.all(changed);
     assert.deepEqual(texts.map(String), ['hello', 'hello', 'hello']);
   },
 

@@ -17,8 +17,8 @@ received = Queue.new
 Timeout.timeout(60) do
   listening.pubsub.subscribe("chat_1", ->(message) { received << message }, -> { received << "subscribed" })
   puts received.pop
-  sending.broadcast("chat_1", { text: "hi" })
-  puts received.pop
+  20.times { |number| sending.broadcast("chat_#{number % 2}", { number: number }) }
+  10.times { puts received.pop }
   # It unsubscribes, and waits until the node has confirmed the last unsubscribe.
   listening.pubsub.shutdown
 end
