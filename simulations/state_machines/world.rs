@@ -132,6 +132,7 @@ enum SimEvent {
     StartWorkers,
     CollectionStep,
     FinishScript(Incarnation, Box<(ScriptJob, ScriptResult)>),
+    FinishWrite(Incarnation, Box<(ScriptJob, orbweb_ownership::PreparedWrite)>),
     /// The heartbeat of a long script.
     ContinueScript(Incarnation, Box<ScriptJob>),
     InvokeRandomOperation,
@@ -442,7 +443,8 @@ impl World {
             SimEvent::Recover(number) => self.recover(number),
             SimEvent::StartWorkers => self.start_workers(),
             SimEvent::ContinueScript(node, job) => self.dispatch(node, Event::ScriptRunning(job)),
-            SimEvent::FinishScript(node, it) => self.dispatch(node, Event::ScriptFinished(it)),
+            SimEvent::FinishScript(node, it) => self.finish_script(node, it.0, it.1),
+            SimEvent::FinishWrite(node, it) => self.dispatch(node, Event::WritePrepared(it)),
             SimEvent::Rejoin(node) => self.rejoin(node),
             // Real links refuse a second node with the same name, but they are not simulated here.
             SimEvent::Restart(number) if self.nodes.values().any(|node| node.number == number) => {

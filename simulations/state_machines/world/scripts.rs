@@ -4,10 +4,10 @@ use std::ops::Range;
 use anyhow::bail;
 use rand::Rng;
 
-use orbweb_delivery::event::SCRIPT_HEARTBEAT_MS;
+use orbweb_delivery::event::{Event, SCRIPT_HEARTBEAT_MS};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
-use orbweb_protocol::value::ScriptJob;
+use orbweb_protocol::value::{ScriptJob, ScriptResult};
 
 use super::script_run::ScriptRun;
 use super::{SimEvent, World, collection_workload, history_recorder};
@@ -45,6 +45,26 @@ impl World {
             self.schedule(heartbeat, count * SCRIPT_HEARTBEAT_MS);
         }
         self.schedule(SimEvent::FinishScript(node, finished), delay_ms);
+        Ok(())
+    }
+
+    /// A large write takes a while longer, as on a node's second thread.
+    pub(super) fn finish_script(
+        &mut self,
+        node: Incarnation,
+        job: ScriptJob,
+        result: ScriptResult,
+    ) -> anyhow::Result<()> {
+        let running = self.nodes.get_mut(&node).filter(|node| node.paused.is_none());
+        let Some(write) = running
+            .and_then(|node| node.machine.start_large_write(&job, &result, Millis(self.now)))
+        else {
+            return self.dispatch(node, Event::ScriptFinished((job, result).into()));
+        };
+
+        self.outcome.mark("large write", 1);
+        let delay_ms = self.rng.random_range(0..=DURATION_MS_MAX);
+        self.schedule(SimEvent::FinishWrite(node, (job, write.prepare(result)).into()), delay_ms);
         Ok(())
     }
 }

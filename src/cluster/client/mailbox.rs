@@ -3,11 +3,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thiserror::Error;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::mpsc;
 
 use orbweb_ownership::parked::PARKED_MAX;
 use orbweb_protocol::channel::Channel;
-use orbweb_runtime::offload::offload;
 
 use orbweb_delivery::event::{Event, RemoteRequestId, Reply};
 use orbweb_delivery::operations::OPERATIONS_MAX;
@@ -23,18 +22,16 @@ pub const ENGINE_MAILBOX_LEN: usize = OPERATIONS_MAX;
 /// parked requests (those buffered during the claim) resume, and each produces a reply and a delivery.
 pub const SHARD_MAILBOX_LEN: usize = 4 * PARKED_MAX;
 
-/// The state machine behind a lock that readers share. Only the engine modifies it.
+/// The state machine behind a lock that readers share. Only the engine passes events to it.
 #[derive(Clone, Debug)]
 pub struct SharedStateMachine {
     machine: Arc<RwLock<StateMachine>>,
-    /// Held during [`Self::write_offloaded`].
-    offloaded: Arc<Mutex<()>>,
 }
 
 impl SharedStateMachine {
     /// Puts a state machine behind its lock.
     pub fn new(machine: StateMachine) -> Self {
-        Self { machine: Arc::new(RwLock::new(machine)), offloaded: Arc::default() }
+        Self { machine: Arc::new(RwLock::new(machine)) }
     }
 
     /// Locks it for reading, unless the engine has the lock or waits for it.
@@ -42,34 +39,14 @@ impl SharedStateMachine {
         self.machine.try_read().ok()
     }
 
-    /// Locks it for reading. This blocks the thread while the engine handles a batch of events. A task must call
-    /// [`Self::wait_for_offloaded`] first.
+    /// Locks it for reading. This blocks the thread while the engine handles a batch of events.
     pub fn read(&self) -> RwLockReadGuard<'_, StateMachine> {
         self.machine.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks it for the engine.
+    /// Locks it for writing.
     pub fn write(&self) -> RwLockWriteGuard<'_, StateMachine> {
         self.machine.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Runs long work of the engine on a blocking thread.
-    pub async fn write_offloaded<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut StateMachine) -> T + Send + 'static,
-    ) -> T {
-        let (_guard, shared) = (self.offloaded.lock().await, self.clone());
-        match offload(move || work(&mut shared.write())).await.map_err(|it| it.try_into_panic()) {
-            Ok(result) => result,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and drops this task, too.
-            Err(Err(_)) => std::future::pending().await,
-        }
-    }
-
-    /// Waits for the end of such work, without blocking the thread.
-    pub async fn wait_for_offloaded(&self) {
-        drop(self.offloaded.lock().await);
     }
 }
 

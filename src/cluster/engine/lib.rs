@@ -1,6 +1,6 @@
 //! The engine: the single task that runs the state machine. It receives events from the frontends' mailbox and frames
 //! from the links, and passes the resulting actions to the [`Executor`]. Its only decision is how to share its
-//! thread with gossip and links: it yields between batches, and applies a large write on a blocking thread.
+//! thread with gossip and links: it yields between batches.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -126,8 +126,6 @@ struct EventQueues {
     tick_due: bool,
     frames: VecDeque<Event>,
     requests: VecDeque<Event>,
-    /// The event that has ended the current batch, because it may take long.
-    long_event: Option<Event>,
     links_open: bool,
     /// All senders of the mailbox were dropped.
     mailbox_closed: bool,
@@ -148,7 +146,6 @@ impl EventQueues {
             tick_due: false,
             frames: VecDeque::new(),
             requests: VecDeque::new(),
-            long_event: None,
             links_open: true,
             mailbox_closed: false,
             has_background_work: false,
@@ -197,9 +194,6 @@ impl Engine {
             ticks += u64::from(tick_due);
             let BatchSummary { events, view_changed, time_span } = self.handle_batch(&mut queues);
             self.executor.submit(&mut queues.results, events).await;
-            if let Some(event) = queues.long_event.take() {
-                self.handle_long_event(event, &mut queues.results).await;
-            }
             if tick_due {
                 self.update_memory_accounting();
             }
@@ -260,7 +254,7 @@ impl Engine {
         if std::mem::take(&mut queues.tick_due) {
             machine.handle(Event::Tick, (self.clock)(), &mut results.actions);
         }
-        'batch: for queue in [&mut queues.frames, &mut queues.requests] {
+        for queue in [&mut queues.frames, &mut queues.requests] {
             let mut started_at = None;
             while let Some(mut event) = queue.pop_front() {
                 divert_io_layer_frames(&mut event, results);
@@ -268,10 +262,6 @@ impl Engine {
                 summary.view_changed |= matches!(event, Event::ClusterState(_));
                 // The process can stall between two events, and the state machine must notice that.
                 let now = (self.clock)();
-                if machine.may_take_long(&event, now) {
-                    queues.long_event = Some(event);
-                    break 'batch;
-                }
                 let is_slice_over = now.since(*started_at.get_or_insert(now)) >= TIME_SLICE_MS;
                 let spans = self.tracer.start_event_spans(&event, &machine);
                 match (event, queue.front()) {
@@ -299,18 +289,6 @@ impl Engine {
         }
         queues.has_background_work = machine.has_background_work();
         summary
-    }
-
-    /// Heartbeats go on meanwhile. Otherwise the node's slots would fail over, and the write would be lost each time.
-    async fn handle_long_event(&self, event: Event, results: &mut ActionBatch) {
-        let clock = self.clock;
-        let handle = move |machine: &mut StateMachine| {
-            let mut actions = Vec::new();
-            machine.handle(event, clock(), &mut actions);
-            actions
-        };
-        results.actions.extend(self.state_machine.write_offloaded(handle).await);
-        self.executor.submit(results, 1).await;
     }
 
     /// Reports the state machine's memory usage to the node, and updates the state machine's memory limit.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::shared::Shared;
+use orbweb_ownership::PreparedWrite;
 use orbweb_ownership::headroom::MemoryBreakdown;
 pub use orbweb_ownership::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_ownership::owner::SlotCounters;
@@ -87,6 +88,8 @@ pub enum Event {
     JournalSynced(u64),
     /// The node has run a script; see [`Action::RunScript`].
     ScriptFinished(Box<(ScriptJob, ScriptResult)>),
+    /// Replaces that event after `StateMachine::start_large_write`.
+    WritePrepared(Box<(ScriptJob, PreparedWrite)>),
     /// The heartbeat of a script that still runs. Its slot stays locked, and requests for it keep waiting.
     ScriptRunning(Box<ScriptJob>),
     /// This node is leaving the cluster and must hand over its slots.

@@ -7,6 +7,7 @@ use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
 use super::event::{Action, Event, Request, StateMachineStatus};
 use super::fanout::{self, Fanout};
 use super::router::{Context, Router};
+use orbweb_ownership::LargeWrite;
 use orbweb_ownership::disk::DiskState;
 use orbweb_ownership::headroom::MemoryUsage;
 use orbweb_ownership::output::Output;
@@ -20,7 +21,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::{ValueKey, ValueSettings, ValueState};
+use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueSettings, ValueState};
 
 /// Capacity that the frame buffers keep between events.
 const FRAME_BUFFER_CAPACITY: usize = 256;
@@ -117,6 +118,10 @@ impl StateMachine {
                 let (job, result) = *finished;
                 self.ownership.finish_script(&job, result, now, &mut out);
             }
+            Event::WritePrepared(prepared) => {
+                let (job, write) = *prepared;
+                self.ownership.finish_large_write(&job, write, now, &mut out);
+            }
             Event::ScriptRunning(job) => self.ownership.continue_script(&job, now, &mut out),
             Event::Headroom(headroom) => self.ownership.set_peer_headroom(headroom),
             Event::JournalSynced(number) => self.ownership.handle_synced(number, now, &mut out),
@@ -177,18 +182,15 @@ impl StateMachine {
         self.out = out;
     }
 
-    /// Whether an event may apply a large write. That is one step, and can take seconds.
-    pub fn may_take_long(&self, event: &Event, now: Millis) -> bool {
-        match event {
-            Event::ScriptFinished(finished) => self.ownership.has_long_script(finished.0.slot, now),
-            Event::Frames { frames, .. } => frames.iter().any(|frame| match frame {
-                PeerFrame::Replicate { tails } => {
-                    tails.iter().any(|tail| self.ownership.has_large_change(tail))
-                }
-                _ => false,
-            }),
-            _ => false,
-        }
+    /// Call this before [`Event::ScriptFinished`]. If that event could take long, returns the work that another thread must
+    /// do for [`Event::WritePrepared`] instead.
+    pub fn start_large_write(
+        &mut self,
+        job: &ScriptJob,
+        result: &ScriptResult,
+        now: Millis,
+    ) -> Option<LargeWrite> {
+        self.ownership.start_large_write(job, result, now)
     }
 
     /// Reads a key locally. Returns `None` if the read would need another node or would have to wait.

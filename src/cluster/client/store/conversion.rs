@@ -101,7 +101,7 @@ impl Store {
                 let _sender_lives = layouts.changed().await;
                 continue;
             };
-            if self.owns(FIRST_SLOT).await {
+            if self.owns(FIRST_SLOT) {
                 match Box::pin(direct.convert(&layout)).await {
                     Ok(()) | Err(StoreError::LayoutChanged) => {}
                     Err(error) => direct.report_failure(&layout, error).await,
@@ -125,7 +125,7 @@ impl Store {
                 spaces.filter_map(|space| counts.get(&space)).map(|count| count.keys).sum();
         }
         while let Some(database) = (progress.next.0..KeySpace::DATABASES).find(is_converting) {
-            if !self.owns(FIRST_SLOT).await || self.known_layout().as_deref() != Some(layout) {
+            if !self.owns(FIRST_SLOT) || self.known_layout().as_deref() != Some(layout) {
                 return Ok(());
             }
             let cursor = if progress.next.0 == database { progress.next.1 } else { 0 };

@@ -11,16 +11,9 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
     KeySpace, ScriptJob, ScriptResult, ValueKey, ValueResponse, ValueState, ValueUsage,
 };
+use orbweb_runtime::offload::offload;
 
 impl Store {
-    /// Waits while the engine applies a large write. A task calls this before the other methods, which would block its
-    /// thread for that time.
-    pub async fn wait_for_engine(&self) {
-        if let Some(local) = &self.inner.local {
-            local.state_machine.wait_for_offloaded().await;
-        }
-    }
-
     /// Reads a key for a script, committed or not.
     pub fn value_for_script(&self, key: &ValueKey) -> Option<ValueState> {
         let LocalReader { state_machine, clock } = self.inner.local.as_ref()?;
@@ -64,13 +57,28 @@ impl Store {
 
     /// Passes the result of a script to the state machine, which then commits it.
     pub async fn finish_script(&self, job: ScriptJob, result: ScriptResult) {
+        let large = self.inner.local.as_ref().and_then(|local| {
+            local.state_machine.write().start_large_write(&job, &result, (local.clock)())
+        });
+        let event = match large {
+            None => Event::ScriptFinished((job, result).into()),
+            Some(write) => {
+                // After a panic, which is logged, the script's lock expires.
+                let Ok(write) =
+                    self.with_heartbeats(&job, offload(move || write.prepare(result))).await
+                else {
+                    return;
+                };
+                Event::WritePrepared((job, write).into())
+            }
+        };
+
         // This fails only when the node stops.
-        let _ignored = self.inner.engine.push(Event::ScriptFinished((job, result).into())).await;
+        let _ignored = self.inner.engine.push(event).await;
     }
 
     /// Some keys of [`KeySpace::MOVES`] from each slot that this node serves. It may take a few seconds to find one.
-    pub async fn owned_moves(&self) -> Vec<ValueKey> {
-        self.wait_for_engine().await;
+    pub fn owned_moves(&self) -> Vec<ValueKey> {
         let Some(LocalReader { state_machine, clock }) = &self.inner.local else {
             return Vec::new();
         };
@@ -84,8 +92,7 @@ impl Store {
         Some(self.inner.local.as_ref()?.state_machine.read().ownership().value_usage())
     }
 
-    pub(super) async fn owns(&self, slot: Slot) -> bool {
-        self.wait_for_engine().await;
+    pub(super) fn owns(&self, slot: Slot) -> bool {
         self.inner.local.as_ref().is_some_and(|it| it.state_machine.read().ownership().owns(slot))
     }
 }

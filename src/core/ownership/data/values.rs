@@ -17,6 +17,7 @@ mod merge;
 mod reader;
 mod recent;
 mod replies;
+mod staged;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -45,6 +46,7 @@ use orbweb_protocol::value::{
 };
 pub(crate) use reader::TableReader;
 pub use replies::{REPLY_TTL_MS, ReplyCache};
+pub(crate) use staged::StagedTable;
 pub use usage::SpaceUsage;
 
 /// Keys in the order of a time.

@@ -4,16 +4,13 @@
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
-use orbweb_protocol::collection::MEMBERS_PER_STEP;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::peer::{Change, Lane, PeerFrame, SlotTail};
+use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
 use orbweb_protocol::value::ScriptJob;
 
 /// The interval between two reports of a large write.
 const REPORT_INTERVAL_MS: u64 = 250;
-/// A script counts as long after this time. Applying its writes can take about as long as making them did.
-const LONG_SCRIPT_MS: u64 = 50;
 
 impl Ownership {
     /// Handles the heartbeat of a script that this node still runs.
@@ -48,22 +45,5 @@ impl Ownership {
             let nodes = Vec::from_iter(cluster.live.iter().copied());
             out.send_all(&nodes, Lane::Control, PeerFrame::Busy(slot));
         }
-    }
-
-    /// Whether the slot's script has run for so long that applying its result may take long, too.
-    pub fn has_long_script(&self, slot: Slot, now: Millis) -> bool {
-        let script = self.slots.get(slot).and_then(|it| it.owner()?.script.as_ref());
-        script.is_some_and(|script| now.since(script.started_at) >= LONG_SCRIPT_MS)
-    }
-
-    /// Whether a follower may have to apply a large write when it gets these changes.
-    pub fn has_large_change(&self, tail: &SlotTail) -> bool {
-        let has_parts = || self.slots.get(tail.slot)?.follower().map(|it| it.has_parts());
-        tail.changes.iter().any(|change| match &**change {
-            Change::Values { change, .. } => {
-                change.entry_count() > MEMBERS_PER_STEP || has_parts() == Some(true)
-            }
-            change => matches!(change, Change::ValuesPart { .. }),
-        })
     }
 }

@@ -4,11 +4,11 @@ use crate::data::lazy_box::HasEmpty as _;
 use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
-use crate::slot::node_state::NodeState;
+use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
 use crate::slot::state::Role;
-use crate::slot::values::OwnedValues;
+use crate::slot::values::{LargeWrite, OwnedValues, PreparedWrite};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
@@ -89,17 +89,54 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
+        self.with_script(job.slot, now, out, |values, cx| {
+            values.finish_script(job.operation, result, cx)
+        });
+    }
+
+    /// Returns the work for another thread, if [`Self::finish_script`] could take long with this result.
+    pub fn start_large_write(
+        &mut self,
+        job: &ScriptJob,
+        result: &ScriptResult,
+        now: Millis,
+    ) -> Option<LargeWrite> {
+        OwnedValues(&mut self.slots.owned(job.slot)?).start_large_write(
+            job.operation,
+            result,
+            &self.node.context(now, &mut Output::default()),
+        )
+    }
+
+    /// Like [`Self::finish_script`], with the result of that work.
+    pub fn finish_large_write(
+        &mut self,
+        job: &ScriptJob,
+        write: PreparedWrite,
+        now: Millis,
+        out: &mut Output,
+    ) {
+        self.with_script(job.slot, now, out, |values, cx| {
+            values.send_large_write(job.operation, write, cx)
+        });
+    }
+
+    /// Continues the script of a slot that this node serves, and otherwise forgets it.
+    fn with_script(
+        &mut self,
+        slot: Slot,
+        now: Millis,
+        out: &mut Output,
+        proceed: impl FnOnce(&mut OwnedValues<'_, '_>, &mut SlotContext<'_>),
+    ) {
         self.detect_stall(now);
-        let serves = matches!(self.route(job.slot, now), Route::Serve);
-        if let Some(mut owned) = self.slots.owned(job.slot) {
-            match serves {
-                true => OwnedValues(&mut owned).finish_script(
-                    job.operation,
-                    result,
-                    &mut self.node.context(now, out),
-                ),
-                false => drop(owned.state.script.take()),
-            }
+        let serves = matches!(self.route(slot, now), Route::Serve);
+        let Some(mut owned) = self.slots.owned(slot) else { return };
+
+        if serves {
+            proceed(&mut OwnedValues(&mut owned), &mut self.node.context(now, out));
+        } else {
+            owned.state.script = None;
         }
     }
 

@@ -5,11 +5,11 @@
 //! Until the snapshot arrives, a follower also acknowledges changes that it can only buffer. So each acknowledgement
 //! says whether the replica is complete. If it isn't, the follower revokes its last snapshot and acknowledges no new one.
 //! The owner then doesn't count it as a full replica.
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
+use crate::data::values::{StagedTable, ValueTable};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::replica::Replica;
@@ -63,6 +63,7 @@ struct PartialChange {
     link: ChangeLink,
     parts: u32,
     change: ValuesSnapshot,
+    staged: Option<StagedTable>,
 }
 
 impl FollowerState {
@@ -114,37 +115,47 @@ impl FollowerState {
         self.transfer_bytes_max.max(BUFFERED_BYTES_MAX)
     }
 
-    /// Whether it has the first parts of a change.
-    pub(crate) fn has_parts(&self) -> bool {
-        self.partial.is_some()
+    /// Adds the next part of a large change to the earlier ones.
+    pub(super) fn add_part(
+        &mut self,
+        part: &ValuesSnapshot,
+        link: ChangeLink,
+        number: u32,
+        table: &ValueTable,
+        now: Millis,
+    ) {
+        if number == 0 {
+            let staged =
+                Some(StagedTable::new(table, Stamp { epoch: part.epoch, index: link.index }, now));
+            let change = ValuesSnapshot::new(part.epoch);
+            self.partial = Some(Box::new(PartialChange { link, parts: 0, change, staged }));
+        }
+        self.partial.take_if(|partial| (partial.link, partial.parts) != (link, number));
+
+        if let Some(partial) = &mut self.partial {
+            partial.staged = partial.staged.take().and_then(|staged| staged.with_part(part, table));
+            partial.change.append(part);
+            partial.parts += 1;
+        }
     }
 
-    /// Returns the change to apply for the next one of the log: none for a part, and the whole after the last part.
-    pub(super) fn join_parts<'a>(&mut self, next: &'a Arc<Change>) -> Option<Cow<'a, Arc<Change>>> {
-        match (&**next, self.partial.take()) {
-            (Change::ValuesPart { change, link, number: 0 }, _) => {
-                let change = ValuesSnapshot::clone(change);
-                self.partial = Some(Box::new(PartialChange { link: *link, parts: 1, change }));
-                None
-            }
-            (Change::ValuesPart { change, link, number }, partial) => {
-                self.partial = partial.filter(|it| (it.link, it.parts) == (*link, *number));
-                let partial = self.partial.as_mut()?;
-                partial.change.append(change);
-                partial.parts += 1;
-                None
-            }
-            (Change::Values { change, lowest_pending, link: Some(link) }, Some(partial))
-                if partial.link.index == link.index =>
-            {
-                let change = ValuesSnapshot { replies: change.replies.clone(), ..partial.change };
-                let (lowest_pending, link) = (*lowest_pending, Some(partial.link));
-                Some(Cow::Owned(
-                    Change::Values { change: change.into(), lowest_pending, link }.into(),
-                ))
-            }
-            _ => Some(Cow::Borrowed(next)),
+    /// Returns the whole change, if the next one of the log completes its parts.
+    pub(super) fn join_parts(
+        &mut self,
+        next: &Change,
+    ) -> Option<(Arc<Change>, Option<StagedTable>)> {
+        let Change::Values { change, lowest_pending, link: Some(last) } = next else { return None };
+        let PartialChange { link, change: parts, staged, .. } = *self.partial.take()?;
+        // If the owner has abandoned the parts, an ordinary change may get their index.
+        if last.index != link.index || last.previous == link.previous {
+            return None;
         }
+
+        let change = ValuesSnapshot { replies: change.replies.clone(), ..parts }.into();
+        Some((
+            Change::Values { change, lowest_pending: *lowest_pending, link: Some(link) }.into(),
+            staged,
+        ))
     }
 
     /// Releases unused capacity, and the payloads of pending changes, which a commit doesn't need. They stay pending for

@@ -17,13 +17,12 @@ use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use super::state::SlotState;
 use crate::data::slot_data::{ChangeSource, Committed, DataCounts, DataSize, SlotData};
+use crate::data::values::StagedTable;
 use orbweb_protocol::ids::{Epoch, Slot};
+use orbweb_protocol::lazy_free::free_later;
 use orbweb_protocol::peer::{Change, ChangeLink, ChannelInterest, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-
-/// The size of the parts of a large change.
-const CHANGE_PART_BYTES: usize = 1 << 20;
 
 /// The data of a slot. Most slots of an idle node have none.
 #[derive(Debug, Default)]
@@ -54,6 +53,23 @@ impl AccountedData {
             false => ChangeSource::Owner(&node.webhook_filter),
         };
         self.update(&mut node.memory.usage, |data| data.apply(change, source, now));
+    }
+
+    /// Applies a change that the log has in parts.
+    fn apply_joined(
+        &mut self,
+        whole: &Arc<Change>,
+        staged: Option<StagedTable>,
+        is_proposal: bool,
+        cx: &mut SlotContext<'_>,
+    ) {
+        if let Some(staged) = staged
+            && let Change::Values { change, lowest_pending, link: Some(link) } = &**whole
+        {
+            self.data.values.apply_staged(staged, change, *lowest_pending, *link, cx.now);
+        }
+        self.apply(whole, is_proposal, cx.now, cx.node);
+        free_later(whole.clone());
     }
 }
 
@@ -100,29 +116,26 @@ impl OwnedSlot<'_> {
         self.append_to_log(change, cx)
     }
 
-    /// Like [`Self::propose`], for a change of values that is too large for a frame. The log gets it in parts.
-    pub(super) fn propose_in_parts(
+    /// Like [`Self::propose`], for a change of values whose parts are in the log.
+    pub(super) fn propose_joined(
         &mut self,
         change: ValuesSnapshot,
+        staged: Option<StagedTable>,
         lowest_pending: u64,
         link: ChangeLink,
         cx: &mut SlotContext<'_>,
     ) -> &mut Waiters {
-        let parts = change.split(CHANGE_PART_BYTES);
-        let link = ChangeLink { index: link.index + parts.len() as u64, ..link };
+        debug_assert_eq!(link.index, self.next_stamp().index);
         let replies =
             ValuesSnapshot { replies: change.replies.clone(), ..ValuesSnapshot::new(change.epoch) };
         let whole =
             Arc::new(Change::Values { change: change.into(), lowest_pending, link: Some(link) });
-        self.replica.open(self.id, cx.node).apply(&whole, true, cx.now, cx.node);
+        self.replica.open(self.id, cx.node).apply_joined(&whole, staged, true, cx);
+
         let (slot, stamp) = (self.id, Stamp { epoch: self.epoch, index: link.index });
         let log = self.log_or_open(cx);
         cx.node.journal.append_change(slot, stamp, log.committed(), &whole);
-        log.last_large_change = (link.index, cx.now);
-        cx.node.pending.large_writes.insert(slot);
-        for (number, part) in (0..).zip(parts) {
-            self.push_to_log(Change::ValuesPart { change: part.into(), link, number }, cx);
-        }
+
         let link = Some(ChangeLink { previous: link.index - 1, ..link });
         &mut self
             .push_to_log(Change::Values { change: replies.into(), lowest_pending, link }, cx)
@@ -158,9 +171,16 @@ impl SlotState {
         let (follower, replica) = self.follow(from);
         for change in changes {
             let stamp = Stamp { epoch, index: follower.append(change) };
-            let Some(change) = follower.join_parts(change) else { continue };
-            replica.open(slot, cx.node).apply(&change, false, cx.now, cx.node);
-            cx.node.journal.append_change(slot, stamp, follower.committed(), &change);
+            let replica = replica.open(slot, cx.node);
+            if let Change::ValuesPart { change, link, number } = &**change {
+                follower.add_part(change, *link, *number, &replica.data.values, cx.now);
+            } else if let Some((whole, staged)) = follower.join_parts(change) {
+                replica.apply_joined(&whole, staged, false, cx);
+                cx.node.journal.append_change(slot, stamp, follower.committed(), &whole);
+            } else {
+                replica.apply(change, false, cx.now, cx.node);
+                cx.node.journal.append_change(slot, stamp, follower.committed(), change);
+            }
         }
         if replica.data().is_some_and(|data| data.values.has_buffered_changes()) {
             let bytes_max = follower.buffered_bytes_max();

@@ -68,6 +68,7 @@ impl OwnedSlot<'_> {
             } else if inherited_committed || was_full {
                 self.serve_parked(cx);
             }
+            OwnedValues(self).continue_large_write(cx);
         }
         let (slot, log) = (self.id, self.log_or_open(cx));
         log.remove_substitutes();

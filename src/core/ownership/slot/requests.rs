@@ -99,7 +99,10 @@ impl OwnedSlot<'_> {
                 PeerFrame::Query { .. } => {
                     !self.state.ensure_lease(self.id, request.received_at, cx)
                 }
-                PeerFrame::Operation(_) => !self.state.accepts_operations(self.id, cx),
+                PeerFrame::Operation(_) => {
+                    !self.state.accepts_operations(self.id, cx)
+                        || OwnedValues(self).lacks_spare_indexes(cx)
+                }
                 _ => false,
             };
         if must_wait {

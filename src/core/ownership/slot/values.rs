@@ -3,6 +3,7 @@
 //! depend on uncommitted changes.
 mod draft;
 mod execution;
+mod large_write;
 mod member_draft;
 mod missing;
 mod reads;
@@ -24,19 +25,20 @@ use crate::data::lazy_box::HasEmpty;
 use crate::data::values::{REPLY_TTL_MS, ValueTable};
 use crate::mutant::{Rule, is_disabled};
 pub(crate) use execution::Growth;
-use execution::{Execution, WriteMode};
+use execution::{Executed, Execution, WriteMode};
+pub use large_write::{LargeWrite, PreparedWrite};
+use large_write::{Parts, WriteSizes};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{
-    SCRIPT_CHANGE_BYTES_MAX, TRANSACTION_BYTES_MAX, ValueKey, ValueReply, ValueRequest,
-};
+use orbweb_protocol::value::{ValueKey, ValueRequest};
 pub(super) use reads::scope;
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
+use scripts::ScriptPhase;
 pub(crate) use workers::IdleWorkers;
 
 /// The owner's handle to the values of a slot.
@@ -133,46 +135,38 @@ impl OwnedValues<'_, '_> {
         }
 
         let time = self.0.state.frozen_time(cx.now).unwrap_or(cx.now);
-        let script = self.take_script_result(id);
-        if let Some(script) = &script
-            && self.lacks(script.transaction.keys().chain(request.keys()), cx)
-        {
-            return Err(ErrorCode::NoReplica);
-        }
-
-        let bytes_max = match script.is_some() {
-            true => SCRIPT_CHANGE_BYTES_MAX,
-            false => TRANSACTION_BYTES_MAX,
-        };
-        let mut execution = self.start_execution(time, cx);
-        let reply = match script {
-            Some(script) => {
-                execution.lone_keys = script.lone_keys;
-                execution.run(&script.transaction, bytes_max).map(|reply| match reply {
-                    ValueReply::Executed(_) => ValueReply::Script(script.reply),
-                    refusal => refusal,
-                })
+        let (executed, parts) = match self.take_script_result(id, cx) {
+            Some(ScriptPhase::Prepared(write)) => {
+                let mut executed = write.executed?;
+                if write.parts.is_none() {
+                    large_write::set_index(&mut executed.change, self.0.next_stamp().index);
+                }
+                (executed, write.parts)
             }
-            None => execution.execute(request),
+            Some(ScriptPhase::Finished(script)) => {
+                if self.lacks(script.transaction.keys().chain(request.keys()), cx) {
+                    return Err(ErrorCode::NoReplica);
+                }
+                let mut executed = self.start_execution(time, cx).run_script(script, cx.now)?;
+                let parts = Parts::of(
+                    &mut executed,
+                    self.table(),
+                    self.0.next_stamp().index,
+                    WriteSizes::of(cx),
+                );
+                (executed, parts)
+            }
+            _ => (self.start_execution(time, cx).run_request(request, cx.now)?, None),
         };
-        let reply = reply.ok_or(ErrorCode::LimitExceeded)?;
-        if let Some(growth) = execution.growth() {
-            let refusal = self.0.state.check_value_capacity(self.0.id, growth, cx.node);
-            refusal.map_or(Ok(()), Err)?;
-        }
-        let (mut change, expired) = execution.into_change(cx.now);
-        let bytes = change.size_bytes();
-        if bytes > bytes_max {
-            return Err(ErrorCode::LimitExceeded);
-        }
+        self.check_capacity(&executed, cx)?;
+
+        let Executed { reply, mut change, expired, .. } = executed;
         let has_workers = self.0.state.workers.is_some();
         let ready: SmallVec<[_; 1]> = workers::ready(&change).take_while(|_| has_workers).collect();
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        let link = (bytes > TRANSACTION_BYTES_MAX)
-            .then(|| self.table().next_link(self.0.next_stamp().index));
-        let waiters = match link.flatten() {
-            Some(link) => self.0.propose_in_parts(change, lowest, link, cx),
+        let waiters = match parts {
+            Some(parts) => self.propose_in_parts(change, parts, lowest, cx),
             None => self.propose(change, Vec::new(), lowest, cx),
         };
         waiters.expired_keys = expired;
@@ -183,10 +177,23 @@ impl OwnedValues<'_, '_> {
         Ok(())
     }
 
+    fn check_capacity(
+        &self,
+        executed: &Executed,
+        cx: &mut SlotContext<'_>,
+    ) -> Result<(), ErrorCode> {
+        let Some(growth) = executed.growth else { return Ok(()) };
+        self.0.state.check_value_capacity(self.0.id, growth, cx.node).map_or(Ok(()), Err)
+    }
+
     /// Starts to compute the slot's next change, from the values as they were at `time`.
     fn start_execution(&self, time: Millis, cx: &SlotContext<'_>) -> Execution<'_> {
         debug_assert!(self.table().has_history(), "{:?} isn't taken over", self.0.id);
-        let mode = WriteMode {
+        Execution::new(self.table(), self.write_mode(cx), self.0.next_stamp(), time)
+    }
+
+    fn write_mode(&self, cx: &SlotContext<'_>) -> WriteMode {
+        WriteMode {
             is_partial: cx.node.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
@@ -194,8 +201,7 @@ impl OwnedValues<'_, '_> {
                 epoch: self.0.epoch,
                 index: self.0.state.values.chosen_at_index,
             },
-        };
-        Execution::new(self.table(), mode, self.0.next_stamp(), time)
+        }
     }
 
     /// Proposes a change of values, and notifies the node of the `expired` keys once it is committed. `lowest_pending` is

@@ -223,6 +223,7 @@ pub enum Change {
     // Version 6.
     /// One part of a change of values that is too large for a frame. It has no effect of its own. The parts are followed
     /// by a `Values` with the replies, whose link refers to the last part: a node that lacks one can't apply it.
+    /// From version 7, changes of channels may come between the parts.
     ValuesPart {
         /// One of the results of [`ValuesSnapshot::split`].
         #[serde(deserialize_with = "crate::deserialize::arc")]

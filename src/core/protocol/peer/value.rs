@@ -202,7 +202,7 @@ impl ValuesSnapshot {
         (self.values.len() + self.deltas.iter().map(count).sum::<usize>()).max(1)
     }
 
-    /// Divides the values and deltas into parts of about this size. The replies are in no part.
+    /// Divides the values and deltas into parts of about this size. The first has the flushes, and none the replies.
     pub fn split(&self, part_bytes: usize) -> Vec<Self> {
         let (mut parts, mut bytes) = (vec![Self::new(self.epoch)], 0);
         let mut index_for = |parts: &mut Vec<Self>, size: usize| {
@@ -218,7 +218,10 @@ impl ValuesSnapshot {
             parts[index].values.push(value.clone());
         }
         for delta in self.deltas.iter().flat_map(|delta| delta.split(part_bytes)) {
-            let index = index_for(&mut parts, delta.size_bytes());
+            let index = match delta {
+                ValueDelta::FlushSpace { .. } => 0,
+                _ => index_for(&mut parts, delta.size_bytes()),
+            };
             parts[index].deltas.push(delta);
         }
         parts

@@ -121,7 +121,6 @@ impl Api {
             )));
         }
 
-        store.wait_for_engine().await;
         let bytes_max = store.local_usage().map_or(u64::MAX, |usage| usage.bytes_max);
         for database in databases {
             let usages = stats.iter().flat_map(|(_, stats)| &stats.databases);

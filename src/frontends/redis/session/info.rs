@@ -18,7 +18,6 @@ pub(crate) async fn info(session: &mut RedisSession, args: &[&[u8]]) -> Result<R
         args.len() == 1 || is_requested("default"),
         is_requested("all") || is_requested("everything"),
     );
-    session.service.context.store.wait_for_engine().await;
     let requested = SECTIONS
         .iter()
         .filter(|(name, _)| all || is_requested(name) || (default && *name != "Commandstats"));

@@ -106,7 +106,7 @@ pub(crate) async fn complete_interrupted_moves(store: &Store) {
     let mut seen = BTreeSet::new();
     loop {
         sleep(SWEEP_INTERVAL).await;
-        let held: BTreeSet<_> = store.owned_moves().await.into_iter().collect();
+        let held: BTreeSet<_> = store.owned_moves().into_iter().collect();
         for holder in held.intersection(&seen) {
             if let Ok(Some(target)) = complete(store, holder).await {
                 tracing::warn!(key = %target.name().escape_ascii(), "redis.move_completed");

@@ -41,7 +41,11 @@ impl Mesh {
             reply: "done".into(),
         };
         let (node, job) = self.scripts.remove(0);
-        (node, Event::ScriptFinished((job, result).into()))
+        let machine = self.machines.get_mut(&node).expect("the owner runs");
+        match machine.start_large_write(&job, &result, Millis(self.now)) {
+            Some(write) => (node, Event::WritePrepared((job, write.prepare(result)).into())),
+            None => (node, Event::ScriptFinished((job, result).into())),
+        }
     }
 }
 
@@ -104,6 +108,67 @@ fn a_script_waits_for_a_replication_that_outlasts_its_timeout() {
     links.run(2 * BUSY_EXTENSION_MS);
     assert_eq!(links.mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
     assert_eq!(links.mesh.elements(follower).len(), 121);
+}
+
+#[test]
+fn publications_pass_between_the_parts_of_a_large_write_which_stays_atomic() {
+    for is_killed in [false, true] {
+        let mut mesh = Mesh::new();
+        let [_, follower, requester] = mesh.roles();
+        let script = mesh.start_script(requester);
+        let mut links = SlowLinks::new(mesh, 10_000, 10);
+        let (owner, result) = links.mesh.script_result(push(vec!["x".repeat(10_000); 2_000]));
+        links.inject(owner, result);
+
+        let started_at = links.mesh.now;
+        assert!(matches!(
+            links.request(requester, alice(), publication("1")),
+            Reply::Published { .. }
+        ));
+        assert!(links.mesh.now - started_at < 400, "it waits for more than one window");
+        assert_eq!(links.mesh.replies.get(&script), None);
+
+        if is_killed {
+            links.mesh.kill(owner);
+            assert_eq!(links.mesh.elements(follower), ["before"]);
+        } else {
+            links.run(5_000);
+            assert_eq!(
+                links.mesh.replies[&script],
+                Reply::Values(ValueReply::Script("done".into()))
+            );
+            assert_eq!(links.mesh.elements(follower).len(), 2_001);
+        }
+    }
+}
+
+#[test]
+fn a_large_write_ends_although_its_last_parts_fill_the_log() {
+    let mut mesh = Mesh::new();
+    let script = mesh.start_script(mesh.roles()[2]);
+    let (owner, result) = mesh.script_result(push(vec!["x".repeat(9_000_000); 4]));
+
+    mesh.inject(owner, result);
+    mesh.run(500);
+    assert_eq!(mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+}
+
+#[test]
+fn more_publications_than_a_large_write_has_room_for_wait_for_it() {
+    let mut mesh = Mesh::new();
+    let [_, follower, requester] = mesh.roles();
+    let script = mesh.start_script(requester);
+    let (owner, result) = mesh.script_result(push(vec!["x".repeat(10_000); 200]));
+    let publications: Vec<_> =
+        (0..4_200).map(|_| mesh.start_request(requester, alice(), publication("1"))).collect();
+
+    mesh.inject(owner, result);
+    mesh.run(100);
+    assert_eq!(mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+    assert!(
+        publications.iter().all(|number| matches!(mesh.replies[number], Reply::Published { .. }))
+    );
+    assert_eq!(mesh.elements(follower).len(), 201);
 }
 
 #[test]

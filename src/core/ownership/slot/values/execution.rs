@@ -6,15 +6,16 @@ use smallvec::SmallVec;
 use super::draft::{Draft, Write};
 use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::collection::{CollectionOp, MemberOp};
 use orbweb_protocol::peer::{ValueDelta, ValueSnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
-    Condition, JOB_LEASE_MS, KeySpace, LeasedJob, QueueName, STEP_OVERHEAD_BYTES, StepOutcome,
-    StepStatus, StoredValue, TRANSACTION_BYTES_MAX, Transaction, ValueEdit, ValueGuard, ValueKey,
-    ValueReply, ValueRequest, ValueStep,
+    Condition, JOB_LEASE_MS, KeySpace, LeasedJob, QueueName, SCRIPT_CHANGE_BYTES_MAX,
+    STEP_OVERHEAD_BYTES, ScriptResult, StepOutcome, StepStatus, StoredValue, TRANSACTION_BYTES_MAX,
+    Transaction, ValueEdit, ValueGuard, ValueKey, ValueReply, ValueRequest, ValueStep,
 };
 
 /// A request that removes members may add this many times their size, and still counts as moving them.
@@ -34,7 +35,7 @@ pub(crate) enum Growth {
 }
 
 /// The conditions that determine how a slot's changes are written.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct WriteMode {
     /// Whether missing replicas may have keys that aren't in the table. Deleting such a key leaves a tombstone.
     pub(super) is_partial: bool,
@@ -44,6 +45,20 @@ pub(super) struct WriteMode {
     pub(super) reports_expiry: bool,
     /// The first change of the current replica set. After a split, a side that has only some replicas chooses a new one.
     pub(super) set_chosen_at: Stamp,
+}
+
+/// What a request would do to the table.
+#[derive(Debug)]
+pub(super) struct Executed {
+    pub(super) reply: ValueReply,
+    /// `None` if no step could have added data.
+    pub(super) growth: Option<Growth>,
+    /// The change for the replication log, without the reply.
+    pub(super) change: ValuesSnapshot,
+    /// The size of the change.
+    pub(super) bytes: usize,
+    /// The expired keys that the node is notified of.
+    pub(super) expired: Vec<ValueKey>,
 }
 
 /// The execution of one request.
@@ -61,7 +76,7 @@ pub(super) struct Execution<'a> {
     /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
     /// The keys that are part of no transaction, although other keys are written with them.
-    pub(super) lone_keys: BTreeSet<ValueKey>,
+    lone_keys: BTreeSet<ValueKey>,
     /// Whether the steps may depend on values that their sender has read.
     has_guards: bool,
     /// Whether a step could have added data.
@@ -89,8 +104,47 @@ impl<'a> Execution<'a> {
         }
     }
 
+    pub(super) fn run_request(
+        mut self,
+        request: &ValueRequest,
+        now: Millis,
+    ) -> Result<Executed, ErrorCode> {
+        let reply = self.execute(request);
+        self.finish(reply, TRANSACTION_BYTES_MAX, now)
+    }
+
+    pub(super) fn run_script(
+        mut self,
+        script: ScriptResult,
+        now: Millis,
+    ) -> Result<Executed, ErrorCode> {
+        self.lone_keys = script.lone_keys;
+        let reply = match self.run(&script.transaction, SCRIPT_CHANGE_BYTES_MAX) {
+            Some(ValueReply::Executed(_)) => Some(ValueReply::Script(script.reply)),
+            refusal => refusal,
+        };
+        self.finish(reply, SCRIPT_CHANGE_BYTES_MAX, now)
+    }
+
+    fn finish(
+        self,
+        reply: Option<ValueReply>,
+        bytes_max: usize,
+        now: Millis,
+    ) -> Result<Executed, ErrorCode> {
+        let reply = reply.ok_or(ErrorCode::LimitExceeded)?;
+        let growth = self.growth();
+        let (change, expired) = self.into_change(now);
+
+        let bytes = change.size_bytes();
+        if bytes > bytes_max {
+            return Err(ErrorCode::LimitExceeded);
+        }
+        Ok(Executed { reply, growth, change, bytes, expired })
+    }
+
     /// Returns `None` if the reply would be too large.
-    pub(super) fn execute(&mut self, request: &ValueRequest) -> Option<ValueReply> {
+    fn execute(&mut self, request: &ValueRequest) -> Option<ValueReply> {
         Some(match request {
             ValueRequest::Run(transaction) => return self.run(transaction, TRANSACTION_BYTES_MAX),
             // Without a result, the sender must run it again.
@@ -107,11 +161,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs a transaction. Returns `None` if its steps would return more than `bytes_max`.
-    pub(super) fn run(
-        &mut self,
-        transaction: &Transaction,
-        bytes_max: usize,
-    ) -> Option<ValueReply> {
+    fn run(&mut self, transaction: &Transaction, bytes_max: usize) -> Option<ValueReply> {
         let Transaction { guards, steps } = transaction;
         // A transaction that moves keys depends on one version of the layout instead.
         if transaction.keys().any(|key| self.table.is_misplaced(key))
@@ -224,7 +274,7 @@ impl<'a> Execution<'a> {
     }
 
     /// How the writes change the size of the stored data; `None` if no step could have added any.
-    pub(super) fn growth(&self) -> Option<Growth> {
+    fn growth(&self) -> Option<Growth> {
         let growth = |(key, draft): (&ValueKey, &Draft)| {
             draft.growth(key.name().len() + STEP_OVERHEAD_BYTES)
         };

@@ -28,6 +28,7 @@ impl OwnedValues<'_, '_> {
         self.table().is_taken_over_in(epoch)
             && state.value_phase(node, cx.now) == ValuePhase::Serving
             && state.can_append(node)
+            && !state.has_large_write(cx.now)
     }
 
     /// Logs the removal of up to [`KEYS_PER_CHANGE`] expired or evicted keys, if possible. Returns how many were removed.

@@ -6,30 +6,54 @@
 //!
 //! For a script, time stands still at its start. Otherwise any key that expired meanwhile would void the run.
 use super::OwnedValues;
+use super::large_write::{LargeWrite, PreparedWrite, WriteSizes};
 use super::removal::KEYS_PER_CHANGE;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnerState;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis, OWNER_TIMEOUT_MS};
-use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueRequest};
+use orbweb_protocol::value::{
+    STEP_OVERHEAD_BYTES, ScriptJob, ScriptResult, ValueKey, ValueRequest, ValueStep,
+};
 
 /// These changes remove more keys than a batch of scripts creates.
 const REMOVALS_PER_SCRIPT: usize = 32;
+/// A script counts as long after this time. Executing its result can take about as long as making it did.
+const LONG_SCRIPT_MS: u64 = 20;
 
 /// The script that a slot's writes wait for.
 #[derive(Debug)]
 pub(crate) struct RunningScript {
     operation: OperationId,
-    pub(crate) started_at: Millis,
+    started_at: Millis,
     /// Without a heartbeat, the script counts as lost at this time.
     expires_at: Millis,
     /// Whether the slot's data was merged since. Versions don't show that.
     is_stale: bool,
-    result: Option<ScriptResult>,
+    phase: ScriptPhase,
+    /// The next index of the log when its write turned out to be large.
+    large_write_from: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) enum ScriptPhase {
+    /// A thread runs the script, or prepares its write.
+    #[default]
+    Running,
+    /// The owner executes the result with the script's request.
+    Finished(ScriptResult),
+    /// The parts of its write are being logged.
+    Sending(PreparedWrite),
+    /// The owner completes the write with the script's request.
+    Prepared(PreparedWrite),
 }
 
 impl RunningScript {
+    fn has_result(&self) -> bool {
+        matches!(self.phase, ScriptPhase::Finished(_) | ScriptPhase::Prepared(_))
+    }
+
     /// Renews the lock after a heartbeat of an operation's script. Returns whether that script holds it.
     pub(crate) fn renew(&mut self, operation: OperationId, now: Millis) -> bool {
         if self.operation == operation {
@@ -49,6 +73,13 @@ impl OwnerState {
     pub(crate) fn frozen_time(&self, now: Millis) -> Option<Millis> {
         let running = self.script.as_ref()?;
         (now < running.expires_at).then_some(running.started_at)
+    }
+
+    /// Whether a large write is under way. Any other change of the values would void it.
+    pub(super) fn has_large_write(&self, now: Millis) -> bool {
+        self.script
+            .as_ref()
+            .is_some_and(|script| script.large_write_from.is_some() && now < script.expires_at)
     }
 }
 
@@ -80,7 +111,7 @@ impl OwnedValues<'_, '_> {
     ) -> bool {
         self.0.state.script.take_if(|it| cx.now >= it.expires_at);
         match (&self.0.state.script, request) {
-            (Some(running), _) if running.operation == operation => running.result.is_none(),
+            (Some(running), _) if running.operation == operation => !running.has_result(),
             (Some(_), ValueRequest::Script(_)) => true,
             (Some(_), _) => !is_disabled(Rule::ScriptLocksSlot),
             (None, ValueRequest::Script(script))
@@ -94,7 +125,8 @@ impl OwnedValues<'_, '_> {
                     started_at: cx.now,
                     expires_at: cx.now + OWNER_TIMEOUT_MS,
                     is_stale: false,
-                    result: None,
+                    phase: ScriptPhase::Running,
+                    large_write_from: None,
                 };
                 self.0.state.script = Some(Box::new(running));
                 cx.out.scripts.push(ScriptJob {
@@ -109,24 +141,127 @@ impl OwnedValues<'_, '_> {
     }
 
     /// Takes the result of an operation's script, and unlocks the slot. `None` if there is no valid result.
-    pub(super) fn take_script_result(&mut self, operation: OperationId) -> Option<ScriptResult> {
+    pub(super) fn take_script_result(
+        &mut self,
+        operation: OperationId,
+        cx: &SlotContext<'_>,
+    ) -> Option<ScriptPhase> {
         let running = self.0.state.script.take_if(|running| running.operation == operation)?;
-        running.result.filter(|_| !running.is_stale)
+        match running.phase {
+            _ if running.is_stale => None,
+            ScriptPhase::Prepared(write) if !self.is_current(&write, running.started_at, cx) => {
+                None
+            }
+            phase => Some(phase),
+        }
     }
 
-    /// Serves the request of a finished script, and then the requests that have waited for it.
+    /// The script of an operation, if its result hasn't arrived yet.
+    fn running_script(&mut self, operation: OperationId) -> Option<&mut RunningScript> {
+        self.0.state.script.as_deref_mut().filter(|script| {
+            script.operation == operation && matches!(script.phase, ScriptPhase::Running)
+        })
+    }
+
+    /// Returns the work for another thread, if executing the result of a script may take long.
+    pub(crate) fn start_large_write(
+        &mut self,
+        operation: OperationId,
+        result: &ScriptResult,
+        cx: &SlotContext<'_>,
+    ) -> Option<LargeWrite> {
+        let started_at = self.running_script(operation)?.started_at;
+        let bytes = result.transaction.steps.iter().map(ValueStep::size_bytes).sum::<usize>()
+            + result.transaction.guards.len() * STEP_OVERHEAD_BYTES;
+        let is_small = bytes <= WriteSizes::of(cx).0 && cx.now.since(started_at) < LONG_SCRIPT_MS;
+        if is_small || self.lacks(result.transaction.keys(), cx) {
+            return None;
+        }
+
+        self.running_script(operation)?.large_write_from = Some(self.0.next_stamp().index);
+        Some(self.large_write(started_at, cx))
+    }
+
+    /// Whether channels have used their half of the indexes that a large write leaves, and must now wait for it. The other
+    /// half is for the owner's own changes.
+    pub(in crate::slot) fn lacks_spare_indexes(&self, cx: &SlotContext<'_>) -> bool {
+        let Some(RunningScript { large_write_from: Some(from), phase, .. }) =
+            self.0.state.script.as_deref()
+        else {
+            return false;
+        };
+        let parts = match phase {
+            ScriptPhase::Sending(PreparedWrite { parts: Some(parts), .. }) => parts.sent.into(),
+            _ => 0,
+        };
+        self.0.state.has_large_write(cx.now)
+            && self.0.next_stamp().index >= from + parts + WriteSizes::of(cx).spare_indexes() / 2
+    }
+
+    /// Handles the result of a script that wasn't large.
     pub(crate) fn finish_script(
         &mut self,
         operation: OperationId,
         result: ScriptResult,
         cx: &mut SlotContext<'_>,
     ) {
-        let running = self.0.state.script.as_mut().filter(|running| running.operation == operation);
-        let Some(running) = running else { return };
-        running.result = Some(result);
+        let Some(running) = self.running_script(operation) else { return };
+        running.phase = ScriptPhase::Finished(result);
+        self.serve_script(cx);
+    }
+
+    /// Starts to log the write that another thread has prepared.
+    pub(crate) fn send_large_write(
+        &mut self,
+        operation: OperationId,
+        write: PreparedWrite,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let Some(running) = self.running_script(operation) else { return };
+        running.phase = ScriptPhase::Sending(write);
+        running.expires_at = running.started_at + BUSY_TIMEOUT_MS;
+        self.continue_large_write(cx);
+    }
+
+    /// Logs the next parts of a large write, if there is one, and serves its request after the last.
+    pub(in crate::slot) fn continue_large_write(&mut self, cx: &mut SlotContext<'_>) {
+        if !self.0.state.accepts_changes() {
+            return;
+        }
+        let Some(mut running) =
+            self.0.state.script.take_if(|script| matches!(script.phase, ScriptPhase::Sending(_)))
+        else {
+            return;
+        };
+        let ScriptPhase::Sending(mut write) = std::mem::take(&mut running.phase) else { return };
+
+        // Followers needn't hold the parts of a write that will be refused.
+        let may_succeed = self.is_current(&write, running.started_at, cx)
+            && write
+                .executed
+                .as_ref()
+                .is_ok_and(|executed| self.check_capacity(executed, cx).is_ok());
+        let goes_on = may_succeed
+            && write
+                .parts
+                .as_mut()
+                .is_some_and(|parts| self.send_window(parts, cx) && !parts.are_sent());
+        // A full log would park the request, which voids the write.
+        let goes_on = goes_on || !self.0.state.accepts_changes();
+
+        running.phase =
+            if goes_on { ScriptPhase::Sending(write) } else { ScriptPhase::Prepared(write) };
+        self.0.state.script = Some(running);
+        if !goes_on {
+            self.serve_script(cx);
+        }
+    }
+
+    /// Serves the request of a script that has its result, and then the requests that have waited for it.
+    fn serve_script(&mut self, cx: &mut SlotContext<'_>) {
         self.0.serve_parked(cx);
         // The request may have expired, or may wait for something else. It then needs a new run.
-        self.0.state.script.take_if(|running| running.result.is_some());
+        self.0.state.script.take_if(|running| running.has_result());
         if self.0.state.script.is_none() {
             self.0.serve_parked(cx);
         }
