@@ -60,8 +60,7 @@ const RETRIES_MAX: u8 = 4;
 /// How many replies are received from the mailbox at once.
 const REPLY_BATCH_SIZE: usize = 256;
 
-/// Why a request failed. Nothing was changed, except after [`StoreError::Incomplete`], and possibly after
-/// [`StoreError::OutcomeUnknown`].
+/// Why a request failed. Nothing was changed, except possibly after [`StoreError::OutcomeUnknown`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum StoreError {
     /// The request exceeds a limit.
@@ -73,9 +72,6 @@ pub enum StoreError {
     /// The members that were read exceed the caller's limit.
     #[error("the members need more than {0} bytes; read them in ranges, or with a scan")]
     TooManyMembers(usize),
-    /// A write that needs several requests has failed after the first.
-    #[error("only a part of the members was written, because {0}")]
-    Incomplete(&'static str),
     /// Too many requests are pending.
     #[error("the node is too busy; try again")]
     Busy,
@@ -114,16 +110,6 @@ impl StoreError {
     /// Whether the same request may succeed later.
     pub fn is_temporary(self) -> bool {
         !matches!(self, Self::Limit(_) | Self::TooLarge | Self::TooManyMembers(_))
-    }
-
-    /// The cause in a few words.
-    fn cause(self) -> &'static str {
-        match self {
-            Self::Limit(_) | Self::TooLarge => "a member is too large",
-            Self::NoMemory => "a node is out of memory",
-            Self::NoDisk => "a node can't write to its disk",
-            _ => "the cluster has stopped responding",
-        }
     }
 
     /// Converts an error code of the state machine. Codes that don't say whether the request ran become `fallback`.

@@ -1,7 +1,7 @@
 //! Commands that query all nodes, about the keys of a database or about subscriptions.
 use super::errors::{REPLY_BYTES_MAX, SYNTAX, integer_arg, partial_error, quoted, reply_too_large};
 use super::glob;
-use super::remote::{RemoteReply, Work, key_of_whole, run_at_owner};
+use super::remote::{DECLINED, key_of_whole, run_parts_at_owner};
 use super::resp::Resp;
 use super::values::{
     DATABASES, PartResult, PlanPart, SavedCall, ValueCall, ValueOverlay, read_keys,
@@ -15,8 +15,6 @@ use orbweb_protocol::value::{KeySpace, StoredValue, ValueKey};
 const PAGE_KEYS_MIN: usize = 100;
 /// Approximate maximum number of keys that `SCAN` examines.
 const PAGE_KEYS_MAX: usize = 10_000;
-/// `KEYS` lists a larger database in steps: its writes would wait for too long.
-const LISTED_AT_ONCE_MAX: u64 = 1_000_000;
 /// Encoding overhead per key name in a reply.
 const NAME_OVERHEAD_BYTES: usize = 8;
 
@@ -106,21 +104,14 @@ impl ClusterWideCommand {
                 Ok(()) => values.flush(database).map(|()| Ok(Resp::OK))?,
                 Err(error) => Err(error),
             },
-            Self::Keys => {
-                values.count_keys(database).filter(|count| *count <= LISTED_AT_ONCE_MAX)?;
-                match glob::check_length(args[1]) {
-                    Ok(pattern) => {
-                        let all = ScanOptions {
-                            cursor: 0,
-                            pattern,
-                            count: usize::MAX,
-                            wanted_type: None,
-                        };
-                        scan_overlay(values, database, &all)?.map(|(_, names)| names)
-                    }
-                    Err(error) => Err(error),
+            Self::Keys => match glob::check_length(args[1]) {
+                Ok(pattern) => {
+                    let all =
+                        ScanOptions { cursor: 0, pattern, count: usize::MAX, wanted_type: None };
+                    scan_overlay(values, database, &all)?.map(|(_, names)| names)
                 }
-            }
+                Err(error) => Err(error),
+            },
             Self::Scan => match ScanOptions::parse(args) {
                 Ok(options) => scan_overlay(values, database, &options)?
                     .map(|(next, names)| Resp::Array(vec![Resp::bulk(next.to_string()), names])),
@@ -132,19 +123,20 @@ impl ClusterWideCommand {
     }
 }
 
-/// Runs a command at the owner of a whole database, so that it is atomic. `None` if it must run in steps.
+/// Runs a command at the owner of a whole database, so that it is atomic. `None` for any other database, or after [`DECLINED`].
 async fn run_at_once(store: &Store, database: u8, args: &[&[u8]]) -> Result<Option<Resp>, Resp> {
     let layout = store.layout().await?;
     let Some(key) = key_of_whole(&layout, database) else { return Ok(None) };
     let call = SavedCall::new(&ValueCall { args, database, now_ms: 0, layout: &layout.current });
-    let work = Work::Parts(vec![PlanPart::Database(call)]);
-    Ok(match run_at_owner(store, &layout, &[key], work, Vec::new()).await? {
-        RemoteReply::Parts(mut results) => match results.pop() {
-            Some(PartResult::Command(reply, _)) => Some(reply),
-            _ => None,
-        },
-        _ => None,
-    })
+    let results =
+        run_parts_at_owner(store, &[key], vec![PlanPart::Database(call)], Vec::new()).await;
+    if results.as_ref().err() == Some(&DECLINED) {
+        return Ok(None);
+    }
+    match results?.unwrap_or_default().pop() {
+        Some(PartResult::Command(reply, _)) => Ok(Some(reply)),
+        _ => Err(orbweb_client::store::StoreError::OutcomeUnknown.into()),
+    }
 }
 
 /// Returns the next cursor and the names.

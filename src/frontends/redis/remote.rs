@@ -1,6 +1,6 @@
 //! Runs scripts and read-modify-write commands on the node that owns the slot of their keys. Other writes to the slot
 //! wait meanwhile, so nothing conflicts, and no collection crosses a link. This is the sender's side; `runner.rs` is the
-//! owner's. Work that turns out to need another slot is run by the sender instead.
+//! owner's. Only a script that turns out to need another slot is run by the sender instead.
 mod batcher;
 mod owned_slot;
 mod runner;
@@ -31,6 +31,11 @@ pub use runner::RemoteRunner;
 pub(crate) const BUSY_TIMEOUT: Resp = Resp::static_error(
     "ERR the outcome is unknown: the request timed out during a long script or a large write",
 );
+
+/// The error of commands that their sender must run, although they are on one slot. Only older releases cause that: an
+/// owner of 0.5 declines very large ones, and with the layout of 0.4, one request can't have keys of two groups.
+pub(crate) const DECLINED: Resp =
+    Resp::static_error("TRYAGAIN the owner of the keys has declined the command");
 
 /// What the owner runs. It is encoded as MessagePack, and nodes of different versions exchange it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,7 +69,7 @@ pub(crate) enum RemoteReply {
     WatchedKeyChanged,
     /// The request must include the source of the script.
     NeedsSource,
-    /// The sender must run the work: it needs another slot, or is too large.
+    /// The sender must run the work: it needs another slot.
     Declined,
     /// These keys must move to the slot first.
     NeedsKeys(Vec<ValueKey>),
@@ -114,6 +119,26 @@ pub(crate) async fn run_at_owner(
     reply
 }
 
+/// Runs commands whose `keys` are all in one slot. Returns `None` if a watched key has changed.
+pub(crate) async fn run_parts_at_owner(
+    store: &Store,
+    keys: &[ValueKey],
+    parts: Vec<PlanPart>,
+    watched: Vec<ValueGuard>,
+) -> Result<Option<Vec<PartResult>>, Resp> {
+    let layout = store.layout().await?;
+    if !keys.iter().all(|key| layout.current.has_placed(key)) {
+        return Err(StoreError::LayoutChanged.into());
+    }
+
+    match run_at_owner(store, &layout, keys, Work::Parts(parts), watched).await? {
+        RemoteReply::Parts(results) => Ok(Some(results)),
+        RemoteReply::WatchedKeyChanged => Ok(None),
+        RemoteReply::Failed(error) => Err(error),
+        _ => Err(DECLINED),
+    }
+}
+
 async fn send(
     store: &Store,
     layout: &ClusterLayout,
@@ -129,9 +154,6 @@ async fn send(
                 reply => return Ok(reply),
             },
             Ok(None) => {}
-            Err(StoreError::Limit(_)) => {
-                return Ok(RemoteReply::Declined);
-            }
             Err(StoreError::OutcomeUnknown)
                 if sent_at.elapsed() >= Duration::from_millis(BUSY_EXTENSION_MS) =>
             {

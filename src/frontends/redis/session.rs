@@ -520,5 +520,5 @@ impl RedisSession {
 
 /// Whether a plan with these steps needs one request, or one to begin with if it only reads.
 fn is_one_request(steps: &[ValueStep]) -> bool {
-    matches!(steps, [step] if !matches!(&step.edit, ValueEdit::Collection(op) if op.needs_steps()))
+    matches!(steps, [step] if !matches!(&step.edit, ValueEdit::Collection(op) if op.is_large() || op.removes_ranking_range()))
 }

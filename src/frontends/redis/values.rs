@@ -9,9 +9,11 @@
 //! - `collections.rs` has the commands of hashes, sets, lists and sorted sets.
 //! - `reply.rs` builds the reply from the outcomes of the steps, and `paged.rs` one that needs several pages.
 //! - `many_keys.rs` bounds the memory and the time of a command with many keys.
-//! - `batch.rs` runs plans together. `commit.rs` runs steps under version guards, slot by slot.
+//! - `batch.rs` runs plans together, on the route that `route.rs` decides: `one_step.rs`, the owner (`remote.rs`) or
+//!   `across_slots.rs`. `commit.rs` runs steps under version guards, slot by slot.
 //!   `parts.rs` has what a batch consists of, and `procedures.rs` runs a single plan.
 //!   `moves.rs` moves a member to another slot.
+mod across_slots;
 mod batch;
 pub(super) mod bitfield;
 pub(super) mod collections;
@@ -21,12 +23,14 @@ pub(super) mod expiry;
 pub(super) mod keyspace;
 mod many_keys;
 mod moves;
+mod one_step;
 mod overlay;
 mod paged;
 mod parts;
 mod procedures;
 mod reply;
 mod retry;
+mod route;
 pub(super) mod strings;
 
 use std::sync::Arc;
@@ -36,7 +40,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::errors::integer_arg;
 use super::resp::Resp;
-pub(super) use batch::{LargeCommand, PlanReplies, build_reply, parts_of, run_plans};
+pub(super) use batch::{PlanReplies, build_reply, parts_of, run_plans};
 use collections::OpResult;
 pub(super) use collections::pop::Pop;
 pub(super) use collections::streams::read::StreamRead;

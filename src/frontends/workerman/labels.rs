@@ -15,10 +15,7 @@ pub(super) fn error_label(error: StoreError) -> &'static str {
         | StoreError::NoStreams
         | StoreError::LayoutChanged
         | StoreError::Converting => "not_serving",
-        StoreError::Busy
-        | StoreError::ReadTimeout
-        | StoreError::OutcomeUnknown
-        | StoreError::Incomplete(_) => "no_answer",
+        StoreError::Busy | StoreError::ReadTimeout | StoreError::OutcomeUnknown => "no_answer",
     }
 }
 

@@ -5,13 +5,13 @@ use tokio::task::coop;
 use super::{Store, StoreError, StoreFuture};
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::collection::{
-    Collection, CollectionKind, CollectionOp, EntryId, ListOp, MemberChange, MemberOp, MemberStamp,
+    Collection, CollectionKind, CollectionOp, EntryId, MemberChange, MemberOp, MemberStamp,
     PAGE_BYTES, Parts, RangeRead, Returned, Selection,
 };
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
-    KeySpace, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit, ValueKey,
-    ValueQuery, ValueResponse, ValueState, ValueStep,
+    KeySpace, StepOutcome, StoredValue, Transaction, Ttl, ValueEdit, ValueKey, ValueQuery,
+    ValueResponse, ValueState, ValueStep,
 };
 
 /// An upload that makes no progress expires after this time.
@@ -33,40 +33,25 @@ impl Store {
         if step.writes() { self.run_step(step) } else { self.read_step(None, &step) }
     }
 
-    /// Runs a step in as many requests as it needs. Other callers may see the states between them. It fails as soon as
-    /// it has returned more than `bytes_max`.
-    pub async fn run_in_parts(
+    /// Runs a step, and reads the further pages of its outcome. It fails as soon as they exceed `bytes_max`.
+    pub async fn run_with_all_pages(
         &self,
         step: ValueStep,
         bytes_max: usize,
     ) -> Result<StepOutcome, StoreError> {
-        let op = match step.edit {
-            ValueEdit::Collection(op) => *op,
-            _ => return self.start_step(step).await,
-        };
-        let counts_members = !matches!(op, CollectionOp::List(ListOp::Push { .. }));
-        let mut parts = if op.needs_steps() { op.split() } else { vec![op] }.into_iter();
-        let (mut whole, mut bytes) = (None::<StepOutcome>, 0);
-        while let Some(op) =
-            whole.as_ref().and_then(|it| it.rest().cloned()).or_else(|| parts.next())
-        {
-            let has_written = op.writes() && whole.as_ref().is_some_and(StepOutcome::is_done);
-            let result = self.start_step(ValueStep::new(step.key.clone(), op.into())).await;
-            let part = result.map_err(|error| {
-                if has_written { StoreError::Incomplete(error.cause()) } else { error }
-            })?;
-            bytes += part.returned_bytes();
-            if !matches!(part.status, StepStatus::Done(_) | StepStatus::Skipped) {
-                return Ok(part);
-            } else if bytes > bytes_max {
+        let key = step.key.clone();
+        let mut whole = self.start_step(step).await?;
+        let mut bytes = whole.returned_bytes();
+
+        while let Some(next) = self.continue_step(&key, &whole) {
+            let page = next.await?;
+            bytes += page.returned_bytes();
+            if bytes > bytes_max {
                 return Err(StoreError::TooManyMembers(bytes_max));
             }
-            whole = Some(match whole {
-                Some(whole) => append(whole, part, counts_members),
-                None => part,
-            });
+            whole.output.get_or_insert_default().append(*page.output.unwrap_or_default());
         }
-        Ok(whole.unwrap_or(StepOutcome::new(StepStatus::Skipped, None)))
+        Ok(whole)
     }
 
     /// Reads a key with all members of its collection, which may need up to `bytes_max`. They are a snapshot only if
@@ -186,16 +171,4 @@ impl Store {
             }
         }
     }
-}
-
-/// Adds the outcome of the next part. The number is either the sum of all parts' numbers, or the last one.
-fn append(mut whole: StepOutcome, part: StepOutcome, is_sum: bool) -> StepOutcome {
-    whole.status = match (whole.status, part.status) {
-        (StepStatus::Done(first), StepStatus::Done(next)) if is_sum => {
-            StepStatus::Done(first + next)
-        }
-        (status, StepStatus::Skipped) | (_, status) => status,
-    };
-    whole.output.get_or_insert_default().append(part.output.map(|it| *it).unwrap_or_default());
-    whole
 }

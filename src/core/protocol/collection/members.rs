@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::editor::Editor;
-use super::op::{OpError, OpResult, chunks, measure};
+use super::op::{OpError, OpResult, measure};
 use super::{
     Collection, CollectionKind, End, MEMBERS_PER_STEP, Member, PAGE_BYTES, PREFIX_BYTES, Pair,
     Returned, Selection,
@@ -104,7 +104,7 @@ pub enum MemberOp {
     RemoveRange {
         /// The range to remove.
         selection: Selection,
-        /// Whether it may stop early, and leave the rest to another operation.
+        /// Whether it may stop early, and leave the rest to another operation. Only release 0.5 asks for that.
         in_steps: bool,
     },
 }
@@ -119,19 +119,6 @@ impl MemberOp {
             Self::Get(names) | Self::Lengths(names) | Self::Remove(names) => measure(names),
             Self::Insert(pairs) => measure(pairs),
             _ => (0, 0),
-        }
-    }
-
-    pub(super) fn split(self) -> Vec<Self> {
-        match self {
-            Self::Get(names) => chunks(names, Self::Get),
-            Self::Lengths(names) => chunks(names, Self::Lengths),
-            Self::Remove(names) => chunks(names, Self::Remove),
-            Self::Insert(pairs) => chunks(pairs, Self::Insert),
-            Self::RemoveRange { selection, .. } => {
-                vec![Self::RemoveRange { selection, in_steps: true }]
-            }
-            op => vec![op],
         }
     }
 

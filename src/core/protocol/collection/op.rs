@@ -12,7 +12,7 @@ use crate::value::{STEP_OVERHEAD_BYTES, StepStatus};
 
 /// The budget of an operation that continues in further steps.
 pub const PAGE_BYTES: usize = 1 << 20;
-/// An operation with more members should be [split](CollectionOp::split), unless it is part of a transaction.
+/// An operation with more members is [large](CollectionOp::is_large).
 pub const MEMBERS_PER_STEP: usize = 8_192;
 /// The same for the size of its members.
 const STEP_BYTES: usize = 8 << 20;
@@ -139,25 +139,14 @@ impl CollectionOp {
         bytes + members.saturating_sub(1) * STEP_OVERHEAD_BYTES
     }
 
-    /// Whether its work may exceed one step, and [`Self::split`] prevents that.
-    pub fn needs_steps(&self) -> bool {
+    /// Whether it names too many members for one step of the state machine.
+    pub fn is_large(&self) -> bool {
         matches!(self.arguments(), (members @ 2.., bytes) if members > MEMBERS_PER_STEP || bytes > STEP_BYTES)
-            || matches!(self, Self::Any(CollectionKind::SortedSet, MemberOp::RemoveRange { .. }))
     }
 
-    /// Operations of bounded cost that together have the same effect. Other clients see the states between them.
-    pub fn split(self) -> Vec<Self> {
-        match self {
-            Self::Any(kind, op) => op.split().into_iter().map(|op| Self::Any(kind, op)).collect(),
-            Self::Hash(HashOp::Set(pairs)) => chunks(pairs, |it| Self::Hash(HashOp::Set(it))),
-            Self::List(ListOp::Push { end, elements, if_exists }) => {
-                chunks(elements, |elements| Self::List(ListOp::Push { end, elements, if_exists }))
-            }
-            Self::SortedSet(SortedSetOp::Add(members, options)) => {
-                chunks(members, |it| Self::SortedSet(SortedSetOp::Add(it, options)))
-            }
-            op => vec![op],
-        }
+    /// Whether it removes a range of a sorted set, which may have any number of members.
+    pub fn removes_ranking_range(&self) -> bool {
+        matches!(self, Self::Any(CollectionKind::SortedSet, MemberOp::RemoveRange { .. }))
     }
 
     /// Runs the operation on a collection of its type. `stamp` is that of the change that it will be part of.
@@ -188,24 +177,6 @@ impl CollectionOp {
         };
         Ok(Evaluation { status, output, edits })
     }
-}
-
-/// Builds one operation for each [`MEMBERS_PER_STEP`] items, or for fewer if they are large.
-pub(super) fn chunks<T: Argument, Op>(items: Vec<T>, build: impl Fn(Vec<T>) -> Op) -> Vec<Op> {
-    let (mut chunks, mut bytes): (Vec<Vec<T>>, _) = (Vec::new(), 0);
-    for item in items {
-        bytes += item.size();
-        match chunks.last_mut() {
-            Some(chunk) if chunk.len() < MEMBERS_PER_STEP && bytes <= STEP_BYTES => {
-                chunk.push(item)
-            }
-            _ => {
-                bytes = item.size();
-                chunks.push(vec![item]);
-            }
-        }
-    }
-    chunks.into_iter().map(build).collect()
 }
 
 /// A name, an element or a member in an operation or its output.

@@ -310,7 +310,7 @@ impl From<StoreError> for ApiError {
             | StoreError::LayoutChanged
             | StoreError::Converting
             | StoreError::ReadTimeout => Self::Unreachable(error.to_string()),
-            StoreError::OutcomeUnknown | StoreError::Incomplete(_) => Self::Timeout,
+            StoreError::OutcomeUnknown => Self::Timeout,
         }
     }
 }

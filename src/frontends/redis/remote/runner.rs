@@ -128,9 +128,6 @@ impl RemoteRunner {
             }
             Work::Uploaded(_) => return Err(RemoteReply::Declined),
         };
-        if values.is_over_budget() {
-            return Err(RemoteReply::Declined);
-        }
         let used = layout
             .previous
             .is_some()

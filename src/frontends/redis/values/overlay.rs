@@ -25,8 +25,6 @@ const OVERLAY_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes that the steps on one overlay may copy. A step on a large value copies all of it and blocks a thread
 /// meanwhile.
 const COPIED_BYTES_MAX: u64 = 2 << 30;
-/// Larger unions and intersections would hold up the writes of a slot, so their senders compute them.
-const COMBINED_MEMBERS_MAX: usize = 500_000;
 
 /// The keys that a client watches, with their versions at the time of `WATCH`.
 pub type WatchedKeys = BTreeMap<ValueKey, ValueVersion>;
@@ -51,8 +49,6 @@ pub struct ValueOverlay {
     copied_bytes: u64,
     /// On the owner's node, keys are loaded when they are used.
     slot: Option<OwnedSlot>,
-    /// How many members commands have combined.
-    combined_members: usize,
     /// A key of each database whose stored keys are all deleted in one step.
     flushed: Vec<ValueKey>,
     /// The keys that the running script of a batch has written; `None` outside a batch.
@@ -116,17 +112,6 @@ impl ValueOverlay {
     /// Creates an overlay on a slot that this node owns.
     pub(crate) fn on_slot(slot: OwnedSlot) -> Self {
         Self { slot: Some(slot), ..Self::default() }
-    }
-
-    /// Whether a command has failed, because it would hold up the slot's writes for too long.
-    pub(crate) fn is_over_budget(&self) -> bool {
-        self.slot.is_some() && self.combined_members > COMBINED_MEMBERS_MAX
-    }
-
-    /// Accounts for the members that a command is about to combine.
-    pub(super) fn charge_members(&mut self, members: usize) -> Result<(), Resp> {
-        self.combined_members += members;
-        if self.is_over_budget() { Err(Resp::static_error("ERR too many members")) } else { Ok(()) }
     }
 
     /// Whether a key hasn't been loaded yet.

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{PartResult, PlanPart, ReplyKind};
 use crate::errors::NO_MEMORY_FOR_REPLY;
-use crate::remote::{RemoteReply, Work, run_at_owner};
+use crate::remote::run_parts_at_owner;
 use crate::resp::{Resp, RespVersion};
 use orbweb_client::store::Store;
 use orbweb_ports::yield_if_due;
@@ -63,14 +63,9 @@ async fn read_pages(
 
 /// `None` if the members need more memory than the owner gives a script.
 async fn read_at_once(store: &Store, step: ValueStep) -> Result<Option<StepOutcome>, Resp> {
-    let (layout, key) = (store.layout().await?, step.key.clone());
-    let work = Work::Parts(vec![PlanPart::Step(step)]);
-    let RemoteReply::Parts(mut results) =
-        run_at_owner(store, &layout, &[key], work, Vec::new()).await?
-    else {
-        return Ok(None);
-    };
-    Ok(match results.pop() {
+    let keys = [step.key.clone()];
+    let results = run_parts_at_owner(store, &keys, vec![PlanPart::Step(step)], Vec::new()).await?;
+    Ok(match results.unwrap_or_default().pop() {
         Some(PartResult::Step(outcome)) if outcome.status != StepStatus::TooLong => Some(outcome),
         _ => None,
     })

@@ -70,6 +70,14 @@ impl PlanPart {
     }
 }
 
+/// The steps, if all parts are steps.
+pub(super) fn as_steps(parts: &[PlanPart]) -> Option<Vec<ValueStep>> {
+    parts
+        .iter()
+        .map(|part| if let PlanPart::Step(step) = part { Some(step.clone()) } else { None })
+        .collect()
+}
+
 /// Runs parts on an overlay that has all their keys, or can load them. It may take long.
 pub(crate) fn run_parts(
     parts: Vec<PlanPart>,
@@ -77,6 +85,8 @@ pub(crate) fn run_parts(
     values: &mut ValueOverlay,
     mut run_script: impl FnMut(RemoteCall, &mut ValueOverlay) -> Result<ScriptEffects, RemoteReply>,
 ) -> Result<Vec<PartResult>, RemoteReply> {
+    // The limits of a request are the only ones for a single command.
+    let is_limited = !matches!(parts[..], [PlanPart::Step(_)]);
     let run = |part: PlanPart| {
         if !part.keys().iter().all(|key| values.try_load(key)) {
             return Err(RemoteReply::Declined);
@@ -105,7 +115,10 @@ pub(crate) fn run_parts(
                 PartResult::Command(reply.ok().flatten().ok_or(RemoteReply::Declined)?, Vec::new())
             }
         };
-        values.check_size().map(|()| result).map_err(RemoteReply::Failed)
+        if is_limited {
+            values.check_size().map_err(RemoteReply::Failed)?;
+        }
+        Ok(result)
     };
     parts.into_iter().map(run).collect()
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::collections::sets::MemberMove;
-use super::{LargeCommand, OpResult, Pop, StreamRead, ValuePlan, run_plans};
+use super::{OpResult, Pop, StreamRead, ValuePlan, run_plans};
 use crate::errors::REPLY_BYTES_MAX;
 use crate::resp::Resp;
 use orbweb_client::store::Store;
@@ -27,7 +27,7 @@ pub(crate) async fn run_alone(store: &Store, plan: &ValuePlan, mut memory: Memor
         }
         _ => {
             let plans = std::slice::from_ref(plan);
-            let result = run_plans(store, plans, &[], LargeCommand::InSteps, &mut memory).await;
+            let result = run_plans(store, plans, &[], &mut memory).await;
             result.map(|result| result.and_then(|mut it| it.replies.pop()).unwrap_or(Resp::Nil))
         }
     };
@@ -60,7 +60,10 @@ pub(super) async fn run_op(
     key: &ValueKey,
     op: CollectionOp,
 ) -> Result<OpResult, Resp> {
-    store.run_in_parts(ValueStep::new(key.clone(), op.into()), REPLY_BYTES_MAX).await?.try_into()
+    store
+        .run_with_all_pages(ValueStep::new(key.clone(), op.into()), REPLY_BYTES_MAX)
+        .await?
+        .try_into()
 }
 
 /// Whether no two keys are in different slots.

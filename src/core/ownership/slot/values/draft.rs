@@ -100,6 +100,10 @@ impl Draft {
         }
     }
 
+    pub(super) fn changes_members(&self) -> bool {
+        self.members.is_some()
+    }
+
     pub(super) fn exists(&self) -> bool {
         self.value.is_some()
     }

@@ -7,7 +7,7 @@ use super::draft::{Draft, Write};
 use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::collection::{CollectionOp, MemberOp};
+use orbweb_protocol::collection::{CollectionOp, MemberOp, PAGE_BYTES};
 use orbweb_protocol::peer::{ValueDelta, ValueSnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
@@ -146,7 +146,7 @@ impl<'a> Execution<'a> {
     /// Returns `None` if the reply would be too large.
     fn execute(&mut self, request: &ValueRequest) -> Option<ValueReply> {
         Some(match request {
-            ValueRequest::Run(transaction) => return self.run(transaction, TRANSACTION_BYTES_MAX),
+            ValueRequest::Run(transaction) => return self.run(transaction, budget_of(transaction)),
             // Without a result, the sender must run it again.
             ValueRequest::Script(_) => ValueReply::Conflict,
             ValueRequest::Enqueue { queue, job } => {
@@ -285,9 +285,17 @@ impl<'a> Execution<'a> {
                 Ok(bytes) if removed > 0 && bytes <= MOVE_FACTOR * removed + NEW_KEYS_BYTES => {
                     Growth::ByMove
                 }
+                Ok(_) if self.only_holds_messages() => Growth::ByMove,
                 Ok(_) => Growth::Yes,
             }
         })
+    }
+
+    /// Whether it only stores a large request or reply for a moment. A full node must still read and remove members.
+    fn only_holds_messages(&self) -> bool {
+        self.written
+            .iter()
+            .all(|(key, draft)| key.space() == KeySpace::UPLOADS && !draft.changes_members())
     }
 
     /// The change for the replication log, without the reply, and the expired keys that the node is notified of. Its
@@ -329,5 +337,15 @@ impl<'a> Execution<'a> {
             change.deltas.push(ValueDelta::Remove { key, needs_tombstone: mode.needs_tombstones });
         }
         (change, self.expired.into_iter().map(|(key, ())| key).collect())
+    }
+}
+
+/// A single removal of many members is refused early. Its sender then makes it a large write.
+fn budget_of(transaction: &Transaction) -> usize {
+    match (&transaction.steps[..], &transaction.guards[..]) {
+        ([ValueStep { edit: ValueEdit::Collection(op), .. }], []) if op.removes_ranking_range() => {
+            PAGE_BYTES
+        }
+        _ => TRANSACTION_BYTES_MAX,
     }
 }

@@ -14,7 +14,7 @@ use crate::errors::{REPLY_BYTES_MAX, is_layout_changed, reply_too_large};
 use crate::resp::Resp;
 use crate::session::RedisSession;
 use crate::values::{
-    LargeCommand, PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
+    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
     record_partial_write, reserve_for_keys, run_plans, watched_in_same_slots,
 };
 use orbweb_ports::yield_if_due;
@@ -134,9 +134,8 @@ impl Exec<'_> {
     async fn run_segment(&mut self, segment: &[QueuedCommand]) -> Result<(), AbortReason> {
         let plans = self.plans(segment).await;
         let guards = self.guards(segment, &plans);
-        let large = self.large_command_mode(&plans);
         let store = &self.session.service.context.store;
-        let result = run_plans(store, &plans, &guards, large, &mut self.memory).await;
+        let result = run_plans(store, &plans, &guards, &mut self.memory).await;
         let PlanReplies { replies, failure, written } =
             result.map_err(AbortReason::Failed)?.ok_or(AbortReason::WatchedKeyChanged)?;
         if let Some(error) =
@@ -173,16 +172,6 @@ impl Exec<'_> {
             self.push(reply);
         }
         Ok(())
-    }
-
-    /// The keys decide, because a transaction may select other databases.
-    fn large_command_mode(&self, plans: &[ValuePlan]) -> LargeCommand {
-        let ValueCall { layout, .. } = self.session.value_call(&[]);
-        let is_whole = |space| matches!(space, KeySpace::Database(it) if layout.is_whole(it));
-        match plans.iter().flat_map(ValuePlan::keys).any(|key| is_whole(key.space())) {
-            true => LargeCommand::Atomic,
-            false => LargeCommand::InSteps,
-        }
     }
 
     /// Builds a plan for each key-value command.

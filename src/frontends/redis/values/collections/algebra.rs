@@ -137,19 +137,6 @@ impl Combination {
         })
     }
 
-    /// The number of members that `evaluate` visits.
-    fn cost(&self, values: &ValueOverlay) -> usize {
-        let len = |key| {
-            values.value(key).and_then(|it| it.collection.as_deref()).map_or(0, Collection::len)
-        };
-        let mut lens = self.inputs.iter().map(len);
-        match self.operator {
-            Operator::Union => lens.sum(),
-            Operator::Intersection => lens.min().unwrap_or(0),
-            Operator::Difference => lens.next().unwrap_or(0),
-        }
-    }
-
     fn to_pair(&self, name: Bytes, score: f64) -> Pair {
         let score = Score::new(score).filter(|_| self.kind == CollectionKind::SortedSet);
         (name, score.map(Score::to_bytes).unwrap_or_default())
@@ -159,7 +146,6 @@ impl Combination {
         let target = (output == Output::Store).then(|| call.key(1)).transpose()?;
         let keys = target.iter().chain(&self.inputs).cloned().collect();
         Ok(ValuePlan::read_modify_write(keys, move |values| {
-            values.charge_members(self.cost(values))?;
             let mut members: Vec<_> = self
                 .evaluate(values)?
                 .into_iter()

@@ -105,7 +105,6 @@ pub(crate) fn zrangestore(call: &ValueCall<'_>) -> PlanResult {
         let members =
             values.run_op(&from, CollectionOp::Any(SortedSet, MemberOp::Read(read.clone())))?;
         let members = members.members();
-        values.charge_members(members.len())?;
         Ok(values.store_members(&to, SortedSet, members))
     }))
 }
