@@ -7,7 +7,7 @@ mod collections;
 mod conditions;
 mod conversion;
 mod deferral;
-mod groups;
+mod inherited;
 mod keys;
 mod layout;
 mod migration;
@@ -17,6 +17,7 @@ mod queues;
 mod tests;
 mod timeout;
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
@@ -34,7 +35,6 @@ use crate::mailbox::{
 pub use conditions::{ClusterConditions, StoreStats};
 pub use conversion::{ConversionProgress, LayoutChangeError};
 use deferral::Deferral;
-use groups::Groups;
 pub use keys::{CURSOR_POSITION_BITS, KeyPage};
 use layout::LayoutState;
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
@@ -44,8 +44,9 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
-    Layout, ScriptRequest, StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueEdit, ValueKey,
-    ValueLimitError, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep,
+    GroupId, Layout, ScriptRequest, StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueEdit,
+    ValueKey, ValueLimitError, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueState,
+    ValueStep,
 };
 use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::pending_calls::PendingCalls;
@@ -144,7 +145,8 @@ struct Inner {
     conditions: Arc<ClusterConditions>,
     layout: LayoutState,
     deferral: Deferral,
-    groups: Groups,
+    /// See `inherited.rs`.
+    complete_groups: Mutex<BTreeSet<GroupId>>,
     move_locks: migration::MoveLocks,
     log_throttle: Mutex<LogThrottle<String>>,
     shard: ShardId,
@@ -232,7 +234,7 @@ impl Store {
             conditions,
             layout: LayoutState::new(configured),
             deferral: Deferral::default(),
-            groups: Groups::default(),
+            complete_groups: Mutex::default(),
             move_locks: Default::default(),
             log_throttle: Mutex::default(),
             shard,
@@ -361,10 +363,7 @@ impl Store {
         self.inner
             .local
             .as_ref()
-            .filter(|_| {
-                !must_queue
-                    && (self.is_direct || !self.is_deferred(key) && self.is_group_ready(key))
-            })?
+            .filter(|_| !must_queue && (self.is_direct || !self.is_deferred(key)))?
             .read(key)
     }
 
@@ -399,7 +398,6 @@ impl Store {
         tokio::select! {
             biased;
             () = self.complete_requests(mailbox) => {}
-            () = self.prepare_groups() => {}
             () = self.send_deferred() => {}
             () = self.run_conversions() => {}
         }
@@ -480,7 +478,7 @@ impl Store {
         let call =
             Call { kind, caller, retries: RETRIES_MAX, sequence, timeout_ms: current_timeout_ms() };
         if let Some(call) = self.defer(call) {
-            self.submit_when_grouped(call);
+            self.submit(call);
         }
         Ok(reply)
     }

@@ -18,7 +18,7 @@ use orbweb_protocol::value::{
 };
 
 /// How many keys are listed and moved at once.
-const PAGE_KEYS: usize = 2_048;
+pub(super) const PAGE_KEYS: usize = 2_048;
 /// How many slots are fenced concurrently.
 const CONCURRENT_FENCES: usize = 64;
 /// How often a node checks whether it must continue a conversion.
@@ -71,7 +71,10 @@ impl Store {
                 return Err(LayoutChangeError::Converting);
             }
             if layout.is_inherited() {
-                self.direct().prepare_all_groups().await?;
+                // Each key then has one place from which the conversion takes it.
+                for group in layout.current.groups().ids() {
+                    self.direct().complete_group(&layout, group).await?;
+                }
             }
             let converting = layout.converting_to(wanted.clone());
             if self.write_fence(FIRST_SLOT, guard_version(&fence), &converting).await? {
@@ -130,11 +133,7 @@ impl Store {
             }
             let cursor = if progress.next.0 == database { progress.next.1 } else { 0 };
             let page = self.keys(KeySpace::Database(database), cursor, PAGE_KEYS).await?;
-            let misplaced = page.keys.into_iter().filter(|key| !layout.current.has_placed(key));
-            let moves: Vec<_> =
-                misplaced.map(|key| (key.clone(), layout.current.place(key))).collect();
-            progress.keys_done += moves.len() as u64;
-            self.migrate_from(layout, moves).await.into_values().next().map_or(Ok(()), Err)?;
+            progress.keys_done += self.move_misplaced(layout, page.keys).await?;
             (progress.next, progress.error) =
                 ((database + u8::from(page.next == 0), page.next), None);
             self.store_progress(&progress).await?;

@@ -73,13 +73,12 @@ impl Store {
 
     /// Whether a request for a key would be held back.
     pub(super) fn is_deferred(&self, key: &ValueKey) -> bool {
-        self.deferred_databases() & database_bit(key) != 0
+        self.deferred_databases() & database_bit(key) != 0 || self.incomplete_group(key).is_some()
     }
 
     /// Holds a request back, or returns it if it can be sent now.
     pub(super) fn defer(&self, call: Call) -> Option<Call> {
-        let deferred = self.deferred_databases();
-        if deferred == 0 || deferred & databases_of(&call) == 0 {
+        if !call.keys().any(|key| self.is_deferred(key)) {
             return Some(call);
         }
         let deferral = &self.inner.deferral;
@@ -119,7 +118,7 @@ impl Store {
             }
             // The lock keeps later requests behind these.
             for call in batch {
-                self.submit_when_grouped(call);
+                self.submit(call);
             }
             let waiting = calls.unsent.iter().fold(0, |bits, call| bits | databases_of(call));
             deferral.databases.store(waiting, Ordering::SeqCst);

@@ -15,6 +15,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream;
 use tokio::sync::{Mutex, MutexGuard};
 
+use super::inherited::marker_of;
 use super::layout::guard_version;
 use super::{Store, StoreError};
 use crate::mutant::{Rule, is_disabled};
@@ -104,12 +105,37 @@ impl Store {
         layout: &ClusterLayout,
         keys: BTreeSet<ValueKey>,
     ) -> BTreeMap<ValueKey, StoreError> {
-        let moves = keys.into_iter().filter_map(|to| Some((layout.source_of(&to)?, to)));
-        self.migrate_from(layout, moves.collect()).await
+        let moves = keys.iter().filter_map(|to| Some((layout.source_of(to)?, to.clone())));
+        let mut failures = self.migrate_from(layout, moves.collect()).await;
+
+        let groups: BTreeSet<_> =
+            keys.iter().filter_map(|key| self.incomplete_group(key)).collect();
+        for group in groups {
+            if let Err(error) = self.complete_group(layout, group).await {
+                failures.extend(
+                    keys.iter()
+                        .filter(|key| key.group() == Some(group))
+                        .map(|key| (key.clone(), error)),
+                );
+            }
+        }
+        failures
+    }
+
+    /// Moves those of the stored keys that the layout places elsewhere, and returns their number.
+    pub(super) async fn move_misplaced(
+        &self,
+        layout: &ClusterLayout,
+        keys: Vec<ValueKey>,
+    ) -> Result<u64, StoreError> {
+        let misplaced = keys.into_iter().filter(|key| !layout.current.has_placed(key));
+        let moves: Vec<_> = misplaced.map(|key| (key.clone(), layout.current.place(key))).collect();
+        let count = moves.len() as u64;
+        self.migrate_from(layout, moves).await.into_values().next().map_or(Ok(count), Err)
     }
 
     /// Like [`Self::migrate`], for pairs of a key in its source and in its target.
-    pub(super) async fn migrate_from(
+    async fn migrate_from(
         &self,
         layout: &ClusterLayout,
         moves: Vec<(ValueKey, ValueKey)>,
@@ -161,7 +187,17 @@ impl Store {
                 bytes <= BYTES_PER_COPY
             };
             let count = sizes.into_iter().take_while(fits).count().max(1);
-            let Some(copied) = self.copy(&moves[..count], target_fence).await? else {
+            let mut guards = vec![target_fence];
+            // A node of release 0.5 fills a group without the counters, and then sets its marker.
+            if layout.is_inherited()
+                && let Some(key) = moves[0].to.group().map(marker_of)
+            {
+                guards.push(ValueGuard {
+                    version: guard_version(&self.read(key.clone()).await?),
+                    key,
+                });
+            }
+            let Some(copied) = self.copy(&moves[..count], guards).await? else {
                 self.forget_fence(target);
                 continue;
             };
@@ -181,7 +217,7 @@ impl Store {
     async fn copy(
         &self,
         moves: &[Move],
-        target_fence: ValueGuard,
+        guards: Vec<ValueGuard>,
     ) -> Result<Option<usize>, StoreError> {
         let counter = self.counter_key(self.slot(&moves[0].from), self.slot(&moves[0].to));
         let version = guard_version(&self.read(counter.clone()).await?);
@@ -193,7 +229,7 @@ impl Store {
         };
         let sources = try_join_all(moves.iter().map(|it| self.read_source(&it.from, true))).await?;
         let mut transaction = Transaction::from(ValueStep::new(counter.clone(), ValueEdit::Add(1)));
-        transaction.guards.push(target_fence);
+        transaction.guards = guards;
         transaction.guards.extend(
             (!is_disabled(Rule::GuardMoves)).then_some(ValueGuard { key: counter, version }),
         );
