@@ -3,6 +3,12 @@
 orbweb_protocol::rules! {
     /// A key is copied to its new slot only if no other node has copied one since it was read.
     GuardMoves = "guard-moves",
+/// A key that can't move is read from its old slot.
+ReadFromSource = "read-from-source",
+/// A key that doesn't fit into its new slot is deleted from its old one.
+DeleteFromSource = "delete-from-source",
+/// A scan of a database fails if its keys have moved meanwhile.
+ScanNoticesConversion = "scan-notices-conversion",
     /// The bus, which carries messages between backend processes, retransmits messages that another node hasn't
     /// acknowledged.
     BusRetransmits = "bus-retransmits",

@@ -8,10 +8,15 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use super::{Call, PENDING_MAX, Store, StoreError};
-use orbweb_delivery::event::RequestKind;
+use crate::mutant::{Rule, is_disabled};
+use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{OperationBody, Query};
-use orbweb_protocol::value::{KeySpace, Layout, ValueEdit, ValueKey, ValueRequest, ValueVersion};
+use orbweb_protocol::value::{
+    ClusterLayout, Condition, KeySpace, Layout, StoredValue, Transaction, ValueEdit, ValueKey,
+    ValueReply, ValueRequest, ValueVersion,
+};
 use orbweb_runtime::tasks::lock;
 
 /// The requests that are held back.
@@ -176,6 +181,7 @@ impl Store {
                 && !query.is_wait()
                 && let [key] = query.keys_mut()
                 && failures.contains_key(key)
+                && !is_disabled(Rule::ReadFromSource)
                 && let Some(source) = layout.source_of(key)
             {
                 *key = source;
@@ -183,12 +189,57 @@ impl Store {
         }
 
         let failure_of = |call: &Call| call.keys().find_map(|key| failures.get(key).copied());
-        for call in placed.extract_if(.., |call| failure_of(call).is_some()) {
-            let failure = failure_of(&call);
-            call.fail(failure.unwrap_or(StoreError::Busy));
+        let failed: Vec<_> = placed.extract_if(.., |call| failure_of(call).is_some()).collect();
+        for call in failed {
+            match (failure_of(&call), deletion_of(&call)) {
+                (Some(StoreError::NoMemory), Some(deletion)) => {
+                    match self.delete_in_place(deletion, &layout).await {
+                        Ok(reply) => call.complete(Reply::Values(reply)),
+                        Err(StoreError::OutcomeUnknown) => {
+                            call.complete(Reply::Failed(ErrorCode::Internal))
+                        }
+                        Err(error) => call.fail(error),
+                    }
+                }
+                (failure, _) => call.fail(failure.unwrap_or(StoreError::Busy)),
+            }
         }
         placed
     }
+
+    /// Deletes keys one by one, wherever they are.
+    async fn delete_in_place(
+        &self,
+        deletion: &Transaction,
+        layout: &ClusterLayout,
+    ) -> Result<ValueReply, StoreError> {
+        let mut outcomes = Vec::new();
+        for step in &deletion.steps {
+            let outcome = match self.delete_unmoved(layout, &step.key).await {
+                Ok(true) => Ok(step.run(&mut Some(StoredValue::default()))),
+                Ok(false) => self.run_step(step.clone()).await,
+                Err(error) => Err(error),
+            };
+            outcomes.push(outcome.map_err(|error| {
+                if outcomes.is_empty() { error } else { StoreError::OutcomeUnknown }
+            })?);
+        }
+        Ok(ValueReply::Executed(outcomes.into()))
+    }
+}
+
+/// The transaction of a request that only deletes keys, whatever their values are.
+fn deletion_of(call: &Call) -> Option<&Transaction> {
+    let RequestKind::Operation(OperationBody::Values(operation)) = &call.kind else { return None };
+    let ValueRequest::Run(transaction) = &*operation.request else { return None };
+
+    let only_deletes = transaction.guards.is_empty()
+        && transaction.steps.iter().all(|step| {
+            step.edit == ValueEdit::Delete
+                && step.condition == Condition::Always
+                && !step.return_previous
+        });
+    (only_deletes && !is_disabled(Rule::DeleteFromSource)).then_some(transaction)
 }
 
 /// Puts the keys of a request where they belong. Returns false if only its caller can: they would be in several slots,

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use super::{Store, StoreError, StoreFuture};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{ControlCommand, ControlResult};
@@ -56,7 +57,10 @@ impl Store {
 
         // After a conversion, keys that were ahead of the cursor may be behind it.
         let latest = self.layout_tag(space);
-        if latest != 0 && [cursor_tag, tag].iter().any(|earlier| ![0, latest].contains(earlier)) {
+        if latest != 0
+            && [cursor_tag, tag].iter().any(|earlier| ![0, latest].contains(earlier))
+            && !is_disabled(Rule::ScanNoticesConversion)
+        {
             return Err(StoreError::LayoutChanged);
         }
         if page.next != 0 {

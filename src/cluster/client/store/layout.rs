@@ -24,8 +24,8 @@ use orbweb_runtime::tasks::lock;
 pub(super) const FIRST_SLOT: Slot = Slot(0);
 /// How many fences a node reads to learn the layout. One is enough: owners refuse an outdated layout.
 const FENCES_READ_MAX: usize = 16;
-/// How long a node waits before it asks again whether the cluster has keys.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node waits before it asks again whether the cluster has keys, or whether a key has moved.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What a node needs to read and write fences.
 #[derive(Debug)]

@@ -8,20 +8,28 @@
 //! A late copy must not undo what a client has done since. So the target has a *counter* for each source, which each
 //! copy increments. A node reads the counter, the target and the source in this order, and copies only if the counter is
 //! unchanged.
+//!
+//! A key that doesn't fit into its target can still be deleted. In place of the copy, the target gets a *tombstone* with
+//! the key's name. Any node that finds one deletes that key from the source before it copies anything.
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream;
 use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::sleep;
 
 use super::inherited::marker_of;
-use super::layout::guard_version;
+use super::layout::{RETRY_INTERVAL, guard_version};
 use super::{Store, StoreError};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::msgpack;
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{
-    ClusterLayout, KeySpace, Transaction, ValueEdit, ValueGuard, ValueKey, ValueState, ValueStep,
+    ClusterLayout, Condition, KeySpace, Transaction, Ttl, ValueEdit, ValueGuard, ValueKey,
+    ValueState, ValueStep,
 };
 
 /// How many pairs of a source and a target are handled concurrently.
@@ -146,26 +154,33 @@ impl Store {
         }
         let migrate = |pair: ([Slot; 2], Vec<Move>)| async move {
             let (slots, moves) = pair;
-            for (index, chunk) in moves.chunks(KEYS_PER_COPY).enumerate() {
-                if let Err(error) = self.move_between(slots, layout, chunk.to_vec()).await {
-                    return moves[index * KEYS_PER_COPY..]
-                        .iter()
-                        .map(|it| (it.to.clone(), error))
-                        .collect();
+            let mut failures = Vec::new();
+            for chunk in moves.chunks(KEYS_PER_COPY) {
+                let mut unmoved = chunk.to_vec();
+                let result = match failures.last() {
+                    // The next keys may need no memory, because they have moved already.
+                    None | Some((_, StoreError::NoMemory)) => {
+                        self.move_between(slots, layout, &mut unmoved).await
+                    }
+                    Some((_, error)) => Err(*error),
+                };
+                if let Err(error) = result {
+                    failures.extend(unmoved.into_iter().map(|unmoved| (unmoved.to, error)));
                 }
             }
-            Vec::new()
+            failures
         };
         let failures: Vec<Vec<_>> =
             stream::iter(pairs).map(migrate).buffer_unordered(CONCURRENT_PAIRS).collect().await;
         failures.into_iter().flatten().collect()
     }
 
+    /// After a failure, `moves` has the keys that may still be in the source.
     async fn move_between(
         &self,
         [source, target]: [Slot; 2],
         layout: &ClusterLayout,
-        mut moves: Vec<Move>,
+        moves: &mut Vec<Move>,
     ) -> Result<(), StoreError> {
         let _turn = self.inner.move_locks.acquire(source, target).await;
         loop {
@@ -187,7 +202,10 @@ impl Store {
                 bytes <= BYTES_PER_COPY
             };
             let count = sizes.into_iter().take_while(fits).count().max(1);
+
+            let counter = self.read_counter([source, target], &source_fence, layout).await?;
             let mut guards = vec![target_fence];
+            guards.extend((!is_disabled(Rule::GuardMoves)).then_some(counter));
             // A node of release 0.5 fills a group without the counters, and then sets its marker.
             if layout.is_inherited()
                 && let Some(key) = moves[0].to.group().map(marker_of)
@@ -219,8 +237,6 @@ impl Store {
         moves: &[Move],
         guards: Vec<ValueGuard>,
     ) -> Result<Option<usize>, StoreError> {
-        let counter = self.counter_key(self.slot(&moves[0].from), self.slot(&moves[0].to));
-        let version = guard_version(&self.read(counter.clone()).await?);
         let targets =
             try_join_all(moves.iter().map(|it| self.read_after(None, it.to.clone(), false))).await;
         let targets = match targets {
@@ -228,11 +244,28 @@ impl Store {
             targets => targets?,
         };
         let sources = try_join_all(moves.iter().map(|it| self.read_source(&it.from, true))).await?;
-        let mut transaction = Transaction::from(ValueStep::new(counter.clone(), ValueEdit::Add(1)));
-        transaction.guards = guards;
-        transaction.guards.extend(
-            (!is_disabled(Rule::GuardMoves)).then_some(ValueGuard { key: counter, version }),
-        );
+
+        if !sources.iter().flatten().any(has_many_members) {
+            return self.write_copies(moves, sources, targets, guards).await;
+        }
+        let Some(release) = self.try_lease(&moves[0]).await? else { return Ok(None) };
+        let copied = self.write_copies(moves, sources, targets, guards).await;
+        let _expires_anyway = self.run_step(release).await;
+        copied
+    }
+
+    /// The second half of [`Self::copy`], with the states that it has read.
+    async fn write_copies(
+        &self,
+        moves: &[Move],
+        sources: Vec<Option<ValueState>>,
+        targets: Vec<ValueState>,
+        guards: Vec<ValueGuard>,
+    ) -> Result<Option<usize>, StoreError> {
+        let counter = self.counter_key(self.slot(&moves[0].from), self.slot(&moves[0].to));
+        let mut transaction =
+            Transaction { guards, ..ValueStep::new(counter, ValueEdit::Add(1)).into() };
+
         let (mut copied, mut bytes) = (0, 0);
         for ((Move { from, to }, source), target) in moves.iter().zip(sources).zip(targets) {
             if let Some(state) = source.filter(|_| !target.version.exists) {
@@ -251,6 +284,106 @@ impl Store {
             }
         }
         Ok(self.run(transaction).await?.map(|_| copied))
+    }
+
+    /// Takes the advisory lease for a large copy, so that other nodes don't transfer the same members. Returns the step
+    /// that releases it, or `None` after a short wait for its holder.
+    async fn try_lease(&self, Move { from, to }: &Move) -> Result<Option<ValueStep>, StoreError> {
+        let key = self.key_in_slot(
+            KeySpace::UPLOADS,
+            self.slot(to),
+            &format!("lease {}", self.slot(from).0),
+        );
+        let take =
+            ValueStep::new(key.clone(), ValueEdit::Set(Bytes::new(), Ttl::Ms(OWNER_TIMEOUT_MS)));
+        if self.run_step(take.only_if(Condition::Absent)).await?.is_done() {
+            return Ok(Some(ValueStep::new(key, ValueEdit::Delete)));
+        }
+
+        sleep(RETRY_INTERVAL).await;
+        Ok(None)
+    }
+
+    /// Returns a guard on the counter, from a moment without a tombstone.
+    async fn read_counter(
+        &self,
+        [source, target]: [Slot; 2],
+        source_fence: &ValueGuard,
+        layout: &ClusterLayout,
+    ) -> Result<ValueGuard, StoreError> {
+        let key = self.counter_key(source, target);
+        let tombstone = self.tombstone_key([source, target], layout);
+        loop {
+            let states = self.read_many(vec![key.clone(), tombstone.clone()], true).await?;
+            let [counter, name] = &states[..] else { return Err(StoreError::ReadTimeout) };
+            let counter = ValueGuard { key: key.clone(), version: guard_version(counter) };
+            let Some(deleted) =
+                name.value.as_ref().and_then(|name| msgpack::decode(&name.bytes).ok())
+            else {
+                return Ok(counter);
+            };
+
+            let delete = |key, guard| {
+                self.run(Transaction {
+                    guards: vec![guard],
+                    ..ValueStep::new(key, ValueEdit::Delete).into()
+                })
+            };
+            if delete(deleted, source_fence.clone()).await?.is_none() {
+                self.forget_fence(source);
+                return Err(StoreError::Busy);
+            }
+            delete(tombstone.clone(), counter).await?;
+        }
+    }
+
+    /// Deletes a key from its source, without copying it. Returns false if it has moved after all, or doesn't exist.
+    pub(super) async fn delete_unmoved(
+        &self,
+        layout: &ClusterLayout,
+        to: &ValueKey,
+    ) -> Result<bool, StoreError> {
+        // A node of release 0.5 would ignore the tombstone.
+        if self.inner.conditions.is_upgrading() || layout.is_inherited() {
+            return Err(StoreError::NoMemory);
+        }
+        let Some(from) = layout.source_of(to) else { return Ok(false) };
+        let slots @ [source, target] = [self.slot(&from), self.slot(to)];
+        let name = Bytes::from(rmp_serde::to_vec(&from).unwrap_or_default());
+
+        loop {
+            let (source_fence, target_fence) =
+                tokio::try_join!(self.fence(source, layout), self.fence(target, layout))?;
+            let counter = self.read_counter(slots, &source_fence, layout).await?;
+            let is_copied = self.read_after(None, to.clone(), false).await?.version.exists;
+            if is_copied || self.read_source(&from, false).await?.is_none() {
+                self.move_between(slots, layout, &mut vec![Move { from, to: to.clone() }]).await?;
+                return Ok(false);
+            }
+
+            let tombstone = ValueStep::new(
+                self.tombstone_key(slots, layout),
+                ValueEdit::Set(name.clone(), Ttl::Infinite),
+            );
+            let steps =
+                vec![ValueStep::new(counter.key.clone(), ValueEdit::Add(1)), tombstone].into();
+            if self.run(Transaction { guards: vec![target_fence, counter], steps }).await?.is_some()
+            {
+                self.read_counter(slots, &source_fence, layout)
+                    .await
+                    .map_err(|_| StoreError::OutcomeUnknown)?;
+                return Ok(true);
+            }
+            self.forget_fence(target);
+        }
+    }
+
+    fn tombstone_key(&self, [source, target]: [Slot; 2], layout: &ClusterLayout) -> ValueKey {
+        self.key_in_slot(
+            KeySpace::LAYOUT,
+            target,
+            &format!("{} deleted in {}", source.0, layout.version),
+        )
     }
 
     /// `None` if the key has left its source.
@@ -273,4 +406,9 @@ impl Store {
 /// The size of a string, or the number of members.
 fn estimated_size(state: ValueState) -> usize {
     state.without_bytes().omitted_bytes.unwrap_or(0) as usize
+}
+
+/// Whether a value is a collection that one response doesn't carry.
+fn has_many_members(state: &ValueState) -> bool {
+    state.clone().without_many_members().omitted_bytes.is_some()
 }

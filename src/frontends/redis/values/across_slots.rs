@@ -26,7 +26,7 @@ pub(super) async fn run(store: &Store, parts: &[PlanPart], watched: &[ValueGuard
 }
 
 /// Reads the keys, computes on this node, and writes the results unless a key has changed meanwhile.
-async fn read_modify_write(
+pub(super) async fn read_modify_write(
     store: &Store,
     parts: &[PlanPart],
     watched: &[ValueGuard],

@@ -123,12 +123,20 @@ impl PartGroup {
                 {
                     // Only the owner knows how much a step reads or removes.
                     Err(StoreError::TooLarge) => Box::pin(self.run_at_owner(store, watched)).await,
+                    // A read needs memory only to move its keys, so they are still in several slots.
+                    Err(StoreError::NoMemory) if watched.is_empty() && self.only_reads_keys() => {
+                        Box::pin(across_slots::read_modify_write(store, &self.parts, &[])).await
+                    }
                     result => Ok(result?),
                 }
             }
             Route::AtOwner => Box::pin(self.run_at_owner(store, watched)).await,
             Route::AcrossSlots => Box::pin(across_slots::run(store, &self.parts, watched)).await,
         }
+    }
+
+    fn only_reads_keys(&self) -> bool {
+        self.parts.iter().all(|part| matches!(part, PlanPart::Step(step) if !step.writes()))
     }
 
     async fn run_at_owner(&self, store: &Store, watched: &[ValueGuard]) -> GroupResult {

@@ -276,7 +276,12 @@ impl<'a> Execution<'a> {
     /// How the writes change the size of the stored data; `None` if no step could have added any.
     fn growth(&self) -> Option<Growth> {
         let growth = |(key, draft): (&ValueKey, &Draft)| {
-            draft.growth(key.name().len() + STEP_OVERHEAD_BYTES)
+            // A full node must be able to reverse a conversion, and to delete keys during one.
+            if key.space() == KeySpace::LAYOUT {
+                0
+            } else {
+                draft.growth(key.name().len() + STEP_OVERHEAD_BYTES)
+            }
         };
         let removed = self.written.values().map(Draft::removed_member_bytes).sum::<usize>();
         self.may_grow.then(|| {
