@@ -13,6 +13,7 @@ mod layout;
 mod migration;
 mod owned;
 mod queues;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod timeout;

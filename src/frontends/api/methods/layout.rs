@@ -101,13 +101,14 @@ impl Api {
         self.values.describe_layout().await
     }
 
-    /// Fails if a database that becomes whole is larger than a node's memory for values, or if its size is unknown.
+    /// Fails if the keys that come into one slot exceed a node's memory for values, or if their size is unknown.
     async fn check_fits(&self, wanted: &Layout) -> Result<(), ApiError> {
         let store = &self.values.0;
         let layout = store.layout().await?;
-        let becomes_whole =
-            |database: &u8| wanted.is_whole(*database) && !layout.current.is_whole(*database);
-        let databases: Vec<u8> = (0..KeySpace::DATABASES).filter(becomes_whole).collect();
+        let may_gather = |database: &u8| {
+            !wanted.agrees_with(&layout.current, *database) && !layout.current.is_whole(*database)
+        };
+        let databases: Vec<u8> = (0..KeySpace::DATABASES).filter(may_gather).collect();
         if databases.is_empty() {
             return Ok(());
         }
@@ -122,16 +123,28 @@ impl Api {
         }
 
         let bytes_max = store.local_usage().map_or(u64::MAX, |usage| usage.bytes_max);
-        for database in databases {
+        let mut total = 0;
+        for &database in &databases {
             let usages = stats.iter().flat_map(|(_, stats)| &stats.databases);
             let bytes: u64 =
                 usages.filter(|usage| usage.database == database).map(|usage| usage.bytes).sum();
-            if bytes > bytes_max {
+            total += bytes;
+            if wanted.is_whole(database) && bytes > bytes_max {
                 let [size, limit] = [bytes, bytes_max].map(|bytes| bytes / 1_000_000);
                 return Err(ApiError::LimitExceeded(format!(
                     "database {database} has about {size} MB, and a node has {limit} MB for values"
                 )));
             }
+        }
+
+        // Nodes know the sizes of databases, but not those of prefixes and groups.
+        let divided: Vec<u8> =
+            databases.into_iter().filter(|database| !wanted.is_whole(*database)).collect();
+        if total > bytes_max && store.overflows_a_slot(wanted, &divided, bytes_max).await? {
+            return Err(ApiError::LimitExceeded(format!(
+                "a group, or the rest of a database beside its sharded prefixes, has more than the {} MB that a node has for values",
+                bytes_max / 1_000_000
+            )));
         }
         Ok(())
     }
