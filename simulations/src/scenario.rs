@@ -85,6 +85,10 @@ pub(crate) enum Scenario {
     Conversion,
     /// Whole nodes: writes and moves of keys arrive late in a conversion.
     LateMoves,
+    /// Whole nodes: backups and scans run beside conversions.
+    MovingKeys,
+    /// Whole nodes: a conversion doesn't fit into the memory of its target.
+    FullTarget,
     /// Whole nodes: clocks are skewed and jump.
     Clocks,
     /// Whole nodes: clients connect and sign in while the replicas of their records are away.
@@ -111,7 +115,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 45] = [
+    pub(crate) const WHOLE_NODE: [Self; 47] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -147,6 +151,8 @@ impl Scenario {
         Self::Databases,
         Self::Conversion,
         Self::LateMoves,
+        Self::MovingKeys,
+        Self::FullTarget,
         Self::Clocks,
         Self::Logins,
         Self::Strangers,

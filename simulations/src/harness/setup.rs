@@ -69,6 +69,8 @@ pub(crate) struct Setup {
     pub(crate) attributes: bool,
     /// Whether nodes have a Redis port.
     pub(crate) redis_port: bool,
+    /// The setting `values.memory_max`.
+    pub(crate) value_bytes_max: Option<u64>,
     /// The data directory, if nodes have disks. Such nodes acknowledge only synced writes.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) network_quality: NetworkQuality,
@@ -107,6 +109,7 @@ impl Setup {
             history_ttl: HISTORY_TTL,
             attributes: false,
             redis_port: false,
+            value_bytes_max: None,
             data_dir: None,
             network_quality: NetworkQuality {
                 latency_ms: (latency_ms_min, latency_ms_min + rng.random_range(0..=4)),
@@ -298,6 +301,7 @@ impl Setup {
         config.token.hmac_secret = Some(SecretString::new(TOKEN_KEY));
         config.api.keys = vec![SecretString::new(API_KEY)].into();
         config.ports.redis.password = self.redis_port.then(|| SecretString::new(REDIS_PASSWORD));
+        config.values.memory_max = self.value_bytes_max.map(orbweb_config::ByteSize);
         config.session.offline_messages = true;
         config.session.ttl = HISTORY_TTL;
         config.values.replica_wait = self.replica_wait.unwrap_or(config.values.replica_wait);

@@ -29,6 +29,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
         history_ttl: HISTORY_TTL,
         attributes: false,
         redis_port: true,
+        value_bytes_max: None,
         replica_wait: None,
         data_dir: None,
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,

@@ -15,6 +15,9 @@ use crate::harness::clock;
 use crate::harness::trace::Trace;
 use crate::options::Arguments;
 
+/// As much as the main thread of a process has, on which real nodes start.
+const STACK_BYTES: usize = 8 << 20;
+
 /// The text before the fingerprint in a run's last line of output.
 const FINGERPRINT_PREFIX: &str = "fingerprint ";
 /// The text before the time and the message of a failure.
@@ -38,8 +41,10 @@ pub(crate) fn in_process(spec: &RunSpec, arguments: &Arguments) -> anyhow::Resul
     }));
     entropy::seed(spec.seed);
     // A new thread hasn't consumed any entropy yet.
-    let decision =
-        std::thread::scope(|scope| scope.spawn(|| in_virtual_time(spec, arguments)).join());
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let decision = std::thread::scope(|scope| {
+        thread.spawn_scoped(scope, || in_virtual_time(spec, arguments)).map(|run| run.join())
+    })?;
     match decision {
         Ok(decision) => decision,
         Err(_) => bail!("the scenario panicked"),

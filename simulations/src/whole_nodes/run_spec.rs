@@ -42,9 +42,17 @@ impl RunSpec {
             Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
             Scenario::SlowNode => generated.with_disks(),
             Scenario::ZoneLoss => Setup { nodes: 6, copies: 2, ..generated },
-            Scenario::Databases | Scenario::Conversion | Scenario::LateMoves => {
-                generated.with_redis_port()
-            }
+            Scenario::Databases
+            | Scenario::Conversion
+            | Scenario::LateMoves
+            | Scenario::MovingKeys => generated.with_redis_port(),
+            Scenario::FullTarget => Setup {
+                nodes: 5,
+                copies: 2,
+                slots: 128,
+                value_bytes_max: Some(16 << 20),
+                ..generated.with_redis_port()
+            },
             Scenario::Clocks => generated.with_clock_skew(),
             Scenario::Logins => Setup {
                 copies: 2,

@@ -8,6 +8,7 @@ mod disks;
 mod disorder;
 mod fifty;
 mod flapping_link;
+mod full_target;
 mod heavy_loss;
 mod hot_channel;
 mod isolate_one;
@@ -23,6 +24,7 @@ pub(super) mod logins;
 mod lookalikes;
 mod loss;
 mod misfits;
+mod moving_keys;
 mod narrow_links;
 mod one_way;
 mod other_copies;
@@ -123,6 +125,8 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Databases => databases::run(cluster, false).await,
         Scenario::Conversion => databases::run(cluster, true).await,
         Scenario::LateMoves => late_moves::run(cluster).await,
+        Scenario::MovingKeys => moving_keys::run(cluster).await,
+        Scenario::FullTarget => full_target::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,
         Scenario::Logins => logins::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,

@@ -100,10 +100,8 @@ impl Cluster {
         let ClusterStatus { nodes } = serde_json::from_value(self.call("status", &json!({}))?)?;
         let Some(layout) = latest_layout(&nodes) else { return Ok(()) };
 
-        let is_unchanged =
-            self.layout().map_or(!layout.has_been_changed(), |first| first == layout);
         ensure!(
-            is_unchanged && layout.previous.is_none(),
+            layout.is_still_since(self.layout()),
             "keys move to another layout: repeat this when `orbweb layout` shows no conversion"
         );
         Ok(())

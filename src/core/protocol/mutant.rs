@@ -31,6 +31,8 @@ macro_rules! rules {
 rules! {
     /// The Redis databases that aren't sharded lie in one slot each.
     WholeDatabases = "whole-databases",
+/// A backup fails if keys may have moved between slots while it was taken.
+BackupNoticesConversion = "backup-notices-conversion",
     /// A merge by key gives a value table a version that only copies of the result have.
     MergesAreVersioned = "merges-are-versioned",
     /// A member isn't resurrected if a table doesn't have it although the table's history includes the member's change.

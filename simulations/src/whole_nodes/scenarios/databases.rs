@@ -19,8 +19,8 @@ use crate::whole_nodes::{Cluster, STABLE_AFTER};
 const LOAD: ValueLoad =
     ValueLoad { series_per_workload: 6, series_databases: 3..5, transaction_interval_ms: 250 };
 /// How long a conversion may take to start on a healthy cluster, and to finish after a fault.
-const CONVERSION_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CONVERSION_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 enum Fault {

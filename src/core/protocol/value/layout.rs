@@ -210,6 +210,12 @@ impl ClusterLayout {
         self.version > Self::INHERITED
     }
 
+    /// Whether no key has moved since the cluster had an `earlier` layout, or none.
+    pub fn is_still_since(&self, earlier: Option<&Self>) -> bool {
+        let is_unchanged = earlier.map_or(!self.has_been_changed(), |earlier| earlier == self);
+        is_unchanged && self.previous.is_none() || is_disabled(Rule::BackupNoticesConversion)
+    }
+
     /// The state while the keys move to another layout.
     #[must_use]
     pub fn converting_to(&self, current: Layout) -> Self {
