@@ -32,12 +32,23 @@ pub struct DataDirContents {
 impl DataDirContents {
     /// Reads all files, and changes nothing. Fails if permission to read a file is denied: that file may be valid.
     pub fn read(files: &impl LogFiles) -> io::Result<Self> {
+        let mut state = RecoveredState::default();
+        loop {
+            let contents = Self::read_into(state, files)?;
+            match contents.on_disk.for_second_attempt() {
+                Some(empty) => state = empty,
+                None => return Ok(contents),
+            }
+        }
+    }
+
+    fn read_into(on_disk: RecoveredState, files: &impl LogFiles) -> io::Result<Self> {
         let manifest = Manifest::read(files)?;
         let Manifest { sequence, lengths: synced } = manifest.clone().unwrap_or_default();
         let existing: BTreeSet<u64> = files.list()?.into_iter().collect();
         let last_listed = synced.keys().rfind(|number| existing.contains(number));
 
-        let mut contents = Self::default();
+        let mut contents = Self { on_disk, ..Self::default() };
         contents.readable.sequence = sequence;
         for number in &existing | &synced.keys().copied().collect() {
             // Compaction has replaced this file, but failed to delete it.

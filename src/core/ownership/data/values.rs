@@ -18,6 +18,7 @@ mod reader;
 mod recent;
 mod replies;
 mod staged;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -47,6 +48,7 @@ use orbweb_protocol::value::{
 pub(crate) use reader::TableReader;
 pub use replies::{REPLY_TTL_MS, ReplyCache};
 pub(crate) use staged::StagedTable;
+pub(crate) use stored::StoredValues;
 pub use usage::SpaceUsage;
 
 /// Keys in the order of a time.

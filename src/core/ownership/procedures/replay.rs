@@ -1,6 +1,6 @@
 //! Replays the records of a disk, to rebuild the data that its node had at the last sync. Ages are measured in cluster
 //! time (how long the cluster has run), and only for values also in wall-clock time.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::data::slot_data::{SlotData, SnapshotAssembler};
@@ -37,6 +37,12 @@ pub struct RecoveredState {
     slots: BTreeMap<Slot, ReplayedSlot>,
     /// The large slot whose rewrite lies between other records, if one is unfinished.
     interleaved: Option<Box<InterleavedRewrite>>,
+    /// The number of such rewrites so far.
+    rewrites: u64,
+    /// Those that have replaced the data of their slot, and lack their last part.
+    unfinished_rewrites: BTreeSet<u64>,
+    /// Those that an earlier attempt has found unfinished.
+    ignored_rewrites: BTreeSet<u64>,
     /// The length of each file that could be read.
     files: BTreeMap<u64, u64>,
     /// The first file of the current run: the files that the node wrote without a restart or a failure in between.
@@ -165,6 +171,13 @@ impl ReplayedSlot {
 }
 
 impl RecoveredState {
+    /// The rewrite of a large slot frees its old data at once, so that the memory is needed only once. If a crash has left
+    /// one unfinished, this returns an empty state that ignores it, and into which all files must be read again.
+    pub fn for_second_attempt(&self) -> Option<Self> {
+        let ignored_rewrites = &self.ignored_rewrites | &self.unfinished_rewrites;
+        (!self.unfinished_rewrites.is_empty()).then(|| Self { ignored_rewrites, ..Self::default() })
+    }
+
     /// Starts to read a file with a length of `bytes`.
     pub fn start_file(&mut self, file: u64, bytes: u64) {
         self.files.insert(file, bytes);
@@ -260,7 +273,16 @@ impl RecoveredState {
     fn add_interleaved_part(&mut self, number: PartNumber, snapshot: SlotSnapshot, file: u64) {
         let (slot, now) = (snapshot.slot, self.now());
         if number.part == 0 {
-            let ReplayedSlot { promised, follower, .. } = self.slot(slot);
+            self.rewrites += 1;
+            self.interleaved = None;
+            if self.ignored_rewrites.contains(&self.rewrites) {
+                return;
+            }
+            self.unfinished_rewrites.insert(self.rewrites);
+
+            let ReplayedSlot { promised, follower, data, is_intact, .. } = self.slot(slot);
+            *data = SlotData::default();
+            *is_intact = false;
             let replica = ReplayedSlot {
                 promised: *promised,
                 follower: follower.clone(),
@@ -279,6 +301,7 @@ impl RecoveredState {
                 rewrite.replica.apply(record, file, at);
             }
             *self.slot(slot) = rewrite.replica;
+            self.unfinished_rewrites.remove(&self.rewrites);
         }
     }
 
@@ -380,7 +403,7 @@ impl RecoveredState {
                 files.and_then(|(_, last)| *self.wall_origins.range(..=last).next_back()?.1);
             let unix_ms =
                 origin_ms.map(|origin_ms| self.cluster_time_ms.saturating_add_signed(origin_ms));
-            (slot, StoredSlot::new(slot, promised, &data, now, unix_ms))
+            (slot, StoredSlot::new(slot, promised, data, now, unix_ms))
         })
     }
 }

@@ -2,6 +2,7 @@
 //! ordinary replica. Claims merge the data of all nodes.
 use super::disk::DiskState;
 use crate::data::slot_data::{SlotData, SnapshotAssembler, SnapshotParts};
+use crate::data::values::StoredValues;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
@@ -16,7 +17,9 @@ const PARTS_PER_STEP: usize = 8;
 pub struct StoredSlot {
     /// The highest epoch that the node had promised, or that the parts so far have.
     pub promised: Epoch,
+    /// All data but `values`.
     parts: SnapshotParts,
+    values: StoredValues,
     recent: Vec<RecentChange>,
     /// The time of the replay, from which the TTLs in the parts count.
     read_at: Millis,
@@ -30,12 +33,14 @@ impl StoredSlot {
     pub(super) fn new(
         slot: Slot,
         promised: Epoch,
-        data: &SlotData,
+        mut data: SlotData,
         read_at: Millis,
         read_at_unix_ms: Option<u64>,
     ) -> Self {
+        let values = data.values.existing_mut().map(StoredValues::take_from).unwrap_or_default();
         Self {
             promised,
+            values,
             parts: data.start_snapshot(slot, &[], None, read_at),
             recent: data.values.recent_changes(read_at).collect(),
             read_at,
@@ -98,6 +103,12 @@ impl DiskState<'_> {
         if !stored.parts.is_empty() {
             return Some(stored);
         }
+        if let Some(table) = stored.restored.values.existing_mut()
+            && stored.values.move_some(table, stored.read_at + outage_ms, now)
+        {
+            return Some(stored);
+        }
+
         let StoredSlot { promised: highest, mut recent, restored: mut data, .. } = stored;
         for change in &mut recent {
             change.age_ms = change.age_ms.saturating_add(outage_ms);

@@ -80,8 +80,12 @@ impl Disks {
 }
 
 fn read(file: &[u8]) -> RecoveredState {
-    let (mut on_disk, segment) =
-        (RecoveredState::default(), SegmentReader::open(file).expect("a valid header"));
+    let first = read_into(RecoveredState::default(), file);
+    first.for_second_attempt().map_or(first, |empty| read_into(empty, file))
+}
+
+fn read_into(mut on_disk: RecoveredState, file: &[u8]) -> RecoveredState {
+    let segment = SegmentReader::open(file).expect("a valid header");
     on_disk.add(Record::Header(segment.header.clone()));
     for record in segment {
         on_disk.add(record.expect("no record is corrupt"));

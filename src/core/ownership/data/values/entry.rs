@@ -99,6 +99,13 @@ impl LastChange {
         });
     }
 
+    /// Converts its times from a clock that shows `old_now`. A value that has expired stays until its owner logs that.
+    pub(super) fn change_clock(&mut self, old_now: Millis, now: Millis) {
+        self.expiry =
+            self.expires_at().map(|at| NonZeroU64::MIN.saturating_add((now + at.since(old_now)).0));
+        self.used_at.set(now);
+    }
+
     /// When the value expires, or was deleted. For a queued job, when its reservation expires.
     pub(super) fn expires_at(&self) -> Option<Millis> {
         self.expiry.map(|expiry| Millis(expiry.get() - 1))
