@@ -97,23 +97,18 @@ function string.gsub(text, pattern, replacement, limit)
 end
 
 cjson = { encode = host.encode, decode = host.decode, null = host.null }
-redis = {
-  sha1hex = host.sha1hex,
-  status_reply = function(text) return { ok = text } end,
-  error_reply = function(text)
-    if sub(text, 1, 1) == '-' then text = sub(text, 2) end
-    return { err = search(text, ' ', 1, true) and text or 'ERR ' .. text }
-  end,
-  replicate_commands = function() return true end,
-  -- A script may run several times, so its log lines would be misleading.
-  log = function() end,
-  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-}
+local sha1hex = host.sha1hex
+local function status_reply(text) return { ok = text } end
+local function error_reply(text)
+  if sub(text, 1, 1) == '-' then text = sub(text, 2) end
+  return { err = search(text, ' ', 1, true) and text or 'ERR ' .. text }
+end
+local function replicate_commands() return true end
+-- A script may run several times, so its log lines would be misleading.
+local function log() end
 getmetatable('').__metatable = false
 
 local templates, libraries = _G, {}
--- The functions of the current run.
-local redis_call, redis_pcall
 
 local function copy_global(globals, name)
   local value = templates[name]
@@ -127,7 +122,6 @@ local function copy_global(globals, name)
     local template = value
     libraries[name], value = template, {}
     for key, member in next, template do value[key] = member end
-    if name == 'redis' then value.call, value.pcall = redis_call, redis_pcall end
   end
   return rawset(globals, name, value)[name]
 end
@@ -138,8 +132,11 @@ local protection = {
   __metatable = false,
 }
 
--- Returns the globals for one run.
-return function(keys, arguments, ...)
-  redis_call, redis_pcall = ...
-  return setmetatable({ KEYS = keys, ARGV = arguments }, protection)
+-- Returns the globals for one run. Nearly every script uses `redis`, and a constructor is cheaper than a copy.
+return function(keys, arguments, redis_call, redis_pcall)
+  local redis = {
+    call = redis_call, pcall = redis_pcall, sha1hex = sha1hex, status_reply = status_reply, error_reply = error_reply,
+    replicate_commands = replicate_commands, log = log, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  }
+  return setmetatable({ KEYS = keys, ARGV = arguments, redis = redis }, protection)
 end
