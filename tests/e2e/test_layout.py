@@ -204,7 +204,7 @@ async def test_a_transaction_of_one_large_command_is_atomic(selected: int) -> No
     async with redis_cluster(2, args=setting('values.sharded=["1"]')) as c:
         owner, other = await owner_first(c)
         writer, reader = await RedisClient.connect(other.redis_port), await RedisClient.connect(owner.redis_port)
-        # Outside a transaction, a step has 8,192 members.
+        # Too many for one step of the engine.
         members = range(20_000)
         assert await writer("SELECT", selected) == "OK"
         write = asyncio.create_task(writer.pipeline([["MULTI"], ["SELECT", 0], ["SADD", "set", *members], ["EXEC"]]))
@@ -278,6 +278,20 @@ async def test_a_flush_of_a_large_database_is_atomic_replicated_and_stored() -> 
         await asyncio.gather(*(node.exit_code() for node in running))
         await start_all(c)
         await expect_flushed(owner)
+
+
+async def test_a_change_is_refused_if_a_slot_would_exceed_a_node() -> None:
+    async with redis_cluster(4, args=[*SHARDED, *setting("values.memory_max=16MiB", "copies=1")]) as c:
+        client = await RedisClient.connect(c[0].redis_port)
+        for number in range(100):
+            assert await client("SET", f"page:text:{number}", "v" * 100_000) == "OK"
+            assert await client("RPUSH", f"page:list:{number}", *["v" * 1_000] * 100) == 100
+
+        for flags in (["--whole", "0"], ["--group", "page:*"], ["--whole", "0", "--shard", "0:session:"]):
+            code, said = await run(c[0], "layout", *flags)
+            assert code == 1 and "MB" in said and "for values" in said, said
+        await change(c[0], "--group", "page:list:1*")
+        assert await client("DBSIZE") == 200
 
 
 async def test_status_warns_of_a_database_that_nears_the_memory_of_a_node() -> None:

@@ -114,7 +114,7 @@ async def test_concurrent_workers_move_each_element_once(lists: tuple[str, str])
 
 
 @in_both_layouts
-async def test_large_collections_are_read_moved_and_removed_in_steps_and_survive_each_node(layout: str) -> None:
+async def test_large_collections_are_read_moved_and_removed_and_survive_each_node(layout: str) -> None:
     async with redis_cluster(3, more=layout) as c:
         first, second, _ = await connect(c)
         # A step has 8,192 members. An unoptimised node can't combine many more within the timeout of a request.
