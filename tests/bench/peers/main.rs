@@ -3,7 +3,7 @@
 //! ```text
 //! tests/bench/peers/setup                            installs the other systems
 //! .ci/release/dist                                   builds the binary to measure
-//! cargo bench --bench peers                          measures everything
+//! cargo bench --bench peers                          measures three nodes beside NATS
 //! cargo bench --bench peers -- --help                lists the options
 //! cargo bench --bench peers -- chart FILE.svg FILE.json…
 //! ```

@@ -13,16 +13,14 @@ use crate::systems::SystemKind;
 #[command(name = "cargo bench --bench peers --", args_conflicts_with_subcommands = true)]
 pub(crate) struct Options {
     /// Systems, in the order in which they take turns
-    #[arg(
-        long,
-        value_delimiter = ',',
-        value_enum,
-        default_value = "floor,orbweb,nats,socketio,mosquitto"
-    )]
+    #[arg(long, value_delimiter = ',', value_enum, default_value = "orbweb,nats")]
     pub(crate) system: Vec<SystemKind>,
     /// Scenarios, by name or by the first part of the name, such as direct; defaults to all except churn and storm
     #[arg(long, value_delimiter = ',', value_parser = parse_scenario)]
     pub(crate) scenario: Vec<String>,
+    /// Number of nodes, except in `four`; floor, socketio and mosquitto run only with 2
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..))]
+    pub(crate) nodes: u8,
     /// Duration of each run
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) seconds: u32,
@@ -125,6 +123,9 @@ impl Options {
                 Workload::Idle => scenario.set_members(self.connections),
                 Workload::Connect => scenario.set_members(self.connects),
                 Workload::Storm => scenario.set_members(self.reconnects),
+            }
+            if scenario.family() != "four" {
+                scenario.servers.nodes = self.nodes.into();
             }
             if let Some(keys) = self.keys.filter(|_| scenario.servers.keys > 0) {
                 scenario.servers.keys = keys;
