@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
+use super::layout::FIRST_SLOT;
 use super::{Store, StoreError, StoreFuture};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_delivery::event::{Reply, RequestKind};
@@ -54,6 +55,12 @@ impl Store {
 
         let mut page =
             self.read_page(space, cursor % (1 << CURSOR_POSITION_BITS), min_keys).await?;
+
+        // This node may not have heard of a conversion yet, but no key moves before this slot has its fence.
+        if page.next == 0 && tag != 0 {
+            let slot = self.only_slot_of(space).unwrap_or(FIRST_SLOT);
+            self.adopt_fence(&self.read(self.fence_key(slot)).await?);
+        }
 
         // After a conversion, keys that were ahead of the cursor may be behind it.
         let latest = self.layout_tag(space);
