@@ -225,6 +225,7 @@ async def failover(plan, log=print):
         async with traffic:
             await Faults(c, traffic, log, plan.idle).execute(faults)
             await recorder.reaches(plan.publications, DEADLINE_S + plan.publications / plan.rate * 10)
+            await traffic.resumed()
             await traffic.stop()
             missing = await traffic.arrived()
     seconds = time.monotonic() - started

@@ -9,7 +9,7 @@ import time
 from centrifuge.exceptions import ClientDisconnectedError
 
 from .clients import SdkError, connect
-from .recorder import ACKNOWLEDGED, CUT, REFUSED
+from .recorder import ACKNOWLEDGED, CUT, REFUSED, Resumption
 from .recovering_client import RecoveringClient
 from .relay import TcpRelay
 from .settings import token
@@ -124,6 +124,13 @@ class Traffic:
     def failures(self):
         """Descriptions of the SDK clients' failed publishes."""
         return [failure for client in self.sdk_clients for failure in client.failures]
+
+    async def resumed(self):
+        """Waits until every subscriber has received a new publication in each of its channels. One whose channel has
+        lost its history subscribes again, and can't recover what was published before that."""
+        logs = [client.subscriber_log for client in self.clients]
+        for channel in self.channels:
+            await Resumption([log for log in logs if channel in log.channels], [channel]).worst(DEADLINE_S)
 
     async def stop(self):
         """Stops publishing, and waits for the pending publishes to finish."""
