@@ -129,6 +129,9 @@ impl Store {
         else {
             return Ok(());
         };
+        // Without a layout, a cursor couldn't tell that it has changed.
+        self.layout().await?;
+
         let mut layouts = self.inner.conditions.watch_layout();
         let is_still =
             layouts.wait_for(|it| it.as_ref().is_none_or(|it| !it.is_converting(database)));
