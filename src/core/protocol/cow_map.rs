@@ -7,6 +7,8 @@ use crate::lazy_free::{FREED_INLINE_MAX, free_later};
 
 /// The maximum number of entries in a leaf, and of children in a branch.
 const NODE_LEN_MAX: usize = 32;
+/// By how many items a node grows. Spare room is a large part of what a small value costs.
+const GROWTH_MAX: usize = 4;
 
 /// A key or a value of a [`CowMap`].
 pub trait Item: Clone + Send + Sync + 'static {}
@@ -211,17 +213,25 @@ fn child_index<K: Ord, V>(children: &[Child<K, V>], key: &K) -> usize {
 fn insert_or_split<T>(items: &mut Vec<T>, index: usize, item: T) -> Option<Vec<T>> {
     if items.len() < NODE_LEN_MAX {
         if items.len() == items.capacity() {
-            items.reserve_exact(items.len().clamp(1, NODE_LEN_MAX - items.len()));
+            items.reserve_exact(items.len().clamp(1, GROWTH_MAX.min(NODE_LEN_MAX - items.len())));
         }
         items.insert(index, item);
         return None;
     }
-    let middle = if index == NODE_LEN_MAX { index } else { NODE_LEN_MAX / 2 };
-    let mut right = items.split_off(middle);
-    match index.checked_sub(middle) {
-        Some(index) => drop(insert_or_split(&mut right, index, item)),
-        None => items.insert(index, item),
+    if index == NODE_LEN_MAX {
+        return Some(vec![item]);
     }
+
+    // Both halves get a new allocation: allocators shrink a block to half its size in place.
+    let middle = NODE_LEN_MAX / 2;
+    let mut full = std::mem::take(items);
+    let mut right = full.split_off(middle);
+    items.append(&mut full);
+
+    match index.checked_sub(middle) {
+        Some(index) => insert_or_split(&mut right, index, item),
+        None => insert_or_split(items, index, item),
+    };
     Some(right)
 }
 
