@@ -11,7 +11,7 @@ const WORD_BITS: usize = u64::BITS as usize;
 const INDEX_WORDS: usize = (1 << u16::BITS) / WORD_BITS / WORD_BITS;
 
 /// A set of slots that iterates in ascending order.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct SlotSet {
     /// One bit for each slot.
     words: Vec<u64>,
@@ -51,6 +51,11 @@ impl SlotSet {
         if *bits == 0 {
             self.index[word / WORD_BITS] &= !bit(word);
         }
+    }
+
+    /// The number of slots.
+    pub fn len(&self) -> usize {
+        self.words.iter().map(|bits| bits.count_ones() as usize).sum()
     }
 
     /// Whether the set is empty.
@@ -129,7 +134,7 @@ mod tests {
                     set.remove(Slot(slot));
                     model.remove(&Slot(slot));
                 }
-                prop_assert_eq!(set.is_empty(), model.is_empty());
+                prop_assert_eq!((set.len(), set.is_empty()), (model.len(), model.is_empty()));
                 prop_assert_eq!(set.contains(Slot(slot)), inserts);
             }
             prop_assert!(set.iter().eq(model.iter().copied()));

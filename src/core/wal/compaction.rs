@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::slot_set::SlotSet;
 
 /// The size at which the log rolls over to a new file. Each file is read as a whole.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
@@ -41,6 +42,8 @@ pub(super) struct SegmentIndex {
     pub(super) segments: BTreeMap<u64, SegmentFile>,
     /// The file in which each slot's data starts. The slot needs no earlier file.
     first_segments: BTreeMap<Slot, u64>,
+    /// The inverse, without empty sets. Each write asks for the oldest file's slots, and mustn't walk all of them.
+    slots_by_first_segment: BTreeMap<u64, SlotSet>,
     /// Files of earlier runs that no slot needs.
     pub(super) unneeded: Vec<u64>,
     /// The approximate size of the live data.
@@ -71,12 +74,11 @@ impl SegmentIndex {
             on_disk.required_files().filter_map(|(_, ranges)| ranges).collect();
         let is_needed =
             |file: &u64| ranges.iter().any(|(first, last)| (first..=last).contains(&file));
-        Self {
+
+        let mut index = Self {
             segments: files.iter().map(segment_file).collect(),
-            first_segments: on_disk
-                .required_files()
-                .map(|(slot, ranges)| (slot, ranges.map_or(next, |ranges| ranges.0)))
-                .collect(),
+            first_segments: BTreeMap::new(),
+            slots_by_first_segment: BTreeMap::new(),
             unneeded: sizes.keys().copied().filter(|file| !is_needed(file)).collect(),
             live_bytes: 0,
             large_slots: BTreeMap::new(),
@@ -84,7 +86,23 @@ impl SegmentIndex {
             free_bytes: u64::MAX,
             last_spread_segment: next,
             segment_bytes: SEGMENT_BYTES,
+        };
+        for (slot, ranges) in on_disk.required_files() {
+            index.set_first_segment(slot, ranges.map_or(next, |ranges| ranges.0));
         }
+        index
+    }
+
+    fn set_first_segment(&mut self, slot: Slot, file: u64) {
+        if let Some(previous) = self.first_segments.insert(slot, file)
+            && let Some(slots) = self.slots_by_first_segment.get_mut(&previous)
+        {
+            slots.remove(slot);
+            if slots.is_empty() {
+                self.slots_by_first_segment.remove(&previous);
+            }
+        }
+        self.slots_by_first_segment.entry(file).or_default().insert(slot);
     }
 
     /// The slots that have data in the log.
@@ -104,12 +122,15 @@ impl SegmentIndex {
 
     /// Records that a file has data of a slot.
     pub(super) fn record_slot(&mut self, slot: Slot, file: u64, written: Written) {
-        let first_segment = self.first_segments.entry(slot).or_insert(file);
+        if !self.first_segments.contains_key(&slot) {
+            self.set_first_segment(slot, file);
+        }
+
         let rewrite = self.rewrite.take_if(|it| it.0 == slot && written != Written::Other);
         match (written, rewrite) {
-            (Written::Snapshot, _) => *first_segment = file,
+            (Written::Snapshot, _) => self.set_first_segment(slot, file),
             (Written::FirstPart, _) => self.rewrite = Some((slot, file)),
-            (Written::LastPart, Some((_, first))) => *first_segment = first,
+            (Written::LastPart, Some((_, first))) => self.set_first_segment(slot, first),
             (Written::LastPart | Written::Other, _) => {}
         }
     }
@@ -117,7 +138,8 @@ impl SegmentIndex {
     /// The files that no slot needs any more, except the last one.
     pub(super) fn obsolete(&self) -> Vec<u64> {
         let last = self.segments.last_key_value().map_or(0, |(last, _)| *last);
-        let first = self.first_segments.values().min().map_or(last, |first| last.min(*first));
+        let first =
+            self.slots_by_first_segment.keys().next().map_or(last, |first| last.min(*first));
         self.segments.range(..first).map(|(number, _)| *number).collect()
     }
 
@@ -130,39 +152,34 @@ impl SegmentIndex {
     /// one.
     pub(super) fn retain_all(&mut self) {
         let first = self.segments.first_key_value().map_or(0, |(first, _)| *first);
-        for first_segment in self.first_segments.values_mut() {
-            *first_segment = first;
+        for slot in Vec::from_iter(self.slots()) {
+            self.set_first_segment(slot, first);
         }
         self.unneeded.clear();
     }
 
     /// The slots whose data starts in the oldest file.
-    pub(super) fn oldest_slots(&self) -> Vec<Slot> {
-        self.slots_in_oldest().collect()
-    }
-
-    fn slots_in_oldest(&self) -> impl Iterator<Item = Slot> {
+    pub(super) fn oldest_slots(&self) -> SlotSet {
         let oldest = self.segments.first_key_value().map_or(0, |(oldest, _)| *oldest);
-        self.first_segments
-            .iter()
-            .filter(move |(_, first_segment)| **first_segment == oldest)
-            .map(|(slot, _)| *slot)
+        self.slots_by_first_segment.get(&oldest).cloned().unwrap_or_default()
     }
 
     /// The estimated bytes to write before the oldest file can be deleted.
     fn compaction_cost(&self) -> u64 {
-        let unstarted =
-            self.slots_in_oldest().filter(|slot| self.rewrite.is_none_or(|it| it.0 != *slot));
-        self.cost_of_small_slots()
-            + unstarted.filter_map(|it| self.large_slots.get(&it)).sum::<u64>()
+        let oldest = self.oldest_slots();
+        let is_unstarted =
+            |slot| oldest.contains(slot) && self.rewrite.is_none_or(|it| it.0 != slot);
+        let unstarted = self.large_slots.iter().filter(|(slot, _)| is_unstarted(**slot));
+        self.cost_of_small_slots() + unstarted.map(|(_, bytes)| bytes).sum::<u64>()
     }
 
     /// The part of that cost that can be divided.
     fn cost_of_small_slots(&self) -> u64 {
         let bytes = self.live_bytes.saturating_sub(self.large_slots.values().sum());
         let slots = self.first_segments.len().saturating_sub(self.large_slots.len()).max(1);
-        let in_oldest = self.slots_in_oldest().filter(|slot| !self.large_slots.contains_key(slot));
-        bytes * in_oldest.count() as u64 / slots as u64
+        let oldest = self.oldest_slots();
+        let large = self.large_slots.keys().filter(|slot| oldest.contains(**slot)).count();
+        bytes * (oldest.len() - large) as u64 / slots as u64
     }
 
     /// Whether so much is obsolete that rewriting the oldest slots frees more space than it takes.
@@ -188,7 +205,7 @@ impl SegmentIndex {
         let low_on_space =
             self.is_worth_compacting() && self.free_bytes < self.compaction_cost() + margin_bytes;
         match too_old || too_large || low_on_space {
-            true => self.oldest_slots(),
+            true => self.oldest_slots().iter().collect(),
             false => self.slots_to_spread(),
         }
     }
@@ -202,7 +219,7 @@ impl SegmentIndex {
             return vec![];
         }
         self.last_spread_segment = last;
-        let mut slots = self.oldest_slots();
+        let mut slots = Vec::from_iter(self.oldest_slots().iter());
         slots.retain(|slot| !self.large_slots.contains_key(slot));
         let moved = slots.len() as u64 * (segment / 2) / cost;
         slots.truncate(moved.max(1) as usize);

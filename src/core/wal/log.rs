@@ -14,6 +14,7 @@ use orbweb_protocol::disk::{
 };
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::membership::Votes;
+use orbweb_protocol::slot_set::SlotSet;
 
 /// The buffer size at which records are handed to the OS.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
@@ -330,13 +331,13 @@ impl<F: LogFiles> DiskLog<F> {
 
     /// Returns the slots to rewrite so that the oldest file can be deleted, whatever its size and age.
     pub fn force_compaction(&mut self) -> Vec<Slot> {
-        let slots = self.index.oldest_slots();
+        let slots = Vec::from_iter(self.index.oldest_slots().iter());
         self.roll_over_for(&slots);
         slots
     }
 
     /// The slots to rewrite first if there are many: they free space soonest.
-    pub fn priority_slots(&self) -> Vec<Slot> {
+    pub fn priority_slots(&self) -> SlotSet {
         self.index.oldest_slots()
     }
 

@@ -9,6 +9,7 @@ use crate::slot::output::Output;
 use crate::slot::unsynced::InFlightBatch;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame};
+use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 
 /// A handle to the journal and the slots, for the code that reads and writes the disk.
@@ -58,7 +59,7 @@ impl DiskState<'_> {
 
     /// Takes the next batch to write. Call it again at once if there is more. Among the slots to rewrite, those in
     /// `priority` come first.
-    pub fn take_batch(&mut self, now: Millis, priority: &[Slot]) -> Batch {
+    pub fn take_batch(&mut self, now: Millis, priority: &SlotSet) -> Batch {
         let slots = &*self.slots;
         let mut batch = self.node.journal.take_batch(priority, |slot| &slots[slot], now);
         let large =

@@ -19,6 +19,7 @@ use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::membership::Votes;
 use orbweb_protocol::peer::{Change, SlotSnapshot};
+use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -158,7 +159,7 @@ impl Journal {
     /// Takes the next batch to write. Among the slots to rewrite, those in `priority` come first.
     pub(crate) fn take_batch<'a>(
         &mut self,
-        priority: &[Slot],
+        priority: &SlotSet,
         state_of: impl Fn(Slot) -> &'a SlotState,
         now: Millis,
     ) -> Batch {
@@ -167,7 +168,10 @@ impl Journal {
         self.running.take_if(|it| self.to_rewrite.contains(&it.slot));
         let (mut bytes, mut priority, mut large) = (0, priority.iter(), Vec::new());
         let mut next = || {
-            let next = priority.find(|slot| self.to_rewrite.remove(slot)).copied();
+            if self.to_rewrite.is_empty() {
+                return None;
+            }
+            let next = priority.find(|slot| self.to_rewrite.remove(slot));
             next.or_else(|| self.to_rewrite.pop_first())
         };
         let to_entry = |slot| move |record| (slot, Entry::Record(Box::new(record)));

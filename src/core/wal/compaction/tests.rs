@@ -137,7 +137,7 @@ impl Node {
         if !self.to_rewrite.contains(&changed) {
             records.push(self.record(changed, false));
         }
-        let mut priority = self.log.priority_slots().into_iter();
+        let mut priority = self.log.priority_slots().take().into_iter();
         for _ in 0..BATCH_BYTES.div_ceil(self.slot_bytes) {
             let to_rewrite = &mut self.to_rewrite;
             let next =

@@ -36,7 +36,7 @@ impl Mesh {
     /// The number of a node's next journal batch, if something waits for it.
     fn awaited_batch(&mut self, node: Incarnation) -> Option<u64> {
         let machine = self.machines.get_mut(&node).expect("a node");
-        let batch = machine.disk().take_batch(Millis(self.now), &[]);
+        let batch = machine.disk().take_batch(Millis(self.now), &Default::default());
         batch.has_waiters.then_some(batch.number)
     }
 

@@ -42,7 +42,7 @@ impl Disks {
             let Some(bytes) = self.0.get_mut(node) else { continue };
             let mut more = true;
             while more {
-                let batch = machine.disk().take_batch(Millis(mesh.now), &[]);
+                let batch = machine.disk().take_batch(Millis(mesh.now), &Default::default());
                 more = batch.has_more;
                 awaited.extend(batch.has_waiters.then_some((*node, batch.number)));
                 let cluster_time = Record::ClusterTime { ms: mesh.now };
