@@ -21,6 +21,7 @@ HELPS = {
     "seed": "draws the schedule",
     "copies": "nodes that hold each publication",
     "nodes": "size of the cluster",
+    "users": "users with a stored attribute",
     "idle": "seconds before each fault; a cluster of two needs 11 to go on with one",
 }
 

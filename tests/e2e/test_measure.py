@@ -18,7 +18,10 @@ WAITS = r"p50 [\d.]+, p99 [\d.]+, max [\d.]+ ms of \d+ in [\d.]+ s"
 
 # Arguments → rows that the command must print: a name and a pattern for the result.
 RUNS = {
-    "failover --kills 1 --publications 300 --rate 300 --nodes 3": [],
+    "failover --kills 1 --publications 300 --rate 300 --nodes 3 --users 50": [],
+    "small_keys --keys 100": [
+        (f"a counter with a TTL, {system}", r"-?\d+ bytes, a start takes [\d.]+ s of CPU") for system in ("Orbweb", "Redis")
+    ],
     "collections --small 10 --large 100 --changes 50": [("ZADD, two nodes", r"[\d.]+ µs small.* bytes")],
     "keys --sizes 300 --idle 0": [
         ("300 keys: bytes for a key", r"-?\d+ for each replica, Redis -?\d+"),

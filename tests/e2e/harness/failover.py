@@ -7,6 +7,7 @@ import os
 import time
 
 from .benchmark import percentiles, table
+from .bulk import Bulk
 from .cluster import cluster
 from .faults import ROLES, Faults, schedule
 from .recorder import CUT, REFUSED, UNANSWERED, Recorder
@@ -49,6 +50,8 @@ class Plan:
     # Seconds without faults before each fault. A two-node cluster needs 10 to establish its stable membership; without
     # that, the survivor doesn't serve alone.
     idle: int = 0
+    # Users with a stored attribute, whose records each failover must move.
+    users: int = 0
     sdks: tuple = ("js", "python", "js", "python")
 
     @classmethod
@@ -209,7 +212,10 @@ async def failover(plan, log=print):
     recorder = Recorder()
     faults = schedule(plan.seed, plan.kills, plan.pauses, plan.pause_max)
     options = {"more": f"copies = {plan.copies}\n", "lifelines": not plan.gossip_only}
-    async with cluster(plan.nodes, peers=True, **options) as c:
+    async with cluster(plan.nodes, peers=True, args=["--set", "session.ttl=1d"], **options) as c:
+        async with Bulk(c) as bulk:
+            await bulk.commands({"session_set": {"user": f"u{n}", "key": "a", "value": 1}} for n in range(plan.users))
+
         if plan.gossip_only:
             lifelines = [await node.counter("orbweb_lifeline_up") for node in c]
             assert not any(lifelines), f"lifelines: {lifelines}"
