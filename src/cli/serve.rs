@@ -19,7 +19,7 @@ use orbweb_runtime::linger;
 use orbweb_runtime::log;
 use orbweb_runtime::tasks;
 
-/// How long a node that has failed waits for its worker threads.
+/// How long an exiting node waits for its worker threads.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// systemd restarts a failed node at once, so that application processes needn't wait. A node that fails as it starts
@@ -65,13 +65,9 @@ fn run(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResu
         let runtime = builder.worker_threads(workers).thread_name("worker").enable_all().build();
         let runtime = runtime.context("cannot start threads")?;
         let result = runtime.block_on(node);
-        // An error must be the last line of the log, so the workers stop first. But a thread may be blocked on a hanging
-        // disk.
-        runtime.shutdown_timeout(if result.is_err() {
-            WORKER_STOP_TIMEOUT
-        } else {
-            Duration::ZERO
-        });
+        // The workers stop first: one may be writing the response to `drain`, and an error must be the last line of the
+        // log. But a thread may be blocked on a hanging disk.
+        runtime.shutdown_timeout(WORKER_STOP_TIMEOUT);
         result?
     } else {
         let runtime = linger::runtime(linger).context("cannot start")?;
