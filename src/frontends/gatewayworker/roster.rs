@@ -47,6 +47,7 @@ struct MissingNode {
     name: Option<NodeName>,
     since: Instant,
     standing: Standing,
+    is_draining: bool,
     /// Whether its process was known to have exited within [`FAILURE_TIMEOUT`], so that its machine kept running.
     has_exited: bool,
 }
@@ -57,11 +58,15 @@ impl Roster {
         let previous = std::mem::replace(&mut self.cluster, cluster);
         for (node, ServingNode { address, is_draining }) in previous.nodes {
             let name = previous.names.get(&node).cloned();
-            let is_gone = is_draining || is_disabled(Rule::KeepMissingGateway);
-            let standing = if is_gone { Standing::Gone } else { Standing::Suspected };
+            // Nobody waits for a draining node. But it may only be cut off, with messages still to send.
+            let standing = match is_draining {
+                _ if is_disabled(Rule::KeepMissingGateway) => Standing::Gone,
+                true => Standing::Failed,
+                false => Standing::Suspected,
+            };
             self.missing.insert(
                 node,
-                MissingNode { address, name, since: now, standing, has_exited: false },
+                MissingNode { address, name, since: now, standing, is_draining, has_exited: false },
             );
         }
         self.missing.retain(|node, _| !self.cluster.nodes.contains_key(node));
@@ -81,7 +86,8 @@ impl Roster {
             if self.cluster.dead.contains(node) {
                 missing.has_exited |= now - missing.since < FAILURE_TIMEOUT;
                 // A firewall that rejects connections also looks like an exit.
-                missing.standing = missing.standing.max(Standing::Failed);
+                let standing = if missing.is_draining { Standing::Gone } else { Standing::Failed };
+                missing.standing = missing.standing.max(standing);
             }
         }
         while self.missing.len() > MISSING_MAX
@@ -208,7 +214,10 @@ pub(crate) mod tests {
         assert_eq!(restarted.successor(OTHER), Some(Incarnation(12)));
         let mut draining = cluster(&[1, 2]);
         draining.nodes.entry(OTHER).and_modify(|node| node.is_draining = true);
-        assert_eq!(after(draining, cluster(&[1]), now).standing(OTHER), Standing::Gone);
+        let mut left = after(draining, cluster(&[1]), now);
+        assert_eq!(left.standing(OTHER), Standing::Failed, "it may only be cut off");
+        left.set_cluster(Cluster { dead: [OTHER].into(), ..cluster(&[1]) }, now);
+        assert_eq!(left.standing(OTHER), Standing::Gone);
         let mut rebooted = after(cluster(&[1, 2]), cluster(&[1]), now);
         rebooted.set_cluster(cluster(&[1, 12]), now + FAILURE_TIMEOUT);
         assert!(!rebooted.has_exited(OTHER));
