@@ -125,13 +125,16 @@ fn an_owner_that_was_replaced_during_a_stall_reaches_new_subscribers() {
 #[test]
 fn a_new_subscriber_gets_no_copy_of_an_earlier_publication() {
     let (mut mesh, [owner, successor, third]) = cluster();
-    let machine = stall(&mut mesh, owner);
+    mesh.lose_if = Box::new(move |sent| sent.from == owner && sent.to == successor);
     publish(&mut mesh, successor, "early");
     mesh.run(1_000);
     subscribe(&mut mesh, third);
+
+    // The publisher has no confirmation, so it sends a copy to the next owner.
+    mesh.kill(owner);
     publish(&mut mesh, successor, "late");
 
-    resume(&mut mesh, machine);
+    settle(&mut mesh);
     assert_eq!(received(&mesh, third), ["late"]);
 }
 
