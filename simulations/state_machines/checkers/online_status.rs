@@ -42,6 +42,8 @@ pub(crate) struct TrackedUser {
     /// The interval, so far, in which the connection's node was paused. Other nodes may have declared it dead, and
     /// learn of its connections again only some time after it resumes.
     current_pause: Option<(u64, u64)>,
+    /// When the connection's node ended. The user notices that only at the next step.
+    node_ended_at: Option<u64>,
     /// The intervals in which the user was, or may have been, connected.
     pub(super) connected_intervals: Vec<(u64, Option<u64>)>,
     /// The intervals in which the user was certainly disconnected.
@@ -91,6 +93,13 @@ impl TrackedUser {
         }
     }
 
+    /// Records that a node has crashed or left.
+    pub(crate) fn record_node_end(&mut self, node: Incarnation, now: u64) {
+        if self.connection.is_some_and(|(own, _)| own == node) {
+            self.node_ended_at = Some(now);
+        }
+    }
+
     /// Records that the connection has closed, or that the attempt has failed.
     pub(crate) fn mark_disconnected(&mut self, now: u64, reconnect_at: u64) {
         if let Some((_, client)) = self.connection.take() {
@@ -100,7 +109,8 @@ impl TrackedUser {
         if let Some((_, until)) = self.connected_intervals.last_mut() {
             *until = Some(now);
         }
-        let since = self.current_pause.take().map_or(now, |(since, _)| since);
+        let closed_at = self.node_ended_at.take().unwrap_or(now);
+        let since = self.current_pause.take().map_or(closed_at, |(since, _)| since);
         if std::mem::take(&mut self.connected) || self.disconnected_intervals.is_empty() {
             self.disconnected_intervals.push((since, None));
         }

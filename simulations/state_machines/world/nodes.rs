@@ -476,6 +476,9 @@ impl World {
             let retain_ms = 2 * self.death_detection_ms();
             self.dead.retain(|(at, ..)| self.now - at < retain_ms);
             self.dead.extend(removed.map(|removed| (self.now, node, removed.machine)));
+            for user in &mut self.clients.tracked_users {
+                user.record_node_end(node, self.now);
+            }
             let Disconnected { subscribers, unknown } = self.clients.disconnect_node(node);
             for client in subscribers {
                 let delay_ms = self.rng.random_range(20..500);
