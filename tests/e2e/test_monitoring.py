@@ -78,7 +78,8 @@ def dashboard() -> list[str]:
 @contextlib.asynccontextmanager
 async def with_a_disk() -> AsyncIterator[Cluster]:
     """Starts two nodes. The first has a data directory, so it also exports disk metrics."""
-    async with cluster(2, start=False, more=HOOK) as c:
+    # The default would be a finding on a machine that allows few open files.
+    async with cluster(2, start=False, more=HOOK, args=["--set", "client.connections_max=100"]) as c:
         c[0].args += ["--set", f"data_dir={c.directory}/data"]
         for node in c:
             node.launch()
