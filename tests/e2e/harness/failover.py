@@ -9,7 +9,7 @@ import time
 from .benchmark import percentiles, table
 from .bulk import Bulk
 from .cluster import cluster
-from .faults import ROLES, Faults, schedule
+from .faults import PROBE_S, ROLES, Faults, schedule
 from .recorder import CUT, REFUSED, UNANSWERED, Recorder
 from .traffic import Traffic
 from .waiting import DEADLINE_S
@@ -212,7 +212,10 @@ async def failover(plan, log=print):
     recorder = Recorder()
     faults = schedule(plan.seed, plan.kills, plan.pauses, plan.pause_max)
     options = {"more": f"copies = {plan.copies}\n", "lifelines": not plan.gossip_only}
-    async with cluster(plan.nodes, peers=True, args=["--set", "session.ttl=1d"], **options) as c:
+    # The probe of a kill publishes on top of the channel's rate.
+    recovery_max = RECOVERED_MAX + round((OUTAGE_S + plan.pause_max) / PROBE_S)
+    settings = ["--set", "session.ttl=1d", "--set", f"client.recovery_max={recovery_max}"]
+    async with cluster(plan.nodes, peers=True, args=settings, **options) as c:
         async with Bulk(c) as bulk:
             await bulk.commands({"session_set": {"user": f"u{n}", "key": "a", "value": 1}} for n in range(plan.users))
 
