@@ -20,7 +20,7 @@ use orbweb_runtime::log::{SetLevel, resolve_warning};
 
 pub(super) mod socket;
 
-/// What a reload has changed, or why the node keeps its configuration.
+/// The changes of a reload, or the reason why the node keeps its configuration.
 pub type ReloadResult = Result<ChangedSettings, String>;
 
 /// The callbacks that the CLI provides for a reload.

@@ -20,7 +20,7 @@ pub(crate) const BATCH_LEN_MAX: usize = 128;
 /// A batch ends when its arguments, or its values and replies, reach this size.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
-/// What the scripts of a batch have in common.
+/// The properties that all scripts of a batch share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct QueueId {
     slot: Slot,

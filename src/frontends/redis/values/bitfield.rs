@@ -12,7 +12,7 @@ struct Field {
     offset: usize,
 }
 
-/// What happens to a result that doesn't fit.
+/// The handling of a result that doesn't fit.
 #[derive(Clone, Copy)]
 enum Overflow {
     Wrap,

@@ -15,7 +15,7 @@ use orbweb_protocol::user::UserState;
 const LAST_PUBLICATION: HistoryQuery =
     HistoryQuery { limit: 1, since: None, reverse: true, bytes: u32::MAX };
 
-/// Who asks for a subscription.
+/// The requester of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Subscriber {
     /// A client.

@@ -47,7 +47,7 @@ pub(super) struct WriteMode {
     pub(super) set_chosen_at: Stamp,
 }
 
-/// What a request would do to the table.
+/// The effect that a request would have on the table.
 #[derive(Debug)]
 pub(super) struct Executed {
     pub(super) reply: ValueReply,

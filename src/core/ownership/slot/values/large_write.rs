@@ -51,7 +51,7 @@ impl WriteSizes {
     }
 }
 
-/// What a thread needs to execute the result of a script.
+/// The input of the thread that executes the result of a script.
 #[derive(Debug)]
 pub struct LargeWrite {
     table: ValueTable,
@@ -61,7 +61,7 @@ pub struct LargeWrite {
     now: Millis,
 }
 
-/// What the execution of a write depends on.
+/// The state on which the execution of a write depends.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct Basis {
     fingerprint: u64,
