@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 from harness import TcpRelay, api, assert_timing, cluster, connect, token
-from harness.failover import Plan, failover
+from harness.failover import RESUMED_S_MAX, Plan, failover
 from harness.feed import Feed, resumed
 
 
@@ -74,6 +74,11 @@ async def test_nothing_acknowledged_is_lost_when_nodes_are_killed():
     report = await failover(Plan.from_environment(kills=6, publications=20_000))
     assert report.violations() == []
     assert_timing(not report.slow_failovers(), report.slow_failovers())
+
+    # Few kills are followed by an immediate restart, so the percentiles would hide a delay in those.
+    _, limit_s = RESUMED_S_MAX["p99"]
+    slow_restarts = [str(kill) for kill in report.faults if kill.at_once and kill.resumed_s > limit_s]
+    assert_timing(not slow_restarts, slow_restarts)
 
 
 @pytest.mark.has_timing
