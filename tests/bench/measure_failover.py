@@ -22,12 +22,12 @@ HELPS = {
     "copies": "nodes that hold each publication",
     "nodes": "size of the cluster",
     "users": "users with a stored attribute",
-    "idle": "seconds before each fault; a cluster of two needs 11 to go on with one",
+    "idle": "seconds before each fault; below 5, two count as overlapping; a cluster of two needs 11",
 }
 
 
 def arguments():
-    plan = Plan.from_environment(kills=150, pauses=0, publications=500_000, rate=2000)
+    plan = Plan.from_environment(kills=150, pauses=0, publications=500_000, rate=2000, idle=5)
     numbers = {name: (getattr(plan, name), text) for name, text in HELPS.items()}
     cli = add_int_options(parser(__doc__, "failover"), numbers)
     text = "no TCP between nodes: deaths are noticed by gossip alone"

@@ -1,10 +1,12 @@
 """Failover: when nodes are killed, no acknowledged write is lost, and clients of each SDK keep their stream
 position."""
 
+import asyncio
 import contextlib
+import time
 
 import pytest
-from harness import TcpRelay, api, assert_timing, cluster, connect, token
+from harness import Raw, TcpRelay, api, assert_timing, cluster, connect, token
 from harness.failover import RESUMED_S_MAX, Plan, failover
 from harness.feed import Feed, resumed
 
@@ -75,10 +77,32 @@ async def test_nothing_acknowledged_is_lost_when_nodes_are_killed():
     assert report.violations() == []
     assert_timing(not report.slow_failovers(), report.slow_failovers())
 
-    # Few kills are followed by an immediate restart, so the percentiles would hide a delay in those.
+
+@pytest.mark.timing
+async def test_users_connect_at_once_while_a_killed_node_restarts():
+    """The kills above follow each other within 5 s, so that connects may have to wait for the earlier victim."""
+    users = [f"user-{number}" for number in range(60)]
+
+    async def connect_s(node, user):
+        async with await Raw.dial(node.ws) as client:
+            started = time.monotonic()
+            await client.connect(token=token(user))
+            return time.monotonic() - started
+
+    async def slowest_connect_s(node):
+        await node.ready()
+        return max(await asyncio.gather(*(connect_s(node, user) for user in users)))
+
+    async with cluster(4, peers=True) as c:
+        await slowest_connect_s(c[0])
+        await c.wait_healthy()
+
+        c[0].kill()
+        c[0].launch()
+        waits = await asyncio.gather(*(slowest_connect_s(node) for node in c))
+
     _, limit_s = RESUMED_S_MAX["p99"]
-    slow_restarts = [str(kill) for kill in report.faults if kill.at_once and kill.resumed_s > limit_s]
-    assert_timing(not slow_restarts, slow_restarts)
+    assert max(waits) < limit_s, waits
 
 
 @pytest.mark.has_timing
