@@ -350,7 +350,7 @@ impl BackupWorld {
     fn poll_dead_nodes(&mut self, id: Incarnation) -> anyhow::Result<()> {
         let at = self.instant();
         let Some(process) = self.processes.get_mut(&id) else { return Ok(()) };
-        for (dead, step) in process.backups.poll(process.roster.cluster(), id, at) {
+        for (dead, step) in process.backups.poll(&process.roster, id, at) {
             match step {
                 BackupAction::Wait => {}
                 BackupAction::RequestVotes(nodes, turn) => {

@@ -1,5 +1,5 @@
 //! The backup node's side: it stores the clients of other nodes. When one of these nodes dies, it requests votes
-//! from all other live nodes before it sends `onClose`, because two nodes may briefly have backups of the same clients.
+//! from all other nodes before it sends `onClose`, because two nodes may briefly have backups of the same clients.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
 use crate::mutant::{Rule, is_disabled};
-use crate::roster::FAILURE_TIMEOUT;
+use crate::roster::{FAILURE_TIMEOUT, Roster, Standing};
 use orbweb_protocol::ids::Incarnation;
 
 /// Delay between the death of a node and `onClose` for its clients. It lets all workers learn that the node is gone:
@@ -111,10 +111,11 @@ impl BackupStore {
     /// Detects dead nodes, and returns the next action for each. Call it several times a second.
     pub fn poll(
         &mut self,
-        cluster: &Cluster,
+        roster: &Roster,
         local_node: Incarnation,
         now: Instant,
     ) -> Vec<(Incarnation, BackupAction)> {
+        let cluster = roster.cluster();
         let last_poll = self.last_poll.replace(now);
         let was_stalled = last_poll.is_some_and(|it| now.duration_since(it) >= STALL_THRESHOLD);
         // In both cases, the fault is probably this node's. The timeouts start again when it is over.
@@ -154,7 +155,7 @@ impl BackupStore {
         let nodes: Vec<Incarnation> = self.dead_nodes.keys().copied().collect();
         nodes
             .into_iter()
-            .filter_map(|node| Some((node, self.next_action(node, cluster, local_node, now)?)))
+            .filter_map(|node| Some((node, self.next_action(node, roster, local_node, now)?)))
             .collect()
     }
 
@@ -174,7 +175,7 @@ impl BackupStore {
     fn next_action(
         &mut self,
         dead: Incarnation,
-        cluster: &Cluster,
+        roster: &Roster,
         local_node: Incarnation,
         now: Instant,
     ) -> Option<BackupAction> {
@@ -182,12 +183,16 @@ impl BackupStore {
         if now.duration_since(dead_node.since) < CLOSE_EVENT_DELAY {
             return Some(BackupAction::Wait);
         }
-        let others = cluster.nodes.keys().filter(|node| **node != local_node);
-        let pending =
-            others.filter(|node| !dead_node.votes.contains(node)).copied().collect::<Vec<_>>();
+
+        // A suspected node may have a newer backup, whose clients would get no `onClose` after this node's report.
+        let voters = roster.nodes(Standing::Suspected).map(|(node, _)| node);
+        let pending: Vec<_> = voters
+            .filter(|node| ![local_node, dead].contains(node) && !dead_node.votes.contains(node))
+            .collect();
         if !pending.is_empty() && !is_disabled(Rule::OneNodeReportsLostClients) {
             return Some(BackupAction::RequestVotes(pending, dead_node.backup.generation));
         }
+
         let DeadNode { backup, .. } = self.dead_nodes.remove(&dead)?;
         self.mark_handled(dead);
         Some(BackupAction::SendCloseEvents(backup.address, backup.clients.into_values().collect()))

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::sender::UPDATE_BYTES;
 use super::*;
-use crate::roster::FAILURE_TIMEOUT;
+use crate::roster::{FAILURE_TIMEOUT, Roster};
 
 const NODE: Incarnation = Incarnation(1);
 const BACKUP_NODE: Incarnation = Incarnation(2);
@@ -28,6 +28,15 @@ fn cluster(nodes: &[(u128, u8, bool)], dead: &[u128]) -> Cluster {
         joined: true,
         ..Cluster::default()
     }
+}
+
+/// The roster of a node that has seen these memberships, in order.
+fn roster(clusters: &[&Cluster], now: Instant) -> Roster {
+    let mut roster = Roster::default();
+    for cluster in clusters {
+        roster.set_cluster(Cluster::clone(cluster), now);
+    }
+    roster
 }
 
 pub(super) fn backup_of(client: u32, session: usize) -> ClientBackup {
@@ -71,7 +80,7 @@ fn closed_clients_within(
 ) -> Vec<(SocketAddrV4, Vec<ClientBackup>)> {
     let (mut closed, mut now) = (Vec::new(), start);
     while now < start + time {
-        for (dead, action) in store.poll(cluster, BACKUP_NODE, now) {
+        for (dead, action) in store.poll(&roster(&[cluster], now), BACKUP_NODE, now) {
             match action {
                 BackupAction::Wait => {}
                 BackupAction::RequestVotes(nodes, _) => {
@@ -145,14 +154,14 @@ fn close_events_are_sent_once_and_only_for_dead_nodes() {
     assert!(closed_clients(&mut store, &alone, later).is_empty(), "this node itself was stalled");
     let draining = cluster(&[(1, 1, true), (2, 2, false)], &[]);
     let mut store = new_store();
-    store.poll(&draining, BACKUP_NODE, now);
+    store.poll(&roster(&[&draining], now), BACKUP_NODE, now);
     assert_eq!(
         closed_clients(&mut store, &killed, now),
         expected,
         "it died before it closed its client"
     );
     let mut store = new_store();
-    store.poll(&draining, BACKUP_NODE, now);
+    store.poll(&roster(&[&draining], now), BACKUP_NODE, now);
     store.handle_update(NODE, BackupUpdate { removed: vec![8], ..update(false, true, vec![]) });
     assert!(
         closed_clients(&mut store, &killed, now).is_empty(),
@@ -186,6 +195,23 @@ fn only_one_of_two_backup_nodes_sends_close_events() {
     );
     assert_eq!(closed_clients(&mut current, &killed, Instant::now()).len(), 1);
     assert!(!current.handle_vote_request(NODE, 3), "it has already sent the close events");
+}
+
+#[test]
+fn a_backup_node_waits_for_the_vote_of_a_silent_node_until_that_fails() {
+    let all = cluster(&[(1, 1, false), (2, 2, false), (3, 3, false)], &[]);
+    let start = Instant::now();
+    let mut roster = roster(&[&all, &cluster(&[(2, 2, false)], &[1])], start);
+    let mut store = BackupStore::default();
+    store.handle_update(NODE, update(true, true, vec![backup_of(8, 3)]));
+
+    let reported_after = (0..200).map(|poll| Duration::from_millis(100 * poll)).find(|elapsed| {
+        roster.poll(start + *elapsed);
+        let actions = store.poll(&roster, BACKUP_NODE, start + *elapsed);
+        matches!(actions[..], [(NODE, BackupAction::SendCloseEvents(..))])
+    });
+
+    assert_eq!(reported_after, Some(FAILURE_TIMEOUT));
 }
 
 proptest! {

@@ -134,7 +134,7 @@ pub(crate) async fn watch_for_dead_nodes(event_loop: EventLoopRef) {
         let actions = {
             let EventLoop { backups, writes, roster, local_node, .. } =
                 &mut *event_loop.borrow_mut();
-            let actions = backups.store.poll(roster.cluster(), *local_node, Instant::now());
+            let actions = backups.store.poll(roster, *local_node, Instant::now());
             writes.account(
                 &mut backups.accounted_bytes,
                 backups.store.bytes() + backups.lost.bytes(),
