@@ -45,6 +45,11 @@ impl Transport for ChannelTransport {
 #[async_trait]
 impl Socket for ChannelTransport {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        // A third of a stable cluster's messages are these. They carry no heartbeat, and nobody waits for them.
+        if matches!(&message, ChitchatMessage::Ack { delta } if *delta == Default::default()) {
+            return Ok(());
+        }
+
         // A full queue drops the message; gossip repeats it in a later round.
         let _ = self.gossip_out.try_send((to, message.serialize_to_vec().into()));
         Ok(())
@@ -65,5 +70,25 @@ impl Socket for ChannelTransport {
                 Err(error) => tracing::debug!(%from, %error, "gossip.unreadable"),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_acknowledgement_without_changes_is_not_sent() {
+        let (gossip_out, mut sent) = mpsc::channel(2);
+        let mut transport = ChannelTransport::new(gossip_out, mpsc::channel(1).1);
+        let peer = SocketAddr::from(([127, 0, 0, 1], 7400));
+        let reply =
+            || ChitchatMessage::SynAck { digest: Default::default(), delta: Default::default() };
+
+        for message in [ChitchatMessage::Ack { delta: Default::default() }, reply()] {
+            transport.send(peer, message).await.expect("sending never fails");
+        }
+
+        assert_eq!(sent.try_recv(), Ok((peer, reply().serialize_to_vec().into())));
     }
 }
