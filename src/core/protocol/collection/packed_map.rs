@@ -27,8 +27,8 @@ type Replacement = SmallVec<[Node; 3]>;
 
 #[derive(Clone, Default)]
 pub(super) struct PackedMap {
-    /// The children of the root.
-    nodes: Vec<Node>,
+    /// The children of the root. Their number rarely changes.
+    nodes: Box<[Node]>,
 }
 
 /// A subtree. It is never empty, and all its pages are at one depth.
@@ -171,10 +171,7 @@ impl PackedMap {
         while let [Node::Branch { children, .. }] = &nodes[..] {
             nodes = children.to_vec();
         }
-        if nodes.len() == 1 {
-            nodes.shrink_to_fit();
-        }
-        Self { nodes }
+        Self { nodes: nodes.into() }
     }
 
     /// Replaces the entries with these ranks with a key and the concatenation of its value's parts. The key must belong
@@ -188,7 +185,7 @@ impl PackedMap {
     }
 
     fn splice_page(&mut self, ranks: Range<usize>, page: Option<Page>) {
-        let mut nodes = std::mem::take(&mut self.nodes);
+        let mut nodes = std::mem::take(&mut self.nodes).into_vec();
         splice_nodes(&mut nodes, ranks, page);
         *self = Self::from_nodes(nodes);
     }

@@ -20,7 +20,7 @@ const INDEX_ENTRY_BYTES: usize = size_of::<(Millis, ValueKey)>() / 2 * 3;
 /// A read copies a value up to this size, and shares a larger one.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
-/// The content of a value. Sharing it costs 64 more bytes.
+/// The content of a value. Sharing it costs several allocations.
 #[derive(Clone, Debug)]
 enum Content {
     Copied(Box<[u8]>),
@@ -30,7 +30,8 @@ enum Content {
 /// Boxed, so that [`Content`] needs no tag.
 #[derive(Clone, Debug)]
 enum SharedContent {
-    String(Bytes),
+    /// Boxed again, so that a small collection takes half the room here.
+    String(Box<Bytes>),
     Collection(Arc<Collection>),
 }
 
@@ -58,7 +59,7 @@ impl LastChange {
     ) -> Self {
         let content = match bytes.len() <= COPIED_BYTES_MAX {
             true => Content::Copied(bytes[..].into()),
-            false => Content::Shared(Box::new(SharedContent::String(bytes))),
+            false => Content::Shared(Box::new(SharedContent::String(bytes.into()))),
         };
         let expiry = expires_at.map(|at| NonZeroU64::MIN.saturating_add(at.0));
         Self { stamp, content, expiry, in_transaction, used_at: UsedAt::new(now) }
@@ -116,7 +117,7 @@ impl LastChange {
         match &self.content {
             Content::Copied(bytes) => StoredValue::string(Bytes::copy_from_slice(bytes), ttl_ms),
             Content::Shared(shared) => match &**shared {
-                SharedContent::String(bytes) => StoredValue::string(bytes.clone(), ttl_ms),
+                SharedContent::String(bytes) => StoredValue::string(Bytes::clone(bytes), ttl_ms),
                 SharedContent::Collection(members) => {
                     StoredValue::collection(members.clone(), ttl_ms)
                 }

@@ -37,7 +37,7 @@ impl PackedMap {
         updates.reverse();
         updates.sort_by(|one, other| one.compare(other.prefix, || &other.key));
         updates.dedup_by(|one, other| one.compare(other.prefix, || &other.key).is_eq());
-        let nodes = std::mem::take(&mut self.nodes);
+        let nodes = std::mem::take(&mut self.nodes).into_vec();
         *self = Self::from_nodes(update_nodes(nodes, &updates, &mut header));
     }
 }
