@@ -16,7 +16,7 @@ pub struct GatewayWorkerSettings {
     pub secret: String,
     /// The workers that may get `onClose` when a node stops or fails.
     pub node_down_close: NodeDownClose,
-    /// What a client gets when a worker binds its uid.
+    /// The data that a client gets when a worker binds its uid.
     pub resume: Resume,
     /// How long the state of a lost client waits for its user's next login.
     pub session_ttl: Duration,

@@ -25,7 +25,7 @@ pub enum NodeDownClose {
     Never,
 }
 
-/// What a client gets when a worker binds its uid. Each level includes the previous one.
+/// The data that a client gets when a worker binds its uid. Each level includes the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Resume {
     /// Nothing, as with GatewayWorker.
@@ -97,7 +97,7 @@ declare_settings! {
         /// The workers in which `onClose` [may run](gatewayworker.md#onclose-when-a-node-is-down) for the clients of
         /// a node that stops or fails. Must be the same on all nodes.
         pub on_close_if_node_down: NodeDownClose;
-        /// What a client [gets back](gatewayworker.md#messages-and-sessions-that-survive-a-node) at `bindUid`: the
+        /// The data that a client [gets](gatewayworker.md#messages-and-sessions-that-survive-a-node) at `bindUid`: the
         /// messages for its uid that no device has received, and with `"sessions"` also the groups and `$_SESSION` of a
         /// client that was lost with its node. Must be the same on all nodes.
         pub resume: Resume => cluster_wide;

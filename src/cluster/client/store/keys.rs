@@ -129,7 +129,7 @@ impl Store {
         else {
             return Ok(());
         };
-        // Without a layout, a cursor couldn't tell that it has changed.
+        // Without a layout, a cursor couldn't show that it has changed.
         self.layout().await?;
 
         let mut layouts = self.inner.conditions.watch_layout();

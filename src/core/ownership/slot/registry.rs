@@ -60,7 +60,7 @@ impl ReplicaSetRegistry {
         self.revocations_batch.is_some()
     }
 
-    /// Records that the cluster has revoked a token. Returns the first batch that tells other nodes.
+    /// Records that the cluster has revoked a token. Returns the first batch that announces it.
     pub(crate) fn record_revocations(&mut self) -> u64 {
         self.activate();
         *self.revocations_batch.get_or_insert(self.last_closed + 1)

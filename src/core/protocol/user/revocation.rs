@@ -13,7 +13,7 @@ pub const REVOCATIONS_MAX: usize = 64;
 /// Maximum size of a token id in bytes. It equals the gateway's limit.
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
-/// The first protocol version in which nodes tell each other that their cluster has revocations.
+/// The first protocol version in which nodes announce that their cluster has revocations.
 pub const PROTOCOL_OF_REVOCATION_FLAG: u16 = 7;
 
 /// Keys of revocations and of positions start with this character.

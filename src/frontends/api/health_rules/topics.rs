@@ -5,7 +5,7 @@
 pub struct Topic {
     /// Precedes each of its findings.
     pub name: &'static str,
-    /// What holds if it has none.
+    /// The message if it has no finding.
     pub ok_message: &'static str,
 }
 

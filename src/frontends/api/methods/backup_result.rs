@@ -1,4 +1,4 @@
-//! `backup_result`: a scheduled backup runs outside the nodes, so it tells them its result. All nodes get it, because the
+//! `backup_result`: a scheduled backup runs outside the nodes, so it sends them its result. All nodes get it, because the
 //! next run may call another one.
 use serde::{Deserialize, Serialize};
 
