@@ -52,7 +52,7 @@ pub struct Ownership {
     pub(super) registrations: Registrations,
     pub(super) webhooks: WebhookDispatch,
     pub(super) eviction: Eviction,
-    learner: Learner,
+    pub(crate) learner: Learner,
     replication_timers: ReplicationTimers,
 }
 

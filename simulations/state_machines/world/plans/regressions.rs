@@ -53,6 +53,10 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "node_drains_while_a_replacement_joins",
         "3 majority disks one-seed: replace c 1s outside; +stop a 15s late; +replace b 1s outside",
     ),
+    (
+        "new_node_takes_the_cluster_of_an_exited_one_for_empty",
+        "2 serve disks one-seed: stop a 1s outside; +replace a 1s outside; +stop b 15s late",
+    ),
 ];
 
 /// Runs each plan with this many seeds.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
-use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
 
 /// Joining nodes bootstrap a new cluster if, for this long, the view is empty and they see the same nodes.
@@ -17,6 +17,9 @@ pub(crate) struct Learner {
     /// The live nodes while the view is empty, and since when they have been unchanged.
     bootstrap: Option<(Vec<Incarnation>, Millis)>,
     caught_up_with: BTreeSet<Incarnation>,
+    /// The nodes that were leaving when this one bootstrapped, until one of them has responded to a claim. They may have
+    /// the only replicas of the cluster's values.
+    pub(super) last_members: Vec<NodeId>,
     /// Whether `Output::caught_up` was already set.
     is_reported: bool,
 }
@@ -65,6 +68,13 @@ impl Learner {
         match &self.bootstrap {
             Some((live, since)) if live.iter().eq(cluster.live.iter()) => {
                 if now.since(*since) >= BOOTSTRAP_MS {
+                    let members = cluster
+                        .names
+                        .iter()
+                        .filter(|(node, _)| cluster.is_live(**node) && !cluster.is_joining(**node));
+                    self.last_members = members
+                        .map(|(&incarnation, name)| NodeId { name: name.clone(), incarnation })
+                        .collect();
                     self.is_reported = true;
                     out.caught_up = true;
                 }

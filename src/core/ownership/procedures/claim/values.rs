@@ -238,6 +238,16 @@ impl Ownership {
             .collect();
         let must_serve = force || is_disabled(Rule::NoValuesWhileIncomplete);
 
+        // A successor that has heard from none of the last members would take their cluster for a new, empty one.
+        let last_members = &mut self.learner.last_members;
+        if last_members.iter().any(|member| values.has_responded(member, cluster)) {
+            last_members.clear();
+        }
+        let may_be_new = last_members.is_empty();
+        if must_serve || has_waited {
+            last_members.clear();
+        }
+
         for slot in std::mem::take(&mut values.undecided) {
             // The slot may have been lost, or won again by a later claim.
             let Some(mut owned) = self.slots.owned(slot).filter(|it| it.state.won_at == *won_at)
@@ -246,7 +256,8 @@ impl Ownership {
             };
 
             let set = registry.get(slot).map(|known| &*known.set);
-            let is_complete = values.is_complete(slot, registry, cluster);
+            let is_complete =
+                (set.is_some() || may_be_new) && values.is_complete(slot, registry, cluster);
             let mut replicas = set.iter().flat_map(|set| &set.replicas);
             let is_overdue = has_waited
                 && !replicas.any(|it| senders.iter().any(|node| values.is_run_of(*node, it)));
@@ -324,6 +335,7 @@ impl Ownership {
         }
         if has_unknown_replicas {
             nodes.extend(cluster.absent.iter().map(String::as_str));
+            nodes.extend(self.learner.last_members.iter().map(|member| member.name.as_str()));
         }
 
         let nodes = nodes.into_iter().map(str::to_owned).collect();
