@@ -22,9 +22,11 @@ const SEEDS: &[u64] = &[
     3_456_857_631,
     // Two members return with an old claim, whose promises then are a majority of the new members.
     3_210_364_477,
+    // An owner leaves just after a split brain, and its successor has a large table that has diverged.
+    303,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
-const PLAN_SEEDS: u64 = 4;
+const PLAN_SEEDS: u64 = 6;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     for scenario in RUNNER.scenarios {

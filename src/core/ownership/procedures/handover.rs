@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cluster::ranges::ranges;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
+use crate::slot::log::Log;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
@@ -166,7 +167,7 @@ impl Ownership {
         logs.filter_map(|(slot, log)| {
             let needed = if self.node.large_slots.contains(&slot) { usize::MAX } else { 1 };
             let mut replicas = cluster.designated_replicas(slot).take(needed);
-            replicas.any(|node| !log.is_full_replica(node)).then_some(slot)
+            replicas.any(|node| self.is_getting_replica(node, slot, log)).then_some(slot)
         })
     }
 
@@ -177,10 +178,14 @@ impl Ownership {
         self.node.large_slots.iter().copied().filter(move |slot| {
             let state = &self.slots[*slot];
             let next = state.remote_preferred_owner(&self.node).filter(|_| may_hold);
-            next.zip(state.log()).is_some_and(|(next, log)| {
-                !log.is_full_replica(next) && !self.handovers.diverged.contains(&(*slot, next))
-            })
+            next.zip(state.log())
+                .is_some_and(|(next, log)| self.is_getting_replica(next, *slot, log))
         })
+    }
+
+    /// Whether a node will become a full replica of an owned slot. One that has diverged refuses every snapshot.
+    fn is_getting_replica(&self, node: Incarnation, slot: Slot, log: &Log) -> bool {
+        !log.is_full_replica(node) && !self.handovers.diverged.contains(&(slot, node))
     }
 
     /// Records which slots an owner holds. Claims those that it has released, and redirects the requests for the others.
