@@ -179,6 +179,12 @@ impl World {
             has_seeds: node.seeded,
             missing_seeds: missing_seeds.len(),
         };
-        *verdict = quorum.observe(Millis(self.now), observation);
+        let previous = std::mem::replace(verdict, quorum.observe(Millis(self.now), observation));
+
+        if (previous.decision, &previous.members) != (verdict.decision, &verdict.members) {
+            let sizes = Vec::from_iter(verdict.members.sets.iter().map(Vec::len));
+            let decision = verdict.decision;
+            self.log(format_args!("{me:?} decides {decision:?} with sets of {sizes:?} members"));
+        }
     }
 }

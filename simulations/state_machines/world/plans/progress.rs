@@ -13,6 +13,8 @@ pub(super) struct ProgressOracle {
     successors: BTreeSet<usize>,
     /// Whether a node was replaced since the cluster last served.
     has_new_names: bool,
+    /// The nodes that were cloned. A majority may have passed their votes to the clones.
+    cloned: BTreeSet<usize>,
 }
 
 impl ProgressOracle {
@@ -33,6 +35,10 @@ impl ProgressOracle {
         }
         self.record_wipe(number);
         self.has_new_names = true;
+    }
+
+    pub(super) fn record_clone(&mut self, original: usize) {
+        self.cloned.insert(original);
     }
 
     /// Records which nodes stay while another one drains.
@@ -79,6 +85,7 @@ impl ProgressOracle {
 
     /// Whether the cluster may need an operator, even when a node runs in each role.
     pub(super) fn may_need_operator(&self, running: &BTreeSet<usize>) -> bool {
-        self.has_new_names && !self.must_serve(running)
+        (self.has_new_names || !self.cloned.is_empty())
+            && !self.must_serve(&(running - &self.cloned))
     }
 }

@@ -221,7 +221,9 @@ impl ScriptedWorld {
         self.world.set_partition(sides)?;
         if step.fault == Fault::Clone {
             let original = self.roles.iter().find(|number| !faulty.contains(number));
-            self.world.boot_clone(*original.context("no node is left to clone")?, CLONE)?;
+            let original = *original.context("no node is left to clone")?;
+            self.oracle.record_clone(original);
+            self.world.boot_clone(original, CLONE)?;
         }
         if step.overlaps { Ok(()) } else { self.revive() }
     }
