@@ -24,6 +24,8 @@ const SEEDS: &[u64] = &[
     3_210_364_477,
     // An owner leaves just after a split brain, and its successor has a large table that has diverged.
     303,
+    // Two owners merge the same tables, and only one of them still has a tombstone.
+    831,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 6;

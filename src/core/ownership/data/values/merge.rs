@@ -11,6 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::{LastChange, ValueTable};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Epoch;
@@ -175,7 +177,7 @@ impl ValueTable {
 
     /// Merges key by key. The later change of each key wins, except between two collections of one type.
     fn merge_by_key(&mut self, mut other: Self, now: Millis) {
-        let fingerprints = (self.fingerprint(), other.fingerprint());
+        let inputs = self.fingerprint().wrapping_add(other.fingerprint());
         let mut conflicts = self.written_by_both(&other);
         self.merge_collections(&mut other, now);
 
@@ -189,12 +191,12 @@ impl ValueTable {
         // The result gets a version of its own. Otherwise a follower would apply the next changes to its unmerged table.
         let mut history = other.history.take().unwrap_or_default();
         let has_same_keys = [0, other.keys_fingerprint].contains(&self.keys_fingerprint);
-        if self.history.is_some() || !has_same_keys {
+        let is_new_version = self.history.is_some() || !has_same_keys;
+        if is_new_version {
             match &self.history {
                 Some(ours) => history.add_all(ours),
                 None => history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint)),
             }
-            history.record_merge(fingerprints.0, fingerprints.1);
         }
 
         let values = other.snapshot_entries(now).collect();
@@ -202,8 +204,18 @@ impl ValueTable {
         let snapshot = ValuesSnapshot { values, replies, ..ValuesSnapshot::new(other.epoch) };
         self.merge_by_stamps(&snapshot, 0, now);
         self.last_forgotten = self.last_forgotten.max(other.last_forgotten);
+
+        // The inputs don't determine the result, because each replica purges tombstones at its own time. Without the
+        // result in their versions, two owners that have merged the same tables could differ for good.
+        if is_new_version {
+            history.record_merge(inputs, self.hash_of_live_keys());
+        }
         self.history = Some(history);
         self.adopt_commits(&other);
+    }
+
+    fn hash_of_live_keys(&self) -> u64 {
+        self.live.keys().map(|key| xxh3_64(key.name())).fold(0, u64::wrapping_add)
     }
 
     /// Removes from each table the keys that it loses to the other one, and returns them all.

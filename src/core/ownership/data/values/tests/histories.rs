@@ -95,6 +95,22 @@ fn keys_deleted_on_either_side_stay_deleted_without_their_tombstones() {
 }
 
 #[test]
+fn a_follower_installs_another_result_of_the_same_merge() {
+    let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut one, &[(1, true)], true);
+    write(&mut other, &[(1, false)], true);
+
+    let (mut owner, mut follower) = (other.clone(), other);
+    purge_tombstones(&mut follower);
+    merge(&mut owner, &one);
+    merge(&mut follower, &one);
+    assert_ne!(follower.value(&key(1), NOW), owner.value(&key(1), NOW));
+
+    assert!(install(&mut follower, &owner));
+    assert_eq!(follower.value(&key(1), NOW), owner.value(&key(1), NOW));
+}
+
+#[test]
 fn a_flush_removes_one_space_before_the_writes_of_its_change_and_survives_a_merge() {
     let (mut flushed, mut other) = (initial_table(), taken_over(&initial_table(), 2));
     write(&mut flushed, &[(3, false)], true);
