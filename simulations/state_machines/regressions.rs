@@ -28,7 +28,7 @@ const SEEDS: &[u64] = &[
     831,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
-const PLAN_SEEDS: u64 = 6;
+const PLAN_SEEDS: u64 = 8;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     for scenario in RUNNER.scenarios {

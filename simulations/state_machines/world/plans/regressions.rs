@@ -57,6 +57,10 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "new_node_takes_the_cluster_of_an_exited_one_for_empty",
         "2 serve disks one-seed: stop a 1s outside; +replace a 1s outside; +stop b 15s late",
     ),
+    (
+        "member_is_seen_briefly_after_a_restart",
+        "3 serve disks: pause a 1s both; +damage ac 1s both; +kill b 6s inside; +damage bc 15s outside",
+    ),
 ];
 
 /// Runs each plan with this many seeds.

@@ -227,7 +227,8 @@ impl Ownership {
 
         let Some(won_at) = won_at else { return };
         let has_waited = self.node.has_waited_for_replicas(*won_at, now);
-        let NodeState { cluster, registry, pending, abandoned, parked, .. } = &mut self.node;
+        let NodeState { cluster, registry, pending, abandoned, parked, departures, .. } =
+            &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
 
         // A replica that still responds isn't missing, however long its data takes to arrive.
@@ -272,9 +273,10 @@ impl Ownership {
                 continue;
             }
 
-            // Without this mark, a merge would discard the writes of a returning replica as uncommitted.
-            owned.state.values.is_unclean =
-                !is_complete || set.is_none() && !cluster.absent.is_empty();
+            // Without this mark, a merge would discard the writes of a returning replica as uncommitted. If no set
+            // is known, any missing node may be one, even if it was seen briefly since this node started.
+            let misses_node = !cluster.absent.is_empty() || departures.nodes().next().is_some();
+            owned.state.values.is_unclean = !is_complete || set.is_none() && misses_node;
             abandoned.remove(&slot);
             let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
             if !must_serve && !missing.is_empty() {
