@@ -54,6 +54,11 @@ impl OnCloseChecker {
         if let Some((backup_node, _)) = self.backups.get_mut(&dead).filter(|(it, _)| *it == from) {
             *backup_node = to;
         }
+
+        // The request for this may have outlived its sender.
+        if self.dead.contains(&to) {
+            self.discard_backups(to);
+        }
     }
 
     pub(crate) fn backup_node(&self, node: Incarnation) -> Option<Incarnation> {
