@@ -33,7 +33,7 @@ pub(super) struct BackupFlags {
     /// The file to write; it must not exist, unless it is a pipe. `-` is standard output
     #[arg(id = "backup_file", value_name = "FILE")]
     file: PathBuf,
-    /// Tell the nodes the result, so that a failure is a finding until the next success
+    /// Send the nodes the result, so that a failure is a finding until the next success
     #[arg(long, env = "ORBWEB_BACKUP_REPORT")]
     report: bool,
     #[command(flatten)]

@@ -87,7 +87,7 @@ metadata:
     app.kubernetes.io/name: orbweb
     app.kubernetes.io/version: 0.6.0
   annotations:
-    # Tells the clusters of one release apart, if it has this chart under several aliases.
+    # Distinguishes the clusters of one release, if it has this chart under several aliases.
     orbweb/chart: orbweb
 spec:
   serviceName: orbweb-peers

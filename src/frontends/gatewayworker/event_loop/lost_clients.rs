@@ -33,7 +33,7 @@ impl EventLoop {
         self.settings.resume == Resume::Sessions
     }
 
-    /// Tells all nodes of a client's new user. Any of them may have that user's lost client.
+    /// Notifies all nodes of a client's new user. Any of them may have that user's lost client.
     pub(super) fn announce_login(&mut self, id: u32) {
         if let Some(client) = self.clients.by_id.get_mut(&id) {
             client.restored = None;

@@ -7,7 +7,7 @@ metadata:
   labels:
     {{- include "orbweb.labels" . | nindent 4 }}
   annotations:
-    # Tells the clusters of one release apart, if it has this chart under several aliases.
+    # Distinguishes the clusters of one release, if it has this chart under several aliases.
     orbweb/chart: {{ .Chart.Name }}
 spec:
   serviceName: {{ .fullname }}-peers
