@@ -173,6 +173,11 @@ impl LastChange {
         if key.group().is_some() || self.collection().is_some() {
             return 0;
         }
+        self.hash(key)
+    }
+
+    /// A hash of the key's name and the stamp.
+    pub(super) fn hash(&self, key: &ValueKey) -> u64 {
         let Stamp { epoch, index } = self.stamp;
         let seed = epoch.term.rotate_left(40) ^ epoch.owner.0 as u64 ^ index;
         xxh3_64_with_seed(key.name(), seed)

@@ -11,8 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
-use xxhash_rust::xxh3::xxh3_64;
-
 use super::{LastChange, ValueTable};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Epoch;
@@ -215,7 +213,7 @@ impl ValueTable {
     }
 
     fn hash_of_live_keys(&self) -> u64 {
-        self.live.keys().map(|key| xxh3_64(key.name())).fold(0, u64::wrapping_add)
+        self.live.iter().map(|(key, last)| last.hash(key)).fold(0, u64::wrapping_add)
     }
 
     /// Removes from each table the keys that it loses to the other one, and returns them all.

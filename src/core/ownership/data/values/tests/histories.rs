@@ -211,7 +211,7 @@ fn transact_on(table: &mut ValueTable, followers: &mut [&mut ValueTable], names:
     let written = names.iter().map(|name| ValueSnapshot {
         key: named(name),
         stamp,
-        value: value.clone(),
+        value: value.clone().filter(|_| *name != DELETED),
         deleted_ago_ms: 0,
         committed: true,
         in_transaction: true,
@@ -258,6 +258,27 @@ fn a_conflicting_transaction_is_rolled_back_atomically() {
 }
 
 const KEYS: [&str; 3] = ["{x}a", "{x}b", "{x}c"];
+/// Transactions delete this key instead of setting it.
+const DELETED: &str = "{x}deleted";
+
+#[test]
+fn a_follower_installs_a_result_of_the_same_merge_that_has_rolled_back_a_value() {
+    let mut common = initial_table();
+    transact(&mut common, &KEYS);
+    let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
+    transact(&mut earlier, &[KEYS[0], DELETED]);
+    write(&mut earlier, &[(3, true)], true);
+    transact(&mut later, &[KEYS[1], DELETED]);
+
+    let (mut owner, mut follower) = (later.clone(), later);
+    purge_tombstones(&mut follower);
+    merge(&mut owner, &earlier);
+    merge(&mut follower, &earlier);
+    assert_ne!(terms(&follower, KEYS), terms(&owner, KEYS));
+
+    assert!(install(&mut follower, &owner));
+    assert_eq!(terms(&follower, KEYS), terms(&owner, KEYS));
+}
 
 /// The tables of two sides of a partition. The first, of term 2, has a transaction on two of [`KEYS`].
 fn both_sides_served() -> (ValueTable, ValueTable) {
