@@ -266,8 +266,8 @@ impl BackupWorld {
             Message::Report(message) => return self.run_reports(to, Some((from, message))),
             Message::Commands(packet) => return self.deliver_commands(from, to, &packet),
             Message::Update(update) => process.backups.handle_update(from, update),
-            Message::RequestClose(dead, turn) => {
-                let allowed = process.backups.handle_vote_request(dead, turn);
+            Message::RequestClose(dead, generation) => {
+                let allowed = process.backups.handle_vote_request(dead, generation);
                 let response = if allowed { "allows" } else { "forbids" };
                 self.log(format_args!(
                     "{to:?} {response} {from:?} to close the clients of {dead:?}"
@@ -353,11 +353,11 @@ impl BackupWorld {
         for (dead, step) in process.backups.poll(&process.roster, id, at) {
             match step {
                 BackupAction::Wait => {}
-                BackupAction::RequestVotes(nodes, turn) => {
+                BackupAction::RequestVotes(nodes, generation) => {
                     for node in nodes {
-                        let number = self.send(id, node, Message::RequestClose(dead, turn));
+                        let number = self.send(id, node, Message::RequestClose(dead, generation));
                         if let Some(process) = self.processes.get_mut(&id) {
-                            process.pending_requests.insert(number, (node, dead));
+                            process.pending_requests.insert(number, (node, dead, generation));
                         }
                     }
                 }

@@ -70,8 +70,8 @@ pub(super) struct Process {
     /// The update in flight. There is at most one.
     pub(super) pending_update: Option<PendingUpdate>,
     next_update_at: u64,
-    /// Pending permission requests by packet number: the queried node and the dead node.
-    pub(super) pending_requests: BTreeMap<u64, (Incarnation, Incarnation)>,
+    /// Pending permission requests by packet number: the queried node, the dead node, and the backup's generation.
+    pub(super) pending_requests: BTreeMap<u64, (Incarnation, Incarnation, u64)>,
 }
 
 impl Process {
@@ -145,8 +145,8 @@ impl Process {
         accepted: bool,
         now: u64,
     ) -> Option<(Incarnation, u64)> {
-        if let Some((peer, dead)) = self.pending_requests.remove(&number) {
-            self.backups.handle_vote(peer, dead, accepted);
+        if let Some((peer, dead, generation)) = self.pending_requests.remove(&number) {
+            self.backups.handle_vote(peer, dead, generation, accepted);
         }
         let sent = self.pending_update.take_if(|sent| sent.number == number)?;
         if !accepted {

@@ -221,10 +221,23 @@ impl BackupStore {
     }
 
     /// Records the response to a vote request. A node that refuses has sent `onClose` itself, or will do so.
-    pub fn handle_vote(&mut self, node: Incarnation, dead: Incarnation, is_granted: bool) {
-        match self.dead_nodes.get_mut(&dead) {
-            Some(dead_node) if is_granted => _ = dead_node.votes.insert(node),
-            _ => _ = self.dead_nodes.remove(&dead),
+    pub fn handle_vote(
+        &mut self,
+        node: Incarnation,
+        dead: Incarnation,
+        generation: u64,
+        is_granted: bool,
+    ) {
+        // A late refusal of an earlier backup would discard the newest one, and no node would send `onClose`.
+        let dead_node = self.dead_nodes.get_mut(&dead);
+        let Some(dead_node) = dead_node.filter(|it| it.backup.generation == generation) else {
+            return;
+        };
+
+        if is_granted {
+            dead_node.votes.insert(node);
+        } else {
+            self.dead_nodes.remove(&dead);
         }
     }
 }

@@ -83,9 +83,9 @@ fn closed_clients_within(
         for (dead, action) in store.poll(&roster(&[cluster], now), BACKUP_NODE, now) {
             match action {
                 BackupAction::Wait => {}
-                BackupAction::RequestVotes(nodes, _) => {
+                BackupAction::RequestVotes(nodes, generation) => {
                     for node in &nodes {
-                        store.handle_vote(*node, dead, true);
+                        store.handle_vote(*node, dead, generation, true);
                     }
                 }
                 BackupAction::SendCloseEvents(address, clients) => closed.push((address, clients)),
@@ -195,6 +195,21 @@ fn only_one_of_two_backup_nodes_sends_close_events() {
     );
     assert_eq!(closed_clients(&mut current, &killed, Instant::now()).len(), 1);
     assert!(!current.handle_vote_request(NODE, 3), "it has already sent the close events");
+}
+
+#[test]
+fn a_refusal_discards_only_the_backup_that_was_voted_on() {
+    let (killed, now) = (cluster(&[(2, 2, false), (3, 3, false)], &[1]), Instant::now());
+    let reports_after_refusal_of = |generation| {
+        let mut store = BackupStore::default();
+        store.handle_update(NODE, update_with_generation(3, true, true, vec![backup_of(8, 3)]));
+        store.poll(&roster(&[&killed], now), BACKUP_NODE, now);
+
+        store.handle_vote(Incarnation(3), NODE, generation, false);
+        closed_clients(&mut store, &killed, now).len()
+    };
+
+    assert_eq!([1, 3].map(reports_after_refusal_of), [1, 0]);
 }
 
 #[test]

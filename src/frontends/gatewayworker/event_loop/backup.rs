@@ -174,7 +174,7 @@ async fn request_vote(
 ) {
     let envelope = |request_id| Envelope::Died { request_id, node: dead, generation };
     if let Some(is_granted) = request(&event_loop, node, envelope).await {
-        event_loop.borrow_mut().backups.store.handle_vote(node, dead, is_granted);
+        event_loop.borrow_mut().backups.store.handle_vote(node, dead, generation, is_granted);
     }
 }
 
