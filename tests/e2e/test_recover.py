@@ -203,6 +203,22 @@ async def test_a_forgotten_seed_delays_no_restart() -> None:
         await stops_saying(new, "status", "give-up-values")
 
 
+@pytest.mark.parametrize("stop_node", [Node.kill, Node.terminate])
+async def test_a_node_that_restarts_before_it_has_reached_its_seed_does_not_serve(stop_node) -> None:
+    async with with_values(2, disks=True) as c:
+        await stop(*c)
+        new = c.node(join=[c[0]], args=[*c[0].args, *setting(f"data_dir={c.directory}/new")])
+        for _ in range(2):
+            new.launch()
+            await eventually(lambda: new.get_status_code("/healthz"))
+            assert "error" in await new.post("value_get", key=KEYS[0])
+            stop_node(new)
+            await new.exit_code()
+
+        await start(*c)
+        assert await kept(new) == len(KEYS)
+
+
 async def test_a_node_that_lost_its_disk_and_reaches_no_other_does_not_serve() -> None:
     async with with_values(3, *MAJORITY, disks=True) as c:
         c[0].kill()

@@ -233,7 +233,7 @@ impl<F: LogFiles> DiskLog<F> {
             self.members = None;
         }
         if self.members.as_ref() != Some(members) {
-            members.records().iter().try_for_each(|record| add(&mut bytes, record))?;
+            member_records(members).iter().try_for_each(|record| add(&mut bytes, record))?;
         }
         time.records().iter().try_for_each(|record| add(&mut bytes, record))?;
 
@@ -344,6 +344,16 @@ impl<F: LogFiles> DiskLog<F> {
     /// Rolls over to a new file if necessary: a file can't be deleted if these slots are rewritten into it.
     fn roll_over_for(&mut self, slots: &[Slot]) {
         self.appendable &= slots.is_empty() || self.index.segments.len() > 1;
+    }
+}
+
+/// A node that has never found its cluster stores no names. If its disk listed it as the only node, its next run would
+/// serve alone, and answer that the cluster's keys don't exist.
+fn member_records(members: &Members) -> [Record; 4] {
+    let has_found_cluster = !members.membership.sets.is_empty() || members.all().len() > 1;
+    match has_found_cluster {
+        true => members.records(),
+        false => Members { identity: members.identity, ..Members::default() }.records(),
     }
 }
 

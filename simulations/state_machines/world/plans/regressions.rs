@@ -61,6 +61,10 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "member_is_seen_briefly_after_a_restart",
         "3 serve disks: pause a 1s both; +damage ac 1s both; +kill b 6s inside; +damage bc 15s outside",
     ),
+    (
+        "new_node_restarts_before_it_has_found_its_cluster",
+        "2 serve disks one-seed: replace b 1s outside; +kill a 1s outside; +kill b 1s outside; +start b 1s outside",
+    ),
 ];
 
 /// Runs each plan with this many seeds.
