@@ -5,7 +5,7 @@ import contextlib
 import pathlib
 import re
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 from harness import Cluster, Node, cluster, eventually
@@ -204,7 +204,7 @@ async def test_a_forgotten_seed_delays_no_restart() -> None:
 
 
 @pytest.mark.parametrize("stop_node", [Node.kill, Node.terminate])
-async def test_a_node_that_restarts_before_it_has_reached_its_seed_does_not_serve(stop_node) -> None:
+async def test_a_node_that_never_reached_its_seed_waits_after_a_restart(stop_node: Callable[[Node], None]) -> None:
     async with with_values(2, disks=True) as c:
         await stop(*c)
         new = c.node(join=[c[0]], args=[*c[0].args, *setting(f"data_dir={c.directory}/new")])
