@@ -42,6 +42,7 @@ use orbweb_api::{NodeContext, NodeRef};
 use orbweb_config::Config;
 use orbweb_gateway::Threads;
 use orbweb_gateway::socket::memory::{MemoryDialer, MemoryListener};
+use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::SlotRange;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -393,7 +394,7 @@ impl Cluster {
     ) -> anyhow::Result<(usize, usize)> {
         let running = self.running();
         let queried = *running.first().context("no node is running")?;
-        let located = self.node_context(queried)?.locate(channel).await;
+        let located = self.node_context(queried)?.locate(Channel::parse(channel)?.key()).await;
         let number = |node_ref: Option<NodeRef>| {
             let node_ref = node_ref.context("the channel has no owner or no successor")?;
             let found = running.iter().find(|node| node_name(**node) == node_ref.name.as_str());
