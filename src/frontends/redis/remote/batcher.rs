@@ -6,12 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::{RemoteReply, Work, run_at_owner};
+use super::{BUSY_TIMEOUT, RemoteReply, Work, run_at_owner};
 use crate::errors::OOM;
 use crate::script::PreparedScript;
 use orbweb_client::store::{Store, StoreError, current_timeout_ms, set_timeout, with_own_timeout};
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
 use orbweb_protocol::value::{GroupId, ValueKey};
 use orbweb_runtime::tasks::{self, lock};
 
@@ -36,6 +38,8 @@ struct Submission {
     key: ValueKey,
     scripts: Vec<PreparedScript>,
     caller: oneshot::Sender<Vec<RemoteReply>>,
+    /// No script is sent after this time.
+    deadline: Instant,
 }
 
 /// The waiting scripts of a node. Each queue has a task that sends them.
@@ -62,7 +66,8 @@ impl ScriptBatcher {
         let (caller, replies) = oneshot::channel();
         let count = scripts.len();
 
-        let submission = Submission { key: key.clone(), scripts, caller };
+        let deadline = Instant::now() + Duration::from_millis(REQUEST_TIMEOUT_MS_MAX);
+        let submission = Submission { key: key.clone(), scripts, caller, deadline };
         match lock(&self.queues).entry(id) {
             Entry::Occupied(queue) => queue.into_mut().push(submission),
             Entry::Vacant(queue) => {
@@ -115,6 +120,13 @@ struct Sender {
 
 impl Sender {
     async fn send_next(&mut self) {
+        // Each batch has a timeout of its own, so slow scripts could hold up the later ones without limit.
+        if let Some(overdue) = self.waiting.pop_front_if(|it| it.deadline <= Instant::now()) {
+            let replies = vec![RemoteReply::Failed(BUSY_TIMEOUT); overdue.scripts.len()];
+            let _gone = overdue.caller.send(replies);
+            return;
+        }
+
         let scripts = self.next_batch();
         let count = scripts.len();
         let keys: Vec<_> = scripts
