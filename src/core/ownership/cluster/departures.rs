@@ -113,6 +113,11 @@ impl Departures {
         self.observed.get(&node).is_some_and(|departure| departure.was_member)
     }
 
+    /// Whether any node that was ever seen is gone, however long ago.
+    pub(crate) fn has_lost_any(&self, cluster: &ClusterState) -> bool {
+        !self.known.is_subset(&cluster.live)
+    }
+
     /// How long a dead requester has been gone, counted from the first call for it.
     pub(crate) fn absent_ms(&mut self, requester: Incarnation, now: Millis) -> u64 {
         if self.absent_since.len() > KNOWN_MAX {

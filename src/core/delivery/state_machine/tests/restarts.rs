@@ -2,6 +2,8 @@
 use super::journal::Disks;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
+use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_ownership::restore::StoredSlot;
 use orbweb_protocol::value::ValueSettings;
 
 /// Three nodes with disks.
@@ -72,6 +74,18 @@ impl Cluster {
             .for_each(|(slot, data)| machine.disk().restore(slot, data, now, now.0));
         self.mesh.machines.insert(restarted, machine);
         restarted
+    }
+
+    /// The lock's slot, as a node's disk has it.
+    fn stored_slot(&self, node: Incarnation) -> StoredSlot {
+        let mut slots = self.disks.read(node).into_slots();
+        slots.find(|(slot, _)| *slot == key().slot(SLOTS)).expect("the lock").1
+    }
+
+    fn restore_slot(&mut self, node: Incarnation, data: StoredSlot) {
+        let now = Millis(self.mesh.now);
+        let machine = self.mesh.machines.get_mut(&node).expect("a node");
+        machine.disk().restore(key().slot(SLOTS), data, now, now.0);
     }
 }
 
@@ -155,20 +169,67 @@ fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another
 #[test]
 fn by_default_a_write_that_seems_uncommitted_survives_an_unclean_failover() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
-    let mut old_copy =
-        cluster.disks.read(follower).into_slots().filter(|(slot, _)| *slot == key().slot(SLOTS));
-    let (slot, data) = old_copy.next().expect("the lock");
+    let old_copy = cluster.stored_slot(follower);
     assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
     cluster.mesh.machines.retain(|node, _| *node == third);
     cluster.stop(third);
 
-    let (third, now) = (cluster.start(third), Millis(cluster.mesh.now));
-    cluster.mesh.machines.get_mut(&third).expect("a node").disk().restore(slot, data, now, now.0);
+    let third = cluster.start(third);
+    cluster.restore_slot(third, old_copy);
     cluster.show_all();
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
     cluster.start(owner);
     cluster.show_all();
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(None));
+}
+
+/// The disks of both replicas lose the last write. A fourth node has it, and starts late.
+#[test]
+fn a_write_that_all_replicas_have_lost_returns_with_another_node() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
+    let old_disks = cluster.disks.0.clone();
+    assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
+    let new_copy = cluster.stored_slot(owner);
+
+    cluster.disks.0 = old_disks;
+    cluster.mesh.machines.retain(|node, _| *node == third);
+    cluster.stop(third);
+    // This node only remembers the replica set.
+    let observer = cluster.start(third);
+    cluster.start(owner);
+    cluster.start(follower);
+    let late = Incarnation(4);
+    cluster.mesh.seeds = vec![late];
+    cluster.show_all();
+    assert_eq!(cluster.request(observer, read()).map(lock_holder), Some(Some("a".into())));
+
+    cluster.mesh.machines.insert(late, StateMachine::new(late, SETTINGS, 9));
+    cluster.restore_slot(late, new_copy);
+    cluster.show_all();
+    assert_eq!(cluster.request(observer, read()).map(lock_holder), Some(None));
+}
+
+/// No node remembers the replica set. The one with the last write is seen briefly, long before the first claim.
+#[test]
+fn a_write_returns_with_a_node_that_vanished_long_before_the_claim() {
+    let (mut cluster, [owner, ..]) = Cluster::with_lock(false);
+    let old_copy = cluster.stored_slot(owner);
+    assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
+
+    let first = Incarnation(4);
+    cluster.mesh.machines = [(first, StateMachine::new(first, SETTINGS, 9))].into();
+    cluster.restore_slot(first, old_copy);
+    for live in [&[first, owner][..], &[first]] {
+        let state = ClusterState { serving: Serving::No, ..cluster.mesh.cluster_state(live, &[]) };
+        cluster.mesh.set_cluster_state(&[first], &state);
+    }
+    cluster.run(2 * DEPARTURE_TTL_MS);
+    cluster.show_all();
+    assert_eq!(cluster.request(first, read()).map(lock_holder), Some(Some("a".into())));
+
+    cluster.start(owner);
+    cluster.show_all();
+    assert_eq!(cluster.request(first, read()).map(lock_holder), Some(None));
 }
 
 #[test]

@@ -111,6 +111,15 @@ impl ValueRecovery {
         node == replica.incarnation || successor.is_some_and(|(it, _)| *it == node)
     }
 
+    /// Whether a replica has responded that has lost none of a set's commits. An empty set has made none.
+    fn has_all_commits(&self, set: &ReplicaSet) -> bool {
+        let is_intact = |replica: &NodeId| {
+            self.responded.contains(&replica.incarnation)
+                || self.successor_is_complete(replica) == Some(true)
+        };
+        set.replicas.is_empty() || set.replicas.iter().any(is_intact)
+    }
+
     /// Whether no node can have later values for a slot than the claimant.
     fn is_complete(
         &self,
@@ -132,10 +141,7 @@ impl ValueRecovery {
         // A replica that has restarted without a complete disk may lack a lock that another one still has.
         let all_responded =
             || set.replicas.iter().all(|replica| self.has_responded(replica, cluster));
-        let has_all_commits = |it: &NodeId| {
-            is_responder(it.incarnation) || self.successor_is_complete(it) == Some(true)
-        };
-        let has_replica = set.replicas.iter().any(has_all_commits) || all_responded();
+        let has_replica = self.has_all_commits(set) || all_responded();
 
         // The set may be outdated: a restarted node has forgotten later ones, whose replicas have later commits.
         let is_informed = |node: Incarnation| {
@@ -230,6 +236,7 @@ impl Ownership {
         let NodeState { cluster, registry, pending, abandoned, parked, departures, .. } =
             &mut self.node;
         let has_majority_rule = cluster.memberships.is_some();
+        let misses_node = !cluster.absent.is_empty() || departures.has_lost_any(cluster);
 
         // A replica that still responds isn't missing, however long its data takes to arrive.
         let senders: Vec<Incarnation> = acceptors
@@ -274,9 +281,9 @@ impl Ownership {
             }
 
             // Without this mark, a merge would discard the writes of a returning replica as uncommitted. If no set
-            // is known, any missing node may be one, even if it was seen briefly since this node started.
-            let misses_node = !cluster.absent.is_empty() || departures.nodes().next().is_some();
-            owned.state.values.is_unclean = !is_complete || set.is_none() && misses_node;
+            // is known, or all its replicas have lost writes, any missing node may have later ones.
+            let has_all_commits = set.is_some_and(|set| values.has_all_commits(set));
+            owned.state.values.is_unclean = !is_complete || !has_all_commits && misses_node;
             abandoned.remove(&slot);
             let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
             if !must_serve && !missing.is_empty() {
