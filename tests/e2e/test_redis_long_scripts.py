@@ -122,9 +122,12 @@ async def test_a_script_that_never_ends_is_logged_and_fails_no_other_client() ->
 async def test_a_script_that_waits_for_a_minute_times_out_and_is_counted() -> None:
     async with redis_cluster(3, args=MEMORY) as c:
         clients = [await RedisClient.connect(c[0].redis_port) for _ in range(4)]
-        for client in clients:
+        # Each runs for 20 s. The others arrive halfway through the first, so the last one's minute ends while it runs.
+        clients[0].send([["EVAL", ENDLESS, 0]])
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(clients[0].reader.readline(), 10)
+        for client in clients[1:]:
             client.send([["EVAL", ENDLESS, 0]])
-        # Each runs for 20 s, so the last one can't finish in time.
         async with asyncio.timeout(65):
             replies = [await client.reader.readline() for client in clients]
         assert any(b"timed out during a long script" in reply for reply in replies), replies

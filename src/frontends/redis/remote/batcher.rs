@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{BUSY_TIMEOUT, RemoteReply, Work, run_at_owner};
 use crate::errors::OOM;
 use crate::script::PreparedScript;
 use orbweb_client::store::{Store, StoreError, current_timeout_ms, set_timeout, with_own_timeout};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
+use orbweb_protocol::time::BUSY_TIMEOUT_MS;
 use orbweb_protocol::value::{GroupId, ValueKey};
 use orbweb_runtime::tasks::{self, lock};
 
@@ -38,7 +38,7 @@ struct Submission {
     key: ValueKey,
     scripts: Vec<PreparedScript>,
     caller: oneshot::Sender<Vec<RemoteReply>>,
-    /// No script is sent after this time.
+    /// The caller stops waiting at this time, and no script is sent after it.
     deadline: Instant,
 }
 
@@ -66,7 +66,8 @@ impl ScriptBatcher {
         let (caller, replies) = oneshot::channel();
         let count = scripts.len();
 
-        let deadline = Instant::now() + Duration::from_millis(REQUEST_TIMEOUT_MS_MAX);
+        // Each batch has a timeout of its own, so slow scripts could hold up the later ones without limit.
+        let deadline = Instant::now() + Duration::from_millis(BUSY_TIMEOUT_MS);
         let submission = Submission { key: key.clone(), scripts, caller, deadline };
         match lock(&self.queues).entry(id) {
             Entry::Occupied(queue) => queue.into_mut().push(submission),
@@ -85,9 +86,12 @@ impl ScriptBatcher {
             }
         }
 
-        replies
-            .await
-            .unwrap_or_else(|_| vec![RemoteReply::Failed(StoreError::OutcomeUnknown.into()); count])
+        let error = match timeout_at(deadline, replies).await {
+            Ok(Ok(replies)) => return replies,
+            _ if Instant::now() >= deadline => BUSY_TIMEOUT,
+            _ => StoreError::OutcomeUnknown.into(),
+        };
+        vec![RemoteReply::Failed(error); count]
     }
 
     async fn drain(self: Arc<Self>, id: QueueId, mut sender: Sender) {
@@ -120,10 +124,7 @@ struct Sender {
 
 impl Sender {
     async fn send_next(&mut self) {
-        // Each batch has a timeout of its own, so slow scripts could hold up the later ones without limit.
-        if let Some(overdue) = self.waiting.pop_front_if(|it| it.deadline <= Instant::now()) {
-            let replies = vec![RemoteReply::Failed(BUSY_TIMEOUT); overdue.scripts.len()];
-            let _gone = overdue.caller.send(replies);
+        if self.waiting.pop_front_if(|it| it.deadline <= Instant::now()).is_some() {
             return;
         }
 
