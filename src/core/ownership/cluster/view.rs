@@ -162,6 +162,7 @@ impl View {
                 .take_while(move |(other, _)| *other == name)
                 .map(|(_, index)| *index)
         };
+
         // Count how many others each candidate reaches, and how many reach it. Initially, a candidate that lists
         // missing links reaches all others, and any other candidate reaches none. Each list entry then adjusts the
         // counts.
@@ -172,6 +173,7 @@ impl View {
             false => (0, reach_all_count),
         };
         let mut counts: Vec<(usize, usize)> = candidates.iter().map(initial_counts).collect();
+
         for (index, candidate) in candidates.iter().enumerate() {
             let (listed, adjust): (_, fn(usize) -> usize) = match &candidate.links {
                 Links::Only(linked) => (linked, |number| number + 1),
@@ -183,6 +185,7 @@ impl View {
                 counts[other].1 = adjust(counts[other].1);
             }
         }
+
         let qualifies =
             |(reaches, reached): (usize, usize)| 2 * reaches >= others && 2 * reached >= others;
         let members = candidates.iter().zip(counts).filter(|(_, counts)| qualifies(*counts));

@@ -413,6 +413,7 @@ impl UserRecord {
             if expired && self.field_state(&field).is_none() && !applied_remotely(&stamped) {
                 continue;
             }
+
             let conflicts =
                 self.field_state(&field).is_some_and(|state| match state.last.cmp(&stamped) {
                     Ordering::Less => {
@@ -421,6 +422,7 @@ impl UserRecord {
                     Ordering::Equal => false,
                     Ordering::Greater => !committed && !applied_locally(&stamped),
                 });
+
             self.apply(stamped.clone(), snapshot.ttl_ms, now - age_ms);
             if let Ok(index) = self.find(&field) {
                 self.fields[index].has_conflict |= conflicts;

@@ -427,6 +427,8 @@ impl Ownership {
     pub(crate) fn check_claim(&mut self, number: u64, now: Millis, out: &mut Output) {
         self.decide_values(number, false, now);
         let Some(claim) = self.claims.open.get(&number) else { return };
+
+        // A claim that is won without a responsive acceptor would miss its data, and leave its role in place.
         let complete = claim.acceptors.values().all(AcceptorProgress::is_done);
         let ready = claim.acceptors.values().all(|acceptor| acceptor.is_done() || acceptor.missing);
         match claim.won_at {

@@ -36,6 +36,7 @@ impl Ownership {
                 (previous_epoch, previous_role)
             }
         };
+
         let NodeState { me, cluster, .. } = &self.node;
         // The claimant then asks the old owner itself. It waits for the response longer than a read lease lasts, which
         // permits the old owner to serve reads.
@@ -50,6 +51,7 @@ impl Ownership {
             // frames.
             self.node.replies.fence(previous_epoch.owner, slot, epoch);
         }
+
         self.pending_snapshots.cancel(slot);
         if self.node.large_slots.contains(&slot) {
             self.handovers.promised_at = now;
@@ -59,6 +61,7 @@ impl Ownership {
             self.node.pending.orphan_report.schedule_soon(now);
         }
         self.claims.schedule(now);
+
         // This node may be about to get the claimant's view, in which the claimant is the preferred owner. If it
         // claimed the slot at once, ownership would flap.
         let NodeState { me, cluster, .. } = &self.node;

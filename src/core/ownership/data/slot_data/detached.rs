@@ -101,6 +101,7 @@ impl SlotData {
                 // This can't fail: the predecessor was just checked.
                 let _attached = stream.append(previous, entry, now);
             }
+
             match appended {
                 Appended::Only(operation) => {
                     attached.insert(operation);
@@ -119,6 +120,7 @@ impl SlotData {
                 }
             }
         }
+
         if queue.is_empty() {
             self.detached.remove(channel);
         }
@@ -131,6 +133,7 @@ impl SlotData {
         }
         self.drop_redundant_detached(now);
         self.invalidate_digest();
+
         let mut taken = Vec::new();
         for (channel, detached) in std::mem::take(&mut self.detached) {
             let mut positions = HashMap::new();
@@ -139,6 +142,7 @@ impl SlotData {
                 stream
                     .report_gaps_before(detached.iter().map(|it| it.entry.publication.position()));
             }
+
             for DetachedEntry { options, entry, .. } in detached {
                 let operation = entry.operation;
                 // A message may be here twice: at two positions, or from two operations with the same key.

@@ -122,9 +122,10 @@ impl SlotData {
         now: Millis,
     ) -> bool {
         let mut part = part.into();
-        let (table, snapshot) = (part.take_table(now), part.snapshot);
+        let table = part.take_table(now);
+        let snapshot = part.snapshot;
         self.invalidate_digest();
-        let mut is_complete = true;
+
         let SnapshotExtensions { removed, events, values, table_part, records_part } =
             snapshot.extensions.map(|extensions| *extensions).unwrap_or_default();
         let events = events.filter(|events| *events != EventsSnapshot::default());
@@ -139,21 +140,28 @@ impl SlotData {
                 KeyUse { operation, position, expires_at: now + ttl_ms },
             );
         }
+
+        // Removals come before the streams, which may still have the removed publications.
         if !is_disabled(Rule::RemovedStaysRemoved) {
             for it in &removed {
                 self.record_removal(&it.channel, &it.removal, now);
             }
         }
+
+        let mut is_complete = true;
         for stream in snapshot.streams {
             let operations: Vec<_> = stream.entries.iter().map(|entry| entry.operation).collect();
             let merged = self.merge_stream(stream, from_owner, now);
             is_complete &= merged;
+
+            // The retry of an operation that counts as applied is dropped, so its publication must be here.
             if merged {
                 for operation in operations {
                     self.applied.record(operation);
                 }
             }
         }
+
         let mut detached_channels = BTreeSet::new();
         for DetachedSnapshot { channel, publication } in snapshot.detached {
             let DetachedPublication { options, previous, entry } = publication;
@@ -166,12 +174,14 @@ impl SlotData {
             self.reattach(&channel, Appended::Any, now);
             self.drop_removed(&channel, true);
         }
+
         match (table, values, table_part) {
             (Some(table), ..) => self.values.merge_table(*table, now),
             (None, Some(values), None) => self.values.merge_part(&values, now),
             // `SnapshotAssembler` reassembles the parts of a table, and a replica applies changes itself.
             _ => {}
         }
+
         // If data is missing, a number may refer to a publication that isn't here.
         if is_complete {
             self.applied.merge_snapshot(&snapshot.applied);
@@ -190,6 +200,7 @@ impl SlotData {
             let has_no_interest = !from_owner && !self.idempotency_keys().has_any_for(&channel);
             let idle =
                 has_no_interest && snapshot.entries.is_empty() && snapshot.idle_ms >= idle_ms;
+
             let restored = Stream::from_snapshot(snapshot, now);
             let is_complete = restored.is_some();
             // A stream in which no position can resume isn't restored.
@@ -200,6 +211,7 @@ impl SlotData {
             self.drop_removed(&channel, true);
             return is_complete;
         };
+
         let merged = ours.merge_from(snapshot, from_owner, now);
         drop(ours);
         let is_complete = merged != MergeOutcome::Incomplete;
@@ -208,6 +220,7 @@ impl SlotData {
                 self.add_detached(&channel, DetachedEntry { options, previous, entry }, now);
             }
         }
+
         self.reattach(&channel, Appended::Any, now);
         self.drop_removed(&channel, true);
         is_complete

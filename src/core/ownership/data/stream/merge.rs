@@ -67,6 +67,7 @@ impl Stream {
             .entries
             .last()
             .is_none_or(|last| last.publication.offset == snapshot.last_offset);
+
         // If the snapshot starts after the last dropped offset, it omits publications that the sender has.
         if snapshot.epoch_history.is_empty()
             || !contiguous
@@ -75,6 +76,7 @@ impl Stream {
         {
             return None;
         }
+
         let mut epoch_history = snapshot.epoch_history;
         epoch_history.drain(..epoch_history.len().saturating_sub(EPOCH_HISTORY_LEN_MAX));
         let mut stream = Self {
@@ -92,6 +94,7 @@ impl Stream {
             min_resume_offset: snapshot.gap,
         };
         stream.committed = snapshot.committed.max(stream.dropped_up_to).min(stream.last_offset);
+
         for entry in snapshot.entries {
             stream.push(Entry::from_snapshot(entry, now), now);
         }
@@ -108,36 +111,44 @@ impl Stream {
         from_owner: bool,
         now: Millis,
     ) -> MergeOutcome {
-        let ours = self.forks.clone();
+        let unmerged_forks = self.forks.clone();
         let mut theirs = Forks::from_snapshot(std::mem::take(&mut snapshot.forks));
-        let (our_state, their_state) = (self.forks.take_branch_state(), theirs.take_branch_state());
-        let (min_resume_offset, last) =
-            (snapshot.gap, snapshot.epoch_history.last().map(|start| start.epoch));
-        let (last_offset, theirs_wins) = match (self.last_offset, snapshot.last_offset) {
-            (0, 1..) => (0, true),
-            (last_offset @ 1.., 0) => (last_offset, false),
-            (last_offset, _) => (last_offset, last >= Some(self.epoch())),
+        let our_state = self.forks.take_branch_state();
+        let their_state = theirs.take_branch_state();
+        let min_resume_offset = snapshot.gap;
+        let last_offset = self.last_offset;
+
+        // The same rule as in `merge_branch`, so that the gaps follow the branch that it keeps.
+        let theirs_wins = match (last_offset, snapshot.last_offset) {
+            (0, 1..) => true,
+            (1.., 0) => false,
+            _ => snapshot.epoch_history.last().is_some_and(|start| start.epoch >= self.epoch()),
         };
         let dropped = if theirs_wins { self.dropped_up_to } else { snapshot.low };
+
         self.forks.union(theirs);
         // Only publications merged into the winning branch count here. It may be missing those that were merged into
         // the losing one.
-        self.forks.add_merged(if theirs_wins { &their_state } else { &our_state });
+        let (winner, loser) =
+            if theirs_wins { (&their_state, &our_state) } else { (&our_state, &their_state) };
+        self.forks.add_merged(winner);
         let both = self.forks.clone();
+
         let outcome = self.merge_branch(snapshot, now);
         if outcome == MergeOutcome::Incomplete {
-            self.forks = ours;
+            self.forks = unmerged_forks;
             return outcome;
         }
         self.forks.union(both);
-        let (winner, loser) =
-            if theirs_wins { (&their_state, &our_state) } else { (&our_state, &their_state) };
+
+        // Without its gaps, the stream would report a client as recovered that has missed a publication.
         if !theirs_wins || matches!(outcome, MergeOutcome::Diverged(_)) {
             self.inherit_gaps(winner, loser, dropped);
         } else {
             self.min_resume_offset = self.min_resume_offset.max(min_resume_offset);
             self.merge_gaps(&our_state, last_offset, &their_state, from_owner);
         }
+
         self.forks.add_merged(&our_state);
         self.forks.add_merged(&their_state);
         self.prune_forks();
@@ -145,56 +156,51 @@ impl Stream {
     }
 
     fn merge_branch(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
-        let common =
-            self.epoch_history.iter().rposition(|start| snapshot.epoch_history.contains(start));
-        // An empty branch loses, and its epochs become a fork. In the epoch history, they would start at different
-        // offsets on different nodes, depending on which snapshots arrived first.
-        if common.is_none() && snapshot.last_offset == 0 && self.last_offset > 0 {
-            self.record_fork(&snapshot.epoch_history, &VecDeque::new(), 0, false);
+        let shared = self.epoch_history.iter().enumerate().rev().find_map(|(our_index, start)| {
+            let their_index = snapshot.epoch_history.iter().position(|theirs| theirs == start)?;
+            Some((our_index, their_index))
+        });
+        let Some((our_index, their_index)) = shared else {
+            return self.merge_unrelated(snapshot, now);
+        };
+
+        // Where each branch leaves the last shared epoch, if it has a later one.
+        let our_exit = self.epoch_history.get(our_index + 1).map(|next| next.first - 1);
+        let their_exit = snapshot.epoch_history.get(their_index + 1).map(|next| next.first - 1);
+
+        // A branch extends the other only if it has all of the other's publications. Otherwise one offset would name two
+        // publications, and one of them would be lost.
+        if our_exit.is_none() && their_exit.is_none_or(|exit| self.last_offset <= exit) {
+            let StreamSnapshot { committed, idle_ms, .. } = snapshot;
+            let outcome = self.extend(snapshot, their_index, now);
+            self.touched_at = self.touched_at.max(now - idle_ms);
+            self.commit(committed);
+            return outcome;
+        }
+        if their_exit.is_none() && our_exit.is_some_and(|exit| snapshot.last_offset <= exit) {
+            self.commit(snapshot.committed);
             return MergeOutcome::Unchanged;
         }
-        if common.is_none() && self.last_offset == 0 && snapshot.last_offset > 0 {
-            let Some(non_empty) = Self::from_snapshot(snapshot, now) else {
-                return MergeOutcome::Incomplete;
-            };
-            let Self { epoch_history, .. } = std::mem::replace(self, non_empty);
-            self.record_fork(&epoch_history, &VecDeque::new(), 0, false);
-            return MergeOutcome::Extended;
-        }
-        let theirs = common.map(|index| {
-            let shared = self.epoch_history[index];
-            let index =
-                snapshot.epoch_history.iter().position(|start| *start == shared).unwrap_or(0);
-            (
-                index,
-                snapshot
-                    .epoch_history
-                    .get(index + 1)
-                    .map_or(snapshot.last_offset, |next| next.first - 1),
-            )
-        });
-        let ours = common.map(|index| {
-            let end =
-                self.epoch_history.get(index + 1).map_or(self.last_offset, |next| next.first - 1);
-            (index, end, index + 1 == self.epoch_history.len())
-        });
-        match (ours, theirs) {
-            // Their branch extends ours, or both end in the same epoch.
-            (Some((_, our_end, true)), Some((index, their_end)))
-                if our_end <= their_end || index + 1 == snapshot.epoch_history.len() =>
-            {
-                let (committed, idle_ms) = (snapshot.committed, snapshot.idle_ms);
-                let outcome = self.extend(snapshot, index, now);
-                self.touched_at = self.touched_at.max(now - idle_ms);
-                self.commit(committed);
-                outcome
-            }
-            // Our branch extends theirs.
-            (Some((_, our_end, _)), Some((index, their_end)))
-                if index + 1 == snapshot.epoch_history.len() && their_end <= our_end =>
-            {
-                self.commit(snapshot.committed);
+
+        self.resolve_divergence(snapshot, now)
+    }
+
+    /// Merges a branch that shares no epoch with this one.
+    fn merge_unrelated(&mut self, snapshot: StreamSnapshot, now: Millis) -> MergeOutcome {
+        // An empty branch loses, and its epochs become a fork. In the epoch history, they would start at different
+        // offsets on different nodes, depending on which snapshots arrived first.
+        match (self.last_offset, snapshot.last_offset) {
+            (1.., 0) => {
+                self.record_fork(&snapshot.epoch_history, &VecDeque::new(), 0, false);
                 MergeOutcome::Unchanged
+            }
+            (0, 1..) => {
+                let Some(non_empty) = Self::from_snapshot(snapshot, now) else {
+                    return MergeOutcome::Incomplete;
+                };
+                let Self { epoch_history, .. } = std::mem::replace(self, non_empty);
+                self.record_fork(&epoch_history, &VecDeque::new(), 0, false);
+                MergeOutcome::Extended
             }
             _ => self.resolve_divergence(snapshot, now),
         }
@@ -204,14 +210,19 @@ impl Stream {
         if snapshot.last_offset <= self.last_offset && snapshot.epoch_history.len() == shared + 1 {
             return MergeOutcome::Unchanged;
         }
+
+        // The publications in between would be missing, without a gap that says so.
         if snapshot.after > self.last_offset {
             return MergeOutcome::Incomplete;
         }
+
+        // Appending under the epoch of another owner could give one position to two publications.
         self.needs_new_epoch = true;
         for start in &snapshot.epoch_history[shared + 1..] {
             self.add_epoch(*start);
         }
         self.options = snapshot.options;
+
         for entry in snapshot.entries {
             let offset = entry.publication.offset;
             if offset <= self.last_offset {
@@ -226,9 +237,11 @@ impl Stream {
             self.last_offset = offset;
             self.push(Entry::from_snapshot(entry, now), now);
         }
+
         if self.last_offset < snapshot.last_offset {
             self.clear();
-            (self.last_offset, self.dropped_up_to) = (snapshot.last_offset, snapshot.last_offset);
+            self.last_offset = snapshot.last_offset;
+            self.dropped_up_to = snapshot.last_offset;
             self.committed = snapshot.last_offset;
         }
         MergeOutcome::Extended
@@ -250,14 +263,16 @@ impl Stream {
             idle_ms = now.since(touched);
             (epoch_history, dropped_up_to, entries)
         } else {
-            let (epoch_history, dropped_up_to) = (snapshot.epoch_history, snapshot.low);
             let entries =
                 snapshot.entries.into_iter().map(|entry| Entry::from_snapshot(entry, now));
-            (epoch_history, dropped_up_to, entries.collect::<VecDeque<_>>())
+            (snapshot.epoch_history, snapshot.low, entries.collect::<VecDeque<_>>())
         };
+
         // After the TTL, the publications that the other branch dropped would have expired anyway, so they are no gap.
         let within_ttl = idle_ms < self.options.history_ttl_ms;
         self.record_fork(&theirs, &entries, dropped_up_to, within_ttl);
+
+        // The losing branch may have acknowledged its publications, so the owner appends them again.
         let positions = self.positions_by_operation();
         let missing = entries.into_iter().filter(|entry| {
             !positions.contains_key(&entry.operation) && !is_disabled(Rule::MergeBothBranches)

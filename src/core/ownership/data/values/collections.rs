@@ -116,12 +116,17 @@ impl ValueTable {
     /// Removes from each table's collections the members that the other table has removed. If both have a collection of
     /// one type under a key, this table gets their union, with the TTL of the later one.
     pub(super) fn merge_collections(&mut self, other: &mut Self, now: Millis) {
+        if is_disabled(Rule::MergeMembers) {
+            return;
+        }
+
         let entries = self.live.iter().chain(&other.live);
-        let keys =
-            entries.filter(|(_, last)| last.collection().is_some()).map(|(key, _)| key.clone());
-        let keys: BTreeSet<_> = keys.filter(|_| !is_disabled(Rule::MergeMembers)).collect();
-        let (is_known_there, is_known_here) =
-            (self.member_known_to(other), other.member_known_to(self));
+        let collections = entries.filter(|(_, last)| last.collection().is_some());
+        let keys: BTreeSet<_> = collections.map(|(key, _)| key.clone()).collect();
+        let is_known_there = self.member_known_to(other);
+        let is_known_here = other.member_known_to(self);
+
+        // If the later collection won as a whole, the members that the other side has added would be lost.
         for key in &keys {
             match (self.collection(key), other.collection(key)) {
                 (Some(ours), Some(theirs)) if ours.kind() == theirs.kind() => {

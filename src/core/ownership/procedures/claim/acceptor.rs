@@ -52,6 +52,7 @@ impl Ownership {
         let same_live_nodes = live_hash.is_some_and(|hash| {
             hash == self.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes)
         });
+
         let mut rejected = Vec::new();
         let mut digests = Vec::new();
         let mut interests = Vec::new();
@@ -66,10 +67,13 @@ impl Ownership {
                         .into_iter()
                         .flat_map(Subscribers::all_requesters),
                 );
+
+                // The promise comes before the report. Otherwise the old owner could commit changes that the report lacks.
                 if let Some(higher) = self.promise_to_claimant(slot, epoch, same_live_nodes, now) {
                     rejected.push(SlotEpoch { slot, epoch: higher });
                     continue;
                 }
+
                 let state = &mut self.slots[slot];
                 if state.has_data()
                     && let Some(digest) = state.digest()
@@ -77,9 +81,11 @@ impl Ownership {
                     digests.push(SlotDigest { slot, digest });
                     state.handoff_mut().report(digest);
                 }
+
                 let interest = split_interest(interest(slot));
                 let interest = interest.into_iter().filter(|(channels, _)| !channels.is_empty());
                 interests.extend(interest.map(|(channels, _)| SlotInterest { slot, channels }));
+
                 if from != self.node.me {
                     // Requests may have been parked for this node's own claim. Their senders are redirected to the new
                     // claimant.
@@ -90,6 +96,7 @@ impl Ownership {
                 }
             }
         }
+
         let cluster = &self.node.cluster;
         let omissions = live_hash.map(|_| ClaimOmissions {
             same_live_nodes,
@@ -102,19 +109,26 @@ impl Ownership {
             true => live.retain(|node| !cluster.is_live(*node)),
             false => live.extend(&cluster.live),
         }
+
         let mut parts = split_response(claim, attempt, rejected, digests, interests);
         if let Some(last_part) = parts.last_mut() {
-            (last_part.live, last_part.failed) =
-                (live.into_iter().collect(), self.node.departures.recent_failures(now));
-            (last_part.last, last_part.omissions) = (true, omissions);
-            last_part.replica_sets =
-                omissions.map(|_| self.known_sets(ranges, now)).unwrap_or_default();
+            last_part.live = live.into_iter().collect();
+            last_part.failed = self.node.departures.recent_failures(now);
+            last_part.last = true;
+            last_part.omissions = omissions;
+            if omissions.is_some() {
+                last_part.replica_sets = self.known_sets(ranges, now);
+            }
             if !last_part.replica_sets.is_empty() {
                 last_part.predecessors.clone_from(&self.node.votes.predecessors);
             }
         }
-        let stored =
-            parts.last_mut().filter(|_| self.node.votes.must_sync()).and_then(split_off_vote);
+
+        // A promise that a restart forgets would let the old owner commit values again.
+        let stored = match parts.last_mut() {
+            Some(last_part) if self.node.votes.must_sync() => split_off_vote(last_part),
+            _ => None,
+        };
         for part in parts {
             out.send(from, Lane::Data, PeerFrame::Promise(part));
         }

@@ -29,8 +29,10 @@ impl Ownership {
         if from == self.node.me {
             return;
         }
+
         // The owner can pull this node's data for the slots.
         self.node.pending.orphan_report.schedule_soon(now);
+
         let mut conflicting = Vec::new();
         for RangeTerm { slots, term } in ranges.iter().copied() {
             for slot in slots.iter() {
@@ -44,6 +46,7 @@ impl Ownership {
                         self.node.replies.fence(from, slot, higher);
                     }
                 }
+
                 let may_reclaim = is_preferred_owner && !is_disabled(Rule::ClaimAgain);
                 if may_reclaim && self.claims.backoffs.remove(&slot).is_some() {
                     // The owner agrees that this node is the preferred owner, so ownership won't flap.
@@ -51,6 +54,7 @@ impl Ownership {
                 }
             }
         }
+
         if !conflicting.is_empty() {
             // Both nodes own these slots, because they didn't see each other. The other node has the lower epoch: it
             // steps down when it gets this announcement, and this node pulls its data.

@@ -23,17 +23,21 @@ impl Ownership {
         if !is_due || is_disabled(Rule::WinPulledSlots) {
             return;
         }
+
+        // A slot that is won before its pull has ended would lack acknowledged data.
         let mut unpulled: BTreeSet<Slot> = BTreeSet::new();
         for pull in claim.acceptors.values().flat_map(|acceptor| &acceptor.pulls) {
             let Some(slots) = self.pulls.remaining_slots(*pull) else { return };
             unpulled.extend(slots);
         }
+
         claim.split_at = now;
         let slots: BTreeSet<Slot> =
             claim.slots.extract_if(.., |slot| !unpulled.contains(slot)).collect();
         if slots.is_empty() {
             return;
         }
+
         self.claims.last_number += 1;
         let number = self.claims.last_number;
         let terms =

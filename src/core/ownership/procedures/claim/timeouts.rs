@@ -42,6 +42,7 @@ impl AcceptorProgress {
         if self.is_done() || now.since(self.timer.started_at()) < RETRY_MS {
             return None;
         }
+
         let lane = if self.promised { Lane::Bulk } else { Lane::Data };
         if self.promised || !self.missing {
             transit.pause_timer(&mut self.timer, node, lane, now);
@@ -52,6 +53,7 @@ impl AcceptorProgress {
             self.reset_timers(now);
             return Some(self.restart());
         }
+
         // Snapshots may take long, so only a missing response is retried.
         let is_lost =
             !self.promised && !self.missing && transit.must_send(node, lane, self.retry, now);
@@ -98,6 +100,7 @@ impl Ownership {
                 });
                 retries.extend(attempt.map(|attempt| (*node, attempt)));
             }
+
             for (node, attempt) in retries {
                 claim.request.send(node, attempt, out);
             }

@@ -47,11 +47,13 @@ impl SlotState {
         if let Some(log) = self.log() {
             log.limit_committed(&mut snapshot);
         }
+
         let streams = snapshot.streams.iter().map(|stream| &stream.channel);
         let users = snapshot.users.iter().map(|user| &user.user);
         let channels: Vec<Channel> = streams.chain(users).cloned().collect();
         let promised = self.promised();
         let from_owner = promised.owner == from;
+
         // The disk knows less about what is committed, and may be missing out-of-order changes. So a replay could merge
         // two value tables differently.
         let has_table =
@@ -68,6 +70,7 @@ impl SlotState {
             node.journal.mark_for_rewrite(self.id);
         }
         node.journal.append_snapshot(&snapshot, from_owner);
+
         let stored = self.replica.open(self.id, node);
         let last_merge = stored.data.values.merge_id();
         let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);
@@ -76,8 +79,10 @@ impl SlotState {
             let is_refused = catch_up == Some(CatchUp::Refused)
                 || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);
             let is_applied = data.merge_from(part, from_owner, now);
+
             node.counters.value_conflicts +=
                 data.values.existing_mut().map_or(0, ValueTable::take_conflicts);
+
             // The owner's changes must continue its table.
             let has_gap = !is_refused
                 && from_owner
@@ -93,9 +98,12 @@ impl SlotState {
                 epoch: data.max_epoch_of(&channels),
             }
         });
+
         let merge = stored.data.values.merge_id();
         node.counters.values_merged +=
             u64::from(is_owner && merge.is_some() && merge != last_merge);
+
+        // The owner must merge the values that a follower has refused, or their writes would be lost.
         if result.is_refused && from_owner {
             let data = &stored.data;
             // The owner may have pulled an equal table from a node that didn't know which changes are committed.
@@ -104,6 +112,7 @@ impl SlotState {
             self.handoff_mut().reported = Some(ReportedReplica { digest, owner_has_data: false });
             node.pending.orphan_report.schedule_soon(now);
         }
+
         if ends_table && !is_owner {
             self.classify_size(now, node);
         }
