@@ -26,6 +26,8 @@ const SEEDS: &[u64] = &[
     303,
     // Two owners merge the same tables, and only one of them still has a tombstone.
     831,
+    // After a long partition, a queue drains slowly behind the scripts of its slot.
+    2_850_736_541,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 8;

@@ -346,9 +346,7 @@ impl World {
     /// When the last fault has ended: dead nodes have restarted, and leaving nodes have exited. Others may wait for
     /// such a node for as long as it is in any view. Queue workers run for longer.
     fn faults_end_at(&self) -> u64 {
-        let worker_grace_ms =
-            if self.config.value_interval_ms > 0 { value_workload::WORKER_GRACE_MS } else { 0 };
-        self.last_change.max(self.config.fault_phase_ms + worker_grace_ms)
+        self.last_change.max(self.workers_stop_at())
     }
 
     /// When the run ends.
@@ -560,6 +558,10 @@ impl World {
     /// later moment: for example, a user who has been disconnected for long enough still goes offline.
     fn await_converged(&mut self) -> anyhow::Result<()> {
         self.advance(self.config.fault_phase_ms + RESTART_MS)?;
+        while self.now < self.workers_stop_at() {
+            self.advance(self.workers_stop_at())?;
+        }
+
         let until = self.faults_end_at() + CONVERGENCE_TIMEOUT_MS;
         self.advance(until - CONVERGENCE_WINDOW_MS)?;
         self.converge_until(until)

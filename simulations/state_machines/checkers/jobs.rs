@@ -13,6 +13,8 @@ pub(crate) struct JobChecker {
     /// When each job was acknowledged.
     pub(crate) acknowledged: BTreeMap<u64, u64>,
     delivered: BTreeSet<u64>,
+    /// When a worker last got a new job, if acknowledged jobs were left then.
+    pub(crate) backlog_progress_at: Option<u64>,
     /// For the last lease of each job: when the worker requested it, and when it received it. An isolated owner may
     /// bring a job back under another key.
     leases: BTreeMap<ValueKey, (u64, u64)>,
@@ -28,7 +30,10 @@ impl JobChecker {
         strict: bool,
     ) -> anyhow::Result<()> {
         let job = parse_payload(&lease.bytes)?;
-        self.delivered.insert(job);
+        if self.delivered.insert(job) && self.last_undelivered().is_some() {
+            self.backlog_progress_at = Some(now);
+        }
+
         // A paused node may deliver a job whose lease expired before the other lease began.
         let overlaps = |(other, received_at): &(u64, u64)| {
             now < other + JOB_LEASE_MS && *received_at < requested_at + JOB_LEASE_MS
@@ -43,8 +48,12 @@ impl JobChecker {
 
     /// Checks that no job is left, after the workers have had time to process all.
     pub(crate) fn check_final(&self) -> anyhow::Result<()> {
-        let lost = self.acknowledged.keys().find(|job| !self.delivered.contains(job));
+        let lost = self.last_undelivered();
         ensure!(lost.is_none(), "I19: job {lost:?} was acknowledged and never delivered");
         Ok(())
+    }
+
+    fn last_undelivered(&self) -> Option<&u64> {
+        self.acknowledged.keys().rfind(|job| !self.delivered.contains(job))
     }
 }

@@ -29,7 +29,10 @@ const WORKERS: usize = 3;
 /// The TTL of a lock.
 const LOCK_TTL_MS: u64 = 8_000;
 /// Workers keep running for this long after the faults. Jobs that were leased to dead nodes are requeued meanwhile.
-pub(super) const WORKER_GRACE_MS: u64 = JOB_LEASE_MS + 12_000;
+const WORKER_GRACE_MS: u64 = JOB_LEASE_MS + 12_000;
+/// A backlog may take longer, because jobs wait behind the scripts of their slot. Workers give it up when they have got
+/// no new job for this long.
+const BACKLOG_TIMEOUT_MS: u64 = 5_000;
 /// Interval at which dead workers are restarted.
 const WORKER_RESTART_INTERVAL_MS: u64 = 200;
 
@@ -136,8 +139,16 @@ impl World {
         if self.up_nodes().contains(&node) { self.acquire_lock(node, lock) } else { Ok(()) }
     }
 
+    /// When the workers stop, unless they get further jobs of a backlog. Without workers, when the faults stop.
+    pub(super) fn workers_stop_at(&self) -> u64 {
+        let grace_ms = if self.config.value_interval_ms > 0 { WORKER_GRACE_MS } else { 0 };
+        let backlog_deadline =
+            self.clients.jobs.backlog_progress_at.map(|at| at + BACKLOG_TIMEOUT_MS);
+        backlog_deadline.unwrap_or(0).max(self.config.fault_phase_ms + grace_ms)
+    }
+
     fn are_workers_running(&self) -> bool {
-        self.now < self.config.fault_phase_ms + WORKER_GRACE_MS
+        self.now < self.workers_stop_at()
     }
 
     /// Starts workers until each queue has enough.
