@@ -1,5 +1,6 @@
 //! I27: an acknowledged publication without history reaches each connected subscriber, once and in its sender's order.
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use anyhow::{bail, ensure};
 
@@ -36,10 +37,18 @@ pub(crate) struct Publication {
     pub(crate) is_acknowledged: bool,
 }
 
+/// A time in which the nodes of `side` and the others don't reach each other.
+#[derive(Debug)]
+pub(crate) struct Partition {
+    pub(crate) side: Vec<usize>,
+    pub(crate) time_ms: Range<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct EphemeralLog {
     pub(crate) parties: Vec<Party>,
     pub(crate) publications: Vec<Publication>,
+    pub(crate) partitions: Vec<Partition>,
 }
 
 impl EphemeralLog {
@@ -73,9 +82,10 @@ impl EphemeralLog {
                 let sender = &self.parties[publication.sender];
                 ensure!(
                     received.contains(&index),
-                    "I27: a {:?} client on n{} never got {publication:?} from {:?} on n{}",
+                    "I27: a {:?} client on n{}, subscribed at {} ms, never got {publication:?} from {:?} on n{}",
                     party.protocol,
                     party.node,
+                    party.subscribed_at_ms[&publication.channel],
                     sender.protocol,
                     sender.node
                 );
@@ -95,15 +105,57 @@ impl EphemeralLog {
         let has_stayed = |party: usize| {
             self.parties[party].ended_at_ms.is_none_or(|at| at >= sent_at_ms + DELAY_MS_MAX)
         };
+
+        // The sender's side of a partition can't know a subscription that begins on the other side. It still owes
+        // the earlier subscriptions everything, and all of them what it sends after the partition.
+        let is_unknown = |subscribed_at_ms: &u64| {
+            self.partitions.iter().any(|Partition { side, time_ms }| {
+                side.contains(&self.parties[sender].node)
+                    != side.contains(&self.parties[receiver].node)
+                    && time_ms.contains(subscribed_at_ms)
+                    && time_ms.contains(&sent_at_ms)
+            })
+        };
         let was_subscribed = self.parties[receiver]
             .subscribed_at_ms
             .get(&channel)
-            .is_some_and(|at| *at < sent_at_ms);
+            .is_some_and(|at| *at < sent_at_ms && !is_unknown(at));
+
         let is_own_event = sender == receiver && self.parties[sender].protocol == Protocol::Pusher;
         is_acknowledged
             && was_subscribed
             && !is_own_event
             && has_stayed(sender)
             && has_stayed(receiver)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether node 0, which is partitioned from 100 to 200 ms, owes a publication to a subscriber on `node`.
+    fn is_owed(node: usize, subscribed_at_ms: u64, sent_at_ms: u64) -> bool {
+        let party = |node| Party {
+            node,
+            protocol: Protocol::Centrifuge,
+            ended_at_ms: None,
+            subscribed_at_ms: [(0, subscribed_at_ms)].into(),
+            received: vec![],
+        };
+        let log = EphemeralLog {
+            parties: vec![party(0), party(node)],
+            publications: vec![],
+            partitions: vec![Partition { side: vec![0], time_ms: 100..200 }],
+        };
+        log.is_owed(&Publication { sender: 0, channel: 0, sent_at_ms, is_acknowledged: true }, 1)
+    }
+
+    #[test]
+    fn a_partition_excuses_only_a_subscription_that_the_sender_cannot_know() {
+        assert!(!is_owed(1, 110, 150));
+        assert!(is_owed(1, 90, 150), "it began before the partition");
+        assert!(is_owed(1, 110, 200), "the partition has healed");
+        assert!(is_owed(0, 110, 150), "it is on the sender's side");
     }
 }

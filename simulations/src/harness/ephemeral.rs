@@ -129,7 +129,7 @@ impl<E: Endpoints> EphemeralWorkload<E> {
     }
 
     fn record_arrival(&self, me: usize, index: usize) {
-        let EphemeralLog { parties, publications } = &mut *self.log.borrow_mut();
+        let EphemeralLog { parties, publications, .. } = &mut *self.log.borrow_mut();
         parties[me].received.push(index);
 
         // Pusher's clients get no acknowledgements. An event that arrives soon was accepted before its timeout.

@@ -5,6 +5,8 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::ProcessCluster;
 use super::fault::{ConcurrentFault, DelayedFault, Fault, RoundFaults};
+use crate::checkers::ephemeral::Partition;
+use crate::harness::clock::now_ms;
 use crate::harness::conditions::Direction;
 
 /// The period of a starved node's pause and resume cycle. The scheduler of an overloaded machine would switch more
@@ -25,9 +27,7 @@ impl ProcessCluster {
                 self.node(*node)?.resume()?;
             }
             Fault::FullPartition { side, duration_ms } => {
-                self.hosts.partition(side, Direction::Both).await?;
-                self.hold_fault(*duration_ms, concurrent).await?;
-                self.hosts.heal().await?;
+                self.partition(side, Direction::Both, *duration_ms, concurrent).await?
             }
             Fault::PartialPartition { one, other, duration_ms } => {
                 self.hosts.block_link(*one, *other).await?;
@@ -35,9 +35,7 @@ impl ProcessCluster {
                 self.hosts.heal().await?;
             }
             Fault::OneWayPartition { node, direction, duration_ms } => {
-                self.hosts.partition(&[*node], *direction).await?;
-                self.hold_fault(*duration_ms, concurrent).await?;
-                self.hosts.heal().await?;
+                self.partition(&[*node], *direction, *duration_ms, concurrent).await?
             }
             Fault::Loss { percent, duration_ms } => {
                 self.hosts.set_packet_loss(*percent).await?;
@@ -132,6 +130,23 @@ impl ProcessCluster {
         self.endpoints.sever_connections();
         self.hold_fault(duration_ms, concurrent).await?;
         self.node(node)?.set_file_limit(previous_limit)
+    }
+
+    async fn partition(
+        &mut self,
+        side: &[usize],
+        direction: Direction,
+        duration_ms: u64,
+        concurrent: Option<DelayedFault>,
+    ) -> anyhow::Result<()> {
+        let start_ms = now_ms();
+        self.hosts.partition(side, direction).await?;
+        self.hold_fault(duration_ms, concurrent).await?;
+        self.hosts.heal().await?;
+
+        let partition = Partition { side: side.to_vec(), time_ms: start_ms..now_ms() };
+        self.ephemeral_log.borrow_mut().partitions.push(partition);
+        Ok(())
     }
 
     /// Waits for the duration of a fault, injecting the concurrent fault if there is one. The duration depends only on
