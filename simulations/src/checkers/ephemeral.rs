@@ -71,9 +71,8 @@ impl EphemeralLog {
         Ok(())
     }
 
-    /// Checks that each client has got all that it is owed, and that this includes each pair of protocols.
+    /// Checks that each client has got all that it is owed.
     pub(crate) fn check_delivered(&self) -> anyhow::Result<()> {
-        let mut pairs = BTreeSet::new();
         for (receiver, party) in self.parties.iter().enumerate() {
             let received: BTreeSet<_> = party.received.iter().collect();
             let owed =
@@ -89,8 +88,18 @@ impl EphemeralLog {
                     sender.protocol,
                     sender.node
                 );
-                pairs.insert((sender.protocol, party.protocol));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that something was owed for each pair of protocols. Call it at the end of a run: until then, a
+    /// disconnect may void all that was owed so far.
+    pub(crate) fn check_coverage(&self) -> anyhow::Result<()> {
+        let mut pairs = BTreeSet::new();
+        for (receiver, party) in self.parties.iter().enumerate() {
+            let owed = self.publications.iter().filter(|it| self.is_owed(it, receiver));
+            pairs.extend(owed.map(|it| (self.parties[it.sender].protocol, party.protocol)));
         }
 
         ensure!(

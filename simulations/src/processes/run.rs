@@ -176,5 +176,6 @@ fn check_coverage(cluster: &ProcessCluster, progress: &Progress) -> anyhow::Resu
             bail!("vacuous run: no {event}");
         }
     }
+    cluster.ephemeral_log.borrow().check_coverage()?;
     progress.values.check_coverage()
 }

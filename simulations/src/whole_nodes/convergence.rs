@@ -109,6 +109,7 @@ impl Cluster {
         poll(DELIVERY_TIMEOUT, || delivery::check(&self.history.borrow())).await?;
         if let Some(log) = &self.ephemeral_log {
             poll(DELIVERY_TIMEOUT, || log.borrow().check_delivered()).await?;
+            log.borrow().check_coverage()?;
         }
         // Anything that arrives during this wait is a duplicate.
         sleep(Duration::from_secs(1)).await;
