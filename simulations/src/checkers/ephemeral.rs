@@ -115,8 +115,8 @@ impl EphemeralLog {
             self.parties[party].ended_at_ms.is_none_or(|at| at >= sent_at_ms + DELAY_MS_MAX)
         };
 
-        // The sender's side of a partition can't know a subscription that begins on the other side. It still owes
-        // the earlier subscriptions everything, and all of them what it sends after the partition.
+        // The sender's side of a partition can't know a subscription that begins on the other side. Publications
+        // must still reach earlier subscriptions, and all subscriptions once the partition has healed.
         let is_unknown = |subscribed_at_ms: &u64| {
             self.partitions.iter().any(|Partition { side, time_ms }| {
                 side.contains(&self.parties[sender].node)

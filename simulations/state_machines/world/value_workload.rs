@@ -30,8 +30,8 @@ const WORKERS: usize = 3;
 const LOCK_TTL_MS: u64 = 8_000;
 /// Workers keep running for this long after the faults. Jobs that were leased to dead nodes are requeued meanwhile.
 const WORKER_GRACE_MS: u64 = JOB_LEASE_MS + 12_000;
-/// A backlog may take longer, because jobs wait behind the scripts of their slot. Workers give it up when they have got
-/// no new job for this long.
+/// A backlog may take longer, because jobs wait behind the scripts of their slot. Workers stop when no new job has
+/// arrived for this long.
 const BACKLOG_TIMEOUT_MS: u64 = 5_000;
 /// Interval at which dead workers are restarted.
 const WORKER_RESTART_INTERVAL_MS: u64 = 200;
