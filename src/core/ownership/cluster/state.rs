@@ -109,6 +109,11 @@ impl ClusterState {
         self.joining.iter().any(|member| member.id.incarnation == node)
     }
 
+    /// Whether a node is waiting to enter the view. A member on probation isn't: it may stay on standby for minutes.
+    pub(crate) fn has_newcomer(&self) -> bool {
+        self.joining.iter().any(|member| !self.view.contains(member.id.incarnation))
+    }
+
     /// The number of nodes that should store each slot, including its owner.
     pub(crate) fn replication_factor(&self) -> usize {
         usize::from(self.copies.max(1))

@@ -250,8 +250,7 @@ impl Ownership {
         }
 
         let debounce = &mut self.claims.view_debounce;
-        let deadlines =
-            [debounce.stable_at(now), debounce.settled_at(!cluster.joining.is_empty(), now)];
+        let deadlines = [debounce.stable_at(now), debounce.settled_at(cluster.has_newcomer(), now)];
         let [stable_at, settled_at] =
             deadlines.map(|from| from.filter(|_| !is_disabled(Rule::ClaimWhenStable)));
         let reclaim_at = self.claims.preemptors.reclaim_at(now);

@@ -388,6 +388,28 @@ fn a_slot_moves_to_a_joining_node_once_and_parks_nothing_even_if_views_lag() {
 }
 
 #[test]
+fn a_member_on_probation_delays_no_claim() {
+    let mut mesh = Mesh::new();
+    let all @ [owner, follower, third] = mesh.roles();
+    let slot = alice().slot(SLOTS);
+    mesh.set_view_on(&all, &[follower, third], &[owner]);
+    mesh.run(11_000);
+    assert!(mesh.machines[&follower].ownership().owns(slot));
+
+    let with_standby = view(&all).with_standby([third]);
+    let returned = ClusterState {
+        placement: Arc::new(Placement::compute(&with_standby, SLOTS)),
+        view: with_standby,
+        joining: view(&[third]).members().to_vec(),
+        ..mesh.cluster_state(&all, &[])
+    };
+    mesh.set_cluster_state(&all, &returned);
+    mesh.run(500);
+
+    assert!(mesh.machines[&owner].ownership().owns(slot));
+}
+
+#[test]
 fn a_stalled_owner_applies_nothing_before_it_reconfirms_its_ownership() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
