@@ -1,7 +1,5 @@
 //! The owner's state for a slot. Everything except the data is part of the role, so it is dropped as soon as the slot
 //! is promised to another node.
-use std::collections::BTreeMap;
-
 use super::exports::Exports;
 use super::lease::Lease;
 use super::log::{Log, UncommittedChange};
@@ -16,6 +14,7 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::peer::{ChangeRange, SlotTerm};
+use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -40,7 +39,7 @@ pub(crate) struct OwnerState {
     /// The requesters that subscribe to channels of the slot. `None` until the first one subscribes.
     pub(crate) subscribers: Option<Box<Subscribers>>,
     /// Users without a connection, by inbox.
-    pub(crate) disconnected_users: BTreeMap<Channel, DisconnectedUser>,
+    pub(crate) disconnected_users: SmallMap<Channel, DisconnectedUser>,
     /// The workers that wait for jobs or members. `None` while there are none.
     pub(crate) workers: Option<Box<IdleWorkers>>,
     /// The script that writes to values wait for.
@@ -60,7 +59,7 @@ impl OwnerState {
             lease: Lease::default(),
             log: None,
             subscribers: None,
-            disconnected_users: BTreeMap::new(),
+            disconnected_users: SmallMap::default(),
             workers: None,
             script: None,
             values: OwnerValueState::default(),

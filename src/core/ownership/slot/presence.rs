@@ -1,8 +1,6 @@
 //! Tracks which users of an owned slot are online. Each connection of a user subscribes to the user's inbox, so the
 //! owner can tell from the subscribers whether there is one. It writes the status into the user's record. A new owner
 //! has the record, and the requesters report their interest again.
-use std::collections::btree_map::Entry;
-
 use super::node_state::SlotContext;
 use super::owned::{OwnedSlot, OwnerState};
 use super::pending::PendingWork;
@@ -47,8 +45,9 @@ impl OwnerState {
         now: Millis,
         pending: &mut PendingWork,
     ) {
-        if let Entry::Vacant(entry) = self.disconnected_users.entry(user.clone()) {
-            entry.insert(DisconnectedUser { since: now, timer_start: now });
+        if !self.disconnected_users.contains_key(user) {
+            let disconnected = DisconnectedUser { since: now, timer_start: now };
+            self.disconnected_users.insert(user.clone(), disconnected);
             pending.offline_timers.insert((now, slot, user.clone()));
         }
     }
