@@ -28,6 +28,8 @@ const SEEDS: &[u64] = &[
     831,
     // After a long partition, a queue drains slowly behind the scripts of its slot.
     2_850_736_541,
+    // A node resumes in a minority, with responses that the majority has sent before the partition.
+    3_176_878_639,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 8;

@@ -208,7 +208,9 @@ impl World {
     /// Records that a node has responded to a request about values. `committed` is false for a plain read.
     pub(super) fn observe_response(&mut self, reporter: Incarnation, slot: Slot, committed: bool) {
         if self.config.partitions {
-            self.observe_serving(reporter);
+            // A node that resumes passes on responses that it has received before it was cut off.
+            let owner = self.responder.filter(|it| self.nodes.contains_key(it));
+            self.observe_serving(owner.unwrap_or(reporter));
         }
         let (Some(node), Some(observation)) =
             (self.nodes.get(&reporter), self.observer.slots.get(&slot))
@@ -260,8 +262,8 @@ impl World {
         })
     }
 
-    fn observe_serving(&mut self, reporter: Incarnation) {
-        let Some(node) = self.nodes.get(&reporter) else { return };
+    fn observe_serving(&mut self, server: Incarnation) {
+        let Some(node) = self.nodes.get(&server) else { return };
         // A node may have restarted on its side since the partition began.
         let is_alone = self.nodes_on_side_of(node).count() == 1;
         let (side, observer) = (self.sides.side_of(node.number), &mut self.observer);
@@ -270,7 +272,7 @@ impl World {
         }
         let is_second = *observer.serving_side.get_or_insert(side) != side && self.config.majority;
         let is_lone = is_alone
-            && observer.outnumbered.contains(&reporter)
+            && observer.outnumbered.contains(&server)
             && node.serving == Some(Serving::Degraded);
         if is_second || is_lone {
             let how = if is_lone {
