@@ -105,6 +105,8 @@ pub(crate) enum Scenario {
     OtherCopies,
     /// Whole nodes: all nodes are stopped at once and restarted.
     Outage,
+    /// Whole nodes: nodes are replaced, renamed, scaled, rebooted and restored as fast as `/readyz` allows.
+    Orchestrator,
     /// Whole nodes: all nodes lose power, while disks are full, failing, slow, lost, corrupted or outdated.
     Disks,
     /// Whole nodes: a random plan of many faults, derived from the seed.
@@ -115,7 +117,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 47] = [
+    pub(crate) const WHOLE_NODE: [Self; 48] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -161,6 +163,7 @@ impl Scenario {
         Self::Upgrade,
         Self::OtherCopies,
         Self::Outage,
+        Self::Orchestrator,
         Self::Disks,
         Self::Swarm,
     ];
@@ -207,6 +210,7 @@ impl Scenario {
                 | Self::Logins
                 | Self::Databases
                 | Self::Conversion
+                | Self::Orchestrator
         )
     }
 }

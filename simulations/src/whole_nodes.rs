@@ -179,7 +179,12 @@ impl Cluster {
 
     /// Starts a node that isn't running.
     pub(crate) async fn start_node(&mut self, node: usize, join: bool) -> anyhow::Result<()> {
-        let (started, dialer) = self.launch(node, self.setup.config(node, join)).await?;
+        self.start_node_with(node, self.setup.config(node, join)).await
+    }
+
+    /// Like [`Self::start_node`], with another configuration.
+    async fn start_node_with(&mut self, node: usize, config: Config) -> anyhow::Result<()> {
+        let (started, dialer) = self.launch(node, config).await?;
         let closed = self.endpoints.open(node, dialer);
         self.trace.log(format_args!("node {} started", node_name(node)));
         self.event_log.record(RunEvent::Started(node));

@@ -39,8 +39,8 @@ pub(crate) const HISTORY_SIZE: u32 = 10_000;
 const SMALL_HISTORY_SIZE: u32 = 10;
 /// The size of a large publication.
 const LARGE_PAYLOAD_BYTES: usize = 16_000;
-/// How many nodes may join in addition to the initial ones.
-const EXTRA_NODES_MAX: usize = 5;
+/// How many nodes may join in addition to the initial ones, in most scenarios.
+const SPARE_MACHINES: usize = 5;
 /// The size of the foreign cluster, if there is one.
 const FOREIGN_NODES: usize = 3;
 
@@ -48,6 +48,8 @@ const FOREIGN_NODES: usize = 3;
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
+    /// How many nodes may join in addition to the initial ones.
+    pub(crate) spare_machines: usize,
     pub(crate) copies: u8,
     pub(crate) slots: u16,
     /// How many shards each gateway has.
@@ -96,6 +98,7 @@ impl Setup {
         let clients = rng.random_range(20..=30);
         Self {
             nodes: 5,
+            spare_machines: SPARE_MACHINES,
             copies: rng.random_range(2..=3),
             slots: 1 << rng.random_range(6..=10),
             shards: rng.random_range(1..=2),
@@ -216,7 +219,7 @@ impl Setup {
 
     /// The number of machines. Not all of them run a node.
     pub(crate) fn machines(&self) -> usize {
-        self.nodes + EXTRA_NODES_MAX
+        self.nodes + self.spare_machines
     }
 
     pub(crate) fn channel(&self, number: usize) -> Channel {

@@ -16,6 +16,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
     let clients = rng.random_range(30..=36);
     Setup {
         nodes: 5,
+        spare_machines: 0,
         copies: rng.random_range(2..=3),
         slots: 1 << rng.random_range(8..=14),
         shards: rng.random_range(1..=2),

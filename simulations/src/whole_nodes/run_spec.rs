@@ -1,6 +1,8 @@
 //! Identifies a run: its scenario, its seed and the overrides from the command line.
 use std::collections::BTreeSet;
 
+use orbweb_config::Partition;
+
 use super::plan::Plan;
 use crate::harness::setup::Setup;
 use crate::options::Arguments;
@@ -40,6 +42,18 @@ impl RunSpec {
             // A node that restarts with its disk has data that the others may have dropped in the meantime.
             Scenario::RollingRestart if self.seed.is_multiple_of(2) => generated.with_disks(),
             Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
+            Scenario::Orchestrator => Setup {
+                nodes: 3,
+                spare_machines: super::scenarios::orchestrator::STEPS,
+                copies: 2,
+                partition: if self.seed.is_multiple_of(2) {
+                    Partition::Serve
+                } else {
+                    Partition::Majority
+                },
+                data_dir: (self.seed % 4 >= 2).then(|| "data".into()),
+                ..generated.with_redis_port()
+            },
             Scenario::SlowNode => generated.with_disks(),
             Scenario::ZoneLoss => Setup { nodes: 6, copies: 2, ..generated },
             Scenario::Databases

@@ -27,6 +27,7 @@ mod misfits;
 mod moving_keys;
 mod narrow_links;
 mod one_way;
+pub(super) mod orchestrator;
 mod other_copies;
 mod outage;
 mod overflow;
@@ -135,6 +136,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Upgrade => upgrade::run(cluster).await,
         Scenario::OtherCopies => other_copies::run(cluster).await,
         Scenario::Outage => outage::run(cluster).await,
+        Scenario::Orchestrator => orchestrator::run(cluster).await,
         Scenario::Disks => disks::run(cluster).await,
         Scenario::Swarm => swarm::run(plan, cluster).await,
         Scenario::Closings | Scenario::Bus => {
