@@ -59,7 +59,7 @@ pub(super) fn find_anomalies(observation: &Observation) -> Anomalies {
     if observation.has_whole_disks {
         record(Anomaly::WriteIsUndone, check_locks_kept(observation));
     }
-    if !observation.slot.was_lost() || observation.has_recovered {
+    if !observation.slot.was_lost() || observation.must_resume {
         record(Anomaly::Unavailable, check_available(observation));
     }
     anomalies.extend(observation.no_progress.clone().map(|it| (Anomaly::NoProgress, it)));

@@ -89,8 +89,8 @@ fn faults(cluster: ClusterSpec, is_first: bool) -> Vec<(bool, Fault, Vec<usize>)
                 is_first && cluster.disks && cluster.majority && 2 * roles.len() < cluster.nodes
             }
             Fault::Restart => roles.len() == 1,
-            // `lifecycle.rs` enumerates the first three.
-            Fault::Stop | Fault::Start | Fault::Replace | Fault::Heal => false,
+            // `lifecycle.rs` enumerates the first three. A crash loop takes too long for a sample of plans.
+            Fault::Stop | Fault::Start | Fault::Replace | Fault::Heal | Fault::Loop => false,
         };
         for roles in sets.iter().filter(is_applicable) {
             faults.push((false, fault, roles.clone()));

@@ -63,6 +63,8 @@ pub(crate) enum Fault {
     Wipe,
     /// The same as `Crash`, and their disks lose their last records.
     Damage,
+    /// The same as `Crash`, again and again until the step ends. Each of their runs serves a transaction.
+    Loop,
     /// The same as `Cut`, and a copy of another node's disk boots on their side, under a new name.
     Clone,
     /// They leave gracefully, and restart.

@@ -65,6 +65,11 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "new_node_restarts_before_it_has_found_its_cluster",
         "2 serve disks one-seed: replace b 1s outside; +kill a 1s outside; +kill b 1s outside; +start b 1s outside",
     ),
+    ("crash_loop_drops_the_other_side", "5 serve disks: cut ac 15s outside; +loop ac 150s nobody"),
+    (
+        "deleted_value_returns_after_a_crash_loop",
+        "3 serve disks: kill b 6s outside; +loop ac 150s nobody",
+    ),
 ];
 
 /// Runs each plan with this many seeds.

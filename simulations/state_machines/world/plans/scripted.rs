@@ -34,12 +34,15 @@ const DRAIN_MS: u64 = 10_000;
 const ADAPTED_MS: u64 = 14_000;
 /// A drain gets this long after the last fault.
 const HANDOVER_MS: u64 = 7_000;
+/// How long each run of a node in a crash loop lasts, with the time to restart it.
+const LOOP_MS: u64 = 4_000;
 /// Interval of the checks for nodes that must start or exit.
 const SUPERVISE_MS: u64 = 100;
 /// After the faults, clients try up to this many times, at this interval, until all their requests succeed.
 const ATTEMPTS_MAX: usize = 8;
 const ATTEMPT_INTERVAL_MS: u64 = 5_000;
-/// After this many failed attempts, an operator runs `orbweb recover`, if the oracle allows that.
+/// After this many failed attempts, an operator runs `orbweb recover`, if the oracle allows that. With `partition =
+/// "serve"`, there is no operator.
 const ATTEMPTS_BEFORE_RECOVERY: usize = 4;
 
 /// The number of the node that boots from a copied disk.
@@ -58,8 +61,9 @@ pub(crate) struct Observation {
     pub(crate) has_whole_disks: bool,
     /// Whether the slot has started empty a second time, or had an unclean failover.
     pub(crate) has_resumed_without_values: bool,
-    /// Whether an operator has recovered the cluster in the end.
-    pub(crate) has_recovered: bool,
+    /// Whether the slot must serve in the end even if its values are lost: `partition` is `serve`, or an operator has
+    /// recovered the cluster.
+    pub(crate) must_resume: bool,
     /// I24: the first time that the cluster made no progress although it had to.
     pub(crate) no_progress: Option<String>,
 }
@@ -167,8 +171,24 @@ impl ScriptedWorld {
                 )?;
             }
         }
+        if step.fault == Fault::Loop {
+            return self.crash_repeatedly(&faulty, started_at + step.wait_ms);
+        }
         self.run_for(started_at + step.wait_ms.min(SLOW_TICKS_AFTER_MS) - self.world.now)?;
         self.run_with_slow_ticks(step.wait_ms.saturating_sub(SLOW_TICKS_AFTER_MS))
+    }
+
+    /// Kills these nodes again and again. Each time, the slot gets a new epoch with a change.
+    fn crash_repeatedly(&mut self, nodes: &[usize], until: u64) -> anyhow::Result<()> {
+        while self.world.now < until {
+            for node in nodes {
+                self.kill(*node);
+            }
+            self.run_for(LOOP_MS - REQUEST_MS)?;
+            self.invoke(nodes[0], workload::transaction())?;
+            self.run_for(REQUEST_MS)?;
+        }
+        Ok(())
     }
 
     /// Lets every node read, and compares the result with the oracle.
@@ -275,7 +295,7 @@ impl ScriptedWorld {
                 self.kill(number);
                 self.held_down.insert(number);
             }
-            (Fault::Crash, _) => self.kill(number),
+            (Fault::Crash | Fault::Loop, _) => self.kill(number),
             (Fault::Wipe, _) => self.wipe(number),
             (Fault::Damage, _) => self.damage(number)?,
             _ => {}
@@ -387,7 +407,8 @@ impl ScriptedWorld {
         let (mut successes, mut last_attempt_at, mut has_recovered) = (0, 0, false);
         for attempt in 0..ATTEMPTS_MAX {
             let is_stuck = attempt >= ATTEMPTS_BEFORE_RECOVERY && successes == 0;
-            if is_stuck && self.oracle.may_need_operator(&self.running()) {
+            let is_majority = self.world.config.majority;
+            if is_stuck && is_majority && self.oracle.may_need_operator(&self.running()) {
                 has_recovered = true;
                 self.world.recover_cluster()?;
             }
@@ -418,6 +439,7 @@ impl ScriptedWorld {
                 it.history.origins.len() > 1
                     || it.history.has_unclean_failover_since(&Default::default())
             });
+        let must_resume = has_recovered || !self.world.config.majority;
         let World { clients, mut observer, .. } = self.world;
         Ok(Observation {
             histories: clients.histories,
@@ -427,7 +449,7 @@ impl ScriptedWorld {
             last_attempt_at,
             has_whole_disks,
             has_resumed_without_values,
-            has_recovered,
+            must_resume,
             no_progress: self.no_progress,
         })
     }

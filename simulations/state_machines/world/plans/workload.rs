@@ -81,6 +81,11 @@ pub(crate) fn probe() -> Vec<Invocation> {
     vec![(CONSTANT, Operation::Read(vec![0]))]
 }
 
+/// A request that changes no key, but needs a commit.
+pub(crate) fn transaction() -> Vec<Invocation> {
+    vec![(ACCOUNTS, Operation::Read(vec![0, 1, 2]))]
+}
+
 /// The requests of each node after the faults. The read of the accounts is a transaction, so it needs a commit.
 pub(crate) fn final_reads(steps: usize) -> Vec<Invocation> {
     let keys = |history| if history == ACCOUNTS { vec![0, 1, 2] } else { vec![0] };
