@@ -120,17 +120,12 @@ impl Snapshot {
         self.member(self.me.incarnation)
     }
 
-    /// Whether all members are live, and a change of the membership is about to be committed. Until then, the cluster may
-    /// not survive a failure.
+    /// Whether a change of the membership is yet to be committed, or to make this node a member. Until then, the cluster
+    /// may not survive a failure.
     pub fn is_membership_changing(&self) -> bool {
         let Verdict { needs_majority, members, .. } = &self.quorum;
-        if !needs_majority || !self.quorum.has_majority() {
-            return false;
-        }
-        let live: BTreeSet<_> =
-            self.members.iter().map(|member| NameHash::of(&member.id.name)).collect();
-        (members.sets.len() > 1 || !self.quorum.counts(&self.me.name))
-            && members.sets.iter().flatten().all(|name| live.contains(name))
+        let is_pending = members.sets.len() > 1 || !self.quorum.counts(&self.me.name);
+        *needs_majority && self.quorum.has_majority() && is_pending
     }
 
     /// The members as this node's disk should have them.

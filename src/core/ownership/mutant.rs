@@ -157,6 +157,10 @@ orbweb_protocol::rules! {
     /// A joining node immediately counts towards the quorum: a node that serves with too few replicas must see half of
     /// the counted nodes.
     JoiningNodesCount = "joining-nodes-count",
+    /// With `partition = "serve"`, a new node takes the place of a missing member.
+    ReplaceMissingMembers = "replace-missing-members",
+    /// With `partition = "majority"`, the members agree on that at once.
+    ReplaceMissingVoters = "replace-missing-voters",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a restarted node doesn't count towards a majority.

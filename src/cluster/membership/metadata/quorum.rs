@@ -7,7 +7,7 @@ use orbweb_ownership::quorum::{
     SETS_MAX,
 };
 
-/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED;MISSING`, with
+/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED;MISSING;SIZE`, with
 /// hexadecimal numbers.
 pub(crate) const MEMBERSHIP: &str = "members";
 const DURABILITIES: [(Durability, &str); 3] = [
@@ -27,7 +27,8 @@ pub(crate) fn encode(state: &QuorumState) -> String {
     let former_name = encode_list(state.former_name.map(|name| name.0).into_iter());
     let (versioned, removed) = (versioned.join(","), encode_list(removed.iter().map(|it| it.0)));
     let missing = encode_list(state.missing.iter().map(|name| name.0));
-    format!("{committed:x};{durability};{former_name};{versioned};{removed};{missing}")
+    let size = state.size.map_or(String::new(), |size| format!(";{size:x}"));
+    format!("{committed:x};{durability};{former_name};{versioned};{removed};{missing}{size}")
 }
 
 pub(super) fn parse<'a>(
@@ -60,6 +61,7 @@ fn parse_fields(text: &str) -> Option<QuorumState> {
         durability: DURABILITIES.iter().find(|(_, it)| *it == durability)?.0,
         former_name: parse_names(former_name).map(|names| names[0]),
         missing: parse_list(MEMBERSHIP, fields.next().unwrap_or(""), NameHash).ok()?,
+        size: fields.next().and_then(|size| u16::from_str_radix(size, 16).ok()),
     })
 }
 

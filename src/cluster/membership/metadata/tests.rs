@@ -107,6 +107,7 @@ fn the_membership_is_gossiped_with_versions() {
         durability: Durability::Unsaved,
         former_name: Some(NameHash(7)),
         missing: vec![NameHash(5)],
+        size: Some(18),
     };
     let metadata = MemberMetadata { quorum, ..sample_metadata() };
     let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();

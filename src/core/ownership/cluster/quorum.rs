@@ -1,9 +1,9 @@
 //! The membership of a node: the stored set of members that it counts. Startup, status and the state machines all use
 //! the [`Verdict`] of [`Quorum::observe`], which applies [`decide`] to that set. This module reads no clock.
 //!
-//! The set follows the view: nodes that join or leave at once, and missing ones after 10 s. With `partition =
-//! "majority"`, the nodes agree on each change (`quorum/consensus.rs`). Otherwise each side of a partition may have to
-//! go on alone, so each node makes the change by itself (`quorum/local.rs`).
+//! The set follows the view: nodes that join or leave at once, and missing ones when a new node replaces them, or after
+//! 10 s. With `partition = "majority"`, the nodes agree on each change (`quorum/consensus.rs`). Otherwise each side of a
+//! partition may have to go on alone, so each node makes the change by itself (`quorum/local.rs`).
 mod consensus;
 mod local;
 
@@ -53,6 +53,9 @@ pub struct QuorumState {
     pub former_name: Option<NameHash>,
     /// Without `majority`, the members that it counts and doesn't see. A node that joins counts them, too.
     pub missing: Names,
+    /// Without `majority`, the number of its members that have joined. A node that joins learns from it whether it
+    /// replaces a missing one. `None` from release 0.6.
+    pub size: Option<u16>,
 }
 
 impl QuorumState {
@@ -177,6 +180,8 @@ pub struct Quorum {
     former_name: Option<NameHash>,
     /// See [`QuorumState::missing`].
     missing: Names,
+    /// See [`QuorumState::size`].
+    size: Option<u16>,
     /// See [`Verdict::unseen`].
     unseen: BTreeSet<NodeName>,
     /// Missing members that an operator has removed.
@@ -238,6 +243,7 @@ impl Quorum {
             durability,
             former_name: self.former_name,
             missing: self.missing.clone(),
+            size: self.size,
         }
     }
 

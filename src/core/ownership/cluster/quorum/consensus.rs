@@ -101,9 +101,11 @@ impl Quorum {
             voters.map(|peer| peer.id).min().is_some_and(|first| first.incarnation == me);
         let keeps_missing =
             latest.names.iter().all(|name| contains(&seen, name) || contains(&names, name));
+        let replaces_missing =
+            names.len() >= latest.names.len() && !is_disabled(Rule::ReplaceMissingVoters);
         let has_leaver =
             present.iter().any(|peer| peer.is_leaving() && contains(&latest.names, &peer.name()));
-        let is_due = is_proposer && !is_pending && keeps_missing
+        let is_due = is_proposer && !is_pending && (keeps_missing || replaces_missing)
             || has_leaver
             || !self.forgotten.is_empty()
             || is_stable;

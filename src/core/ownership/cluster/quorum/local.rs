@@ -1,5 +1,5 @@
 //! Changes the membership with `partition = "serve"`. Each node follows its own view. Too many members only make it
-//! wait, so it adds them at once, and removes missing ones late.
+//! wait, so it adds them at once, and removes missing ones late, or when new nodes have taken their places.
 use super::{Count, MemberSet, Membership, Names, Observation, Peer, Phase, Quorum, member_sets};
 use crate::cluster::names::{contains, sorted};
 use crate::cluster::serving::{Decision, decide};
@@ -27,9 +27,7 @@ impl Quorum {
 
         // Only a side with half of the members may take the others for dead. A smaller one would become a cluster of
         // its own, and give up the values of the rest. Nodes that never got to join have no values, and may be many.
-        let established =
-            self.names().into_iter().filter(|name| !contains(&self.failed_joiners, name));
-        let has_half = present.has_half(&member_sets(&Membership::local(established.collect())));
+        let has_half = present.has_half(&member_sets(&Membership::local(self.established())));
         if decision == Decision::Serve && has_half && !observation.stalled {
             self.remove_missing(now, observation);
         } else {
@@ -46,11 +44,12 @@ impl Quorum {
 
         let live = names_of(observation, |_| true);
         self.missing = self.names().into_iter().filter(|name| !contains(&live, name)).collect();
+        self.size = u16::try_from(self.established().len()).ok();
         let members = member_sets(&self.membership);
         Count { live_members: members.clone(), members, decision }
     }
 
-    /// Adds the nodes that have joined, and removes those that are leaving or have a new name.
+    /// Adds the nodes that have joined, and removes those that are leaving, have a new name, or were replaced.
     fn add_and_remove_live(&mut self, observation: Observation<'_>, is_first_contact: bool) {
         let in_view = || {
             observation.live.iter().filter(|peer| observation.view.contains(peer.id.incarnation))
@@ -63,9 +62,12 @@ impl Quorum {
         self.has_found_cluster |= is_joining;
 
         // Without the members that its peers miss, a node that starts in a minority would take that for the cluster.
+        let mut size = names.iter().filter(|name| !contains(&self.failed_joiners, name)).count();
         if names.is_empty() || is_first_contact || is_joining {
-            let others = in_view().filter(|peer| peer.id.incarnation != observation.me);
-            names.extend(others.flat_map(|peer| &peer.state.missing));
+            for peer in in_view().filter(|peer| peer.id.incarnation != observation.me) {
+                names.extend(&peer.state.missing);
+                size = size.max(peer.state.size.map_or(usize::MAX, usize::from));
+            }
         }
 
         // A node that vanishes while it joins may serve with other members, so it counts against this side.
@@ -92,6 +94,24 @@ impl Quorum {
         );
         names.retain(|name| !contains(&leaving, name) && !contains(&renamed, name));
         self.set_names(sorted(names.into_iter()));
+        self.remove_replaced(size, &live);
+    }
+
+    /// While members are missing, a new node doesn't make the cluster larger than `size`, but takes the place of one.
+    /// Otherwise a cluster whose nodes are replaced in quick succession would become a minority of its dead members.
+    fn remove_replaced(&mut self, size: usize, live: &Names) {
+        let established = self.established();
+        let excess = established.len().saturating_sub(size);
+        if excess == 0 || is_disabled(Rule::ReplaceMissingMembers) {
+            return;
+        }
+
+        // Only their number matters: if a removed one returns, it takes the place of another.
+        let missing = established.into_iter().filter(|name| !contains(live, name));
+        let replaced: Names = missing.take(excess).collect();
+        self.set_names(
+            self.names().into_iter().filter(|name| !contains(&replaced, name)).collect(),
+        );
     }
 
     /// Makes the view the membership, once it is stable.
@@ -107,6 +127,11 @@ impl Quorum {
 
     fn names(&self) -> Names {
         self.membership.sets.last().map(|set| set.names.clone()).unwrap_or_default()
+    }
+
+    /// The members without those that never got to join.
+    fn established(&self) -> Names {
+        self.names().into_iter().filter(|name| !contains(&self.failed_joiners, name)).collect()
     }
 
     /// If all members leave together, they stay members: they wait for each other at their next start.
