@@ -281,18 +281,25 @@ impl LocalNodeContext {
         })
     }
 
-    /// Returns a reason for each other member that has a different view or under-replicated slots. Skips members that
-    /// don't respond. Also skips members that can't write to their disk: they report that themselves, and may never get
-    /// their replicas.
+    /// Returns a reason for each other member that has a different view or under-replicated slots, or doesn't respond.
+    /// Skips members that can't write to their disk: they report that themselves, and may never get their replicas.
     async fn peer_not_ready_reasons(&self) -> Vec<String> {
         let snapshot = self.snapshot();
         let members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
         let members = members.filter(|member| member.metadata.headroom != Headroom::DiskFailed);
         let others = members.map(|member| member.id.clone()).filter(|id| *id != self.id);
-        let reports = self.fetch_reports(&others.collect::<Vec<_>>()).await;
-        let status = self.status.load();
-        let reason = |report| readiness::peer_reason(report, &status);
-        reports.values().filter_map(reason).collect()
+        let others: Vec<NodeId> = others.collect();
+        let reports = self.fetch_reports(&others).await;
+
+        let (status, cluster_state) = (self.status.load(), self.cluster_state.load());
+        let reason = |NodeId { name, incarnation }: &NodeId| match reports.get(incarnation) {
+            Some(report) => readiness::peer_reason(report, &status),
+            // A node outside the view owns no slots.
+            None => {
+                cluster_state.view.contains(*incarnation).then(|| format!("{name} doesn't respond"))
+            }
+        };
+        others.iter().filter_map(reason).collect()
     }
 }
 
@@ -366,7 +373,7 @@ impl NodeContext for LocalNodeContext {
             copies: Some(status.replication.replication_factor),
             copies_set: Some(status.replication.configured),
             slots_under_replicated: status.replication.under_replicated,
-            slots_unrepaired: status.replication.repairable,
+            slots_unrepaired: status.replication.unrepaired(),
             slots_astray: status.replication.pending_handoff,
             missing_values: MissingSlots::from_missing(status.missing_values.clone()),
             value_conflicts: (status.counters.values_merged > 0)

@@ -68,7 +68,7 @@ impl Metrics for NodeMetrics {
             "orbweb_slot_under_replicated" => gauge(status.replication.under_replicated),
             /// Slots whose missing replicas are being created, because there are enough nodes. Above 0 for minutes:
             /// nodes are overloaded
-            "orbweb_slot_unrepaired" => gauge(status.replication.repairable),
+            "orbweb_slot_unrepaired" => gauge(status.replication.unrepaired()),
             /// Slots of other owners whose latest data may exist only on this node. Above 0: don't stop this node
             "orbweb_slot_astray" => gauge(status.replication.pending_handoff),
             /// Owned slots whose values are unavailable because their replicas are missing. Persistently above 0: start

@@ -161,6 +161,8 @@ orbweb_protocol::rules! {
     ReplaceMissingMembers = "replace-missing-members",
     /// With `partition = "majority"`, the members agree on that at once.
     ReplaceMissingVoters = "replace-missing-voters",
+    /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
+    ReadyAfterRegistration = "ready-after-registration",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a restarted node doesn't count towards a majority.

@@ -63,7 +63,7 @@ pub fn startup_reasons(status: &StateMachineStatus, cluster_state: &ClusterState
         reasons.push(format!("is claiming {} slots", status.slots_claiming));
     }
     reasons.extend(replication_reason(
-        status.replication.repairable,
+        status.replication.unrepaired(),
         status.replication.pending_handoff,
     ));
     reasons
@@ -85,6 +85,9 @@ pub fn peer_reason(report: &NodeReport, status: &StateMachineStatus) -> Option<S
         return Some(format!(
             "{name} still uses a replication factor of {peer_factor}, this node {local_factor}"
         ));
+    }
+    if report.slots_claiming > 0 {
+        return Some(format!("{name} is claiming {} slots", report.slots_claiming));
     }
     let under_replicated = replication_reason(report.slots_unrepaired, report.slots_astray);
     under_replicated.map(|reason| format!("{name} {reason}"))

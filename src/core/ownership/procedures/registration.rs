@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::cluster::ranges::{ranges, ranges_by_term};
 use crate::cluster::state::ClusterState;
+use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::backoff::Backoff;
 use crate::slot::node_state::NodeState;
@@ -181,6 +182,35 @@ impl Ownership {
             pending.to_reconcile.insert(slot);
         }
         self.registrations.has_registered(node, registry.batches[&slot])
+    }
+
+    /// About how many owned slots are yet to get a set of live replicas that all members have registered. It is 0 only
+    /// if there are none.
+    pub(super) fn unregistered_slots(&self) -> usize {
+        let NodeState { me, cluster, registry, pending, votes, .. } = &self.node;
+        let has_sets = registry.is_active() || cluster.memberships.is_some();
+        if !has_sets
+            || cluster.required_replicas() == 0
+            || is_disabled(Rule::ReadyAfterRegistration)
+        {
+            return 0;
+        }
+
+        let owners =
+            pending.awaiting_replicas.iter().filter_map(|slot| self.slots.get(*slot)?.owner());
+        let awaiting = owners.filter(|owner| owner.awaits_replicas(&self.node)).count();
+        let without_set = awaiting.max(self.registrations.postponed.len());
+
+        // A majority isn't enough: without the next node that stops, the others must still be one.
+        let members = cluster.view.members().iter().map(|member| member.id.incarnation);
+        let voters = members.filter(|node| node != me || votes.must_sync());
+        let registered = voters.map(|node| self.registrations.last_registered_by(node)).min();
+        let unknown = match registered.filter(|batch| *batch < registry.last_closed) {
+            Some(registered) => registry.batches.values().filter(|it| **it > registered).count(),
+            None => 0,
+        };
+
+        without_set.max(unknown).max(self.claims.recently_undecided())
     }
 
     /// The sets of owned slots in the batches after this one.

@@ -20,6 +20,8 @@ pub struct ReplicationReport {
     pub under_replicated: u32,
     /// Under-replicated slots that could have more replicas, because the view has more nodes.
     pub repairable: u32,
+    /// Owned slots whose values would have to wait after one more failure, and that are about to get a new replica set.
+    pub unregistered: u32,
     /// Changes that aren't committed.
     pub uncommitted: u64,
     /// Slots that need a handoff from this node: see `procedures/orphans.rs`.
@@ -34,6 +36,11 @@ impl ReplicationReport {
     /// Whether the owned slots have all their replicas, and no slot needs a handoff.
     pub fn is_fully_replicated(&self) -> bool {
         self.under_replicated == 0 && self.pending_handoff == 0
+    }
+
+    /// The owned slots that must be repaired before another node may stop.
+    pub fn unrepaired(&self) -> u32 {
+        self.repairable.max(self.unregistered)
     }
 
     /// Counts the missing replicas of a slot, and its handoff.
@@ -86,6 +93,7 @@ impl Ownership {
             required: cluster.required_replicas() as u32,
             replication_factor: cluster.replication_factor() as u32,
             configured: self.configured_replication_factor.into(),
+            unregistered: self.unregistered_slots() as u32,
             uncommitted: logs.map(|log| log.uncommitted_len() as u64).sum(),
             pending_snapshots: self.pending_snapshots.len() as u32,
             ..ReplicationReport::default()

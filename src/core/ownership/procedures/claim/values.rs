@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
-use super::Claim;
+use super::{Claim, Claims};
 use crate::cluster::departures::REJOIN_WINDOW_MS;
 use crate::cluster::names::{is_majority, sorted};
 use crate::cluster::state::ClusterState;
@@ -44,6 +44,8 @@ pub(super) struct ValueRecovery {
     successors: BTreeMap<Incarnation, (Incarnation, bool)>,
     /// The member sets that have counted during the claim, and of which no majority has responded yet.
     unheard_sets: BTreeSet<Names>,
+    /// Whether the claim was won so recently that its slots may only wait for late responses, or for returning nodes.
+    is_recent: bool,
 }
 
 impl ValueRecovery {
@@ -199,6 +201,15 @@ impl ValueRecovery {
     }
 }
 
+impl Claims {
+    /// The number of undecided slots that may be decided within seconds. The others wait for lost replicas, which must not
+    /// keep new nodes from getting clients.
+    pub(crate) fn recently_undecided(&self) -> usize {
+        let recent = self.open.values().filter(|claim| claim.values.is_recent);
+        recent.map(|claim| claim.values.undecided.len()).sum()
+    }
+}
+
 impl NodeState {
     /// Whether a claim that was won at this time may give up its missing replicas.
     fn has_waited_for_replicas(&self, won_at: Millis, now: Millis) -> bool {
@@ -232,6 +243,7 @@ impl Ownership {
         values.record_members(&self.node.cluster);
 
         let Some(won_at) = won_at else { return };
+        values.is_recent = now.since(*won_at) <= REJOIN_WINDOW_MS;
         let has_waited = self.node.has_waited_for_replicas(*won_at, now);
         let NodeState { cluster, registry, pending, abandoned, parked, departures, .. } =
             &mut self.node;
