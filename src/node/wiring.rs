@@ -35,7 +35,7 @@ use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext};
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::{EngineSender, ShardReceiver, SharedStateMachine};
 use orbweb_client::store::{LocalReader, Store};
-use orbweb_config::{Config, HostPort, Partition};
+use orbweb_config::{Config, HostPort};
 use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::{Engine, EngineHandle, Executor, LinkNotification, Outputs, Progress};
@@ -235,8 +235,7 @@ fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> Shared
     if config.data_dir.is_some() && config.data_sync.is_zero() {
         state_machine.disk().require_sync();
     }
-    if config.data_dir.is_some() && config.mesh_enabled() && config.partition == Partition::Majority
-    {
+    if config.has_durable_votes() {
         state_machine.disk().require_synced_votes();
     }
     state_machine.set_shards(config.client.threads());

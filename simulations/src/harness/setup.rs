@@ -298,9 +298,10 @@ impl Setup {
             },
             ..Config::default()
         };
-        if config.data_dir.is_some() {
-            config.data_sync = Duration::ZERO;
-        }
+        config.data_sync = match self.partition {
+            Partition::Serve if config.data_dir.is_some() => Duration::ZERO,
+            _ => config.default_data_sync(),
+        };
         config.token.hmac_secret = Some(SecretString::new(TOKEN_KEY));
         config.api.keys = vec![SecretString::new(API_KEY)].into();
         config.ports.redis.password = self.redis_port.then(|| SecretString::new(REDIS_PASSWORD));

@@ -165,6 +165,7 @@ declare_settings! {
         /// Interval at which a node writes new data to `data_dir`. If all nodes lose power at once, what was
         /// acknowledged within this interval may be lost. A longer interval reduces disk I/O. 0s: [nothing is
         /// acknowledged before it is on disk](../explanations/persistence.md#fsync-before-every-acknowledgement).
+        /// With `partition = "majority"`, the default is 0s.
         pub data_sync: Duration = Duration::from_millis(100) =>
             allowed("0s, or a duration from 10ms to 1m"),
             check(|t| {
@@ -316,6 +317,17 @@ impl Config {
         }
         let host = self.mesh_advertise.as_ref().map_or("127.0.0.1", |mesh| mesh.host.as_str());
         format!("{scheme}://{}", HostPort { host: host.to_owned(), port: bound.port() })
+    }
+
+    /// Whether the node is one of a majority that must remember its votes and its data through a power loss.
+    pub fn has_durable_votes(&self) -> bool {
+        self.data_dir.is_some() && self.mesh_enabled() && self.partition == Partition::Majority
+    }
+
+    /// The value of `data_sync` unless it is set. A replica that may have lost a write can't serve linearizably without
+    /// the others. So with a longer interval, a majority would need an operator after a power loss that kills a machine.
+    pub fn default_data_sync(&self) -> Duration {
+        if self.has_durable_votes() { Duration::ZERO } else { Self::default().data_sync }
     }
 
     /// The origin of a key's value.
