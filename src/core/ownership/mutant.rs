@@ -163,6 +163,10 @@ orbweb_protocol::rules! {
     ReplaceMissingVoters = "replace-missing-voters",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",
+    /// With `data_sync = "0s"`, a disk learns that the last change of values is committed.
+    StoreCommits = "store-commits",
+    /// With `data_sync = "0s"`, the first write after a pause waits for the commit of an empty change.
+    ConfirmAfterPause = "confirm-after-pause",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a restarted node doesn't count towards a majority.

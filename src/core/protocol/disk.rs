@@ -71,7 +71,7 @@ pub enum Record {
         epoch: Epoch,
         /// The index of the change before the first of these.
         after: u64,
-        /// Consecutive changes, from the index `after + 1` on.
+        /// Consecutive changes, from the index `after + 1` on. There are none if only `committed` is new.
         changes: Vec<Arc<Change>>,
         /// Changes up to this index were committed.
         committed: u64,

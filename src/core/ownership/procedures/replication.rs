@@ -14,6 +14,7 @@ use orbweb_protocol::peer::{
     Changes, FollowAck, FollowRequest, Lane, PeerFrame, SlotTail, TailAck,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::Stamp;
 
 /// The largest initial capacity of a list of tails. In a large cluster, a follower gets only a small part of a batch.
 const TAILS_RESERVED_MAX: usize = 32;
@@ -152,6 +153,7 @@ impl Slots {
     }
 
     /// Sends the commit index to followers, if no later change has carried it. They must know it if the owner dies.
+    /// So must this node's disk.
     fn send_commits(&mut self, cx: &mut SlotContext<'_>) {
         let mut commits: BTreeMap<Incarnation, Vec<SlotTail>> = BTreeMap::new();
         for slot in cx.node.pending.unsent_commits.take() {
@@ -159,6 +161,10 @@ impl Slots {
             let log = owned.state.log.as_deref();
             if let Some(log) = log {
                 log.collect_commits(owned.term(), &mut commits);
+                if owned.state.values.takeover_index > 0 {
+                    let last = Stamp { epoch: owned.epoch, index: log.last() };
+                    cx.node.journal.append_commit(slot, last, log.committed());
+                }
             }
         }
         for (node, tails) in commits {

@@ -310,8 +310,17 @@ impl SlotState {
         let waits_for_disk = cx.node.journal.unsynced.is_enabled();
         let commit_on_receipt =
             commit_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
+        let epoch = self.promised();
         let (follower, replica) = self.follow(from);
-        follower.commit(committed, |index, change| replica.commit(index, change, cx.node));
+        let mut commits_values = false;
+        follower.commit(committed, |index, change| {
+            commits_values |= matches!(change, Change::Values { .. });
+            replica.commit(index, change, cx.node)
+        });
+        if commits_values {
+            let last = Stamp { epoch, index: follower.index };
+            cx.node.journal.append_commit(slot, last, follower.committed);
+        }
         if replica.data().is_some() {
             follower.deliver_early(slot, replica, commit_on_receipt, awaits_position, cx);
         }

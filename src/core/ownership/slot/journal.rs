@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::data::slot_data::{SlotData, SnapshotParts, snapshot_bytes};
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::log::change_bytes;
 use crate::slot::state::SlotState;
 use crate::slot::unsynced::UnsyncedAcks;
@@ -40,7 +41,13 @@ const RECORD_BYTES: usize = 256 << 10;
 /// A change or a snapshot that isn't on the disk yet.
 #[derive(Clone, Debug)]
 enum Entry {
-    Change { epoch: Epoch, index: u64, committed: u64, change: Arc<Change> },
+    /// Without a change, it only has a new commit index, and `index` is that of the last change.
+    Change {
+        epoch: Epoch,
+        index: u64,
+        committed: u64,
+        change: Option<Arc<Change>>,
+    },
     Record(Box<Record>),
 }
 
@@ -106,9 +113,21 @@ impl Journal {
         change: &Arc<Change>,
     ) {
         if self.enabled {
-            let entry = Entry::Change { epoch, index, committed, change: change.clone() };
+            let entry = Entry::Change { epoch, index, committed, change: Some(change.clone()) };
             // One large change must not make the buffer overflow.
             self.add(slot, entry, change_bytes(change).min(BUFFER_BYTES_MAX / 4));
+        }
+    }
+
+    /// Records that changes of values are committed up to an index. `last` is the last change that this node has.
+    ///
+    /// The other replica's disk may be restored from a snapshot, and its node serve before this one is back. A write
+    /// that this disk doesn't know to be committed would then be discarded. That needs a disk that counts as complete
+    /// after a crash.
+    pub(crate) fn append_commit(&mut self, slot: Slot, last: Stamp, committed: u64) {
+        if self.enabled && self.unsynced.is_enabled() && !is_disabled(Rule::StoreCommits) {
+            let Stamp { epoch, index } = last;
+            self.add(slot, Entry::Change { epoch, index, committed, change: None }, 0);
         }
     }
 
@@ -274,19 +293,22 @@ impl Batch {
                     (epoch, index, committed, change)
                 }
             };
+            let previous = index - u64::from(change.is_some());
+            let added_bytes = change.as_deref().map_or(0, change_bytes);
+
             if let Some(Record::Changes { slot, epoch, after, changes, committed }) =
                 records.last_mut()
-                && (*slot, *epoch, *after + changes.len() as u64 + 1)
-                    == (entry_slot, entry_epoch, index)
+                && (*slot, *epoch, *after + changes.len() as u64)
+                    == (entry_slot, entry_epoch, previous)
                 && bytes < RECORD_BYTES
             {
-                bytes += change_bytes(&change);
-                changes.push(change);
+                bytes += added_bytes;
+                changes.extend(change);
                 *committed = entry_committed;
             } else {
-                bytes = change_bytes(&change);
+                bytes = added_bytes;
                 let (slot, epoch, after, changes) =
-                    (entry_slot, entry_epoch, index - 1, vec![change]);
+                    (entry_slot, entry_epoch, previous, Vec::from_iter(change));
                 records.push(Record::Changes {
                     slot,
                     epoch,

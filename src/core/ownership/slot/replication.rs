@@ -120,6 +120,7 @@ impl OwnedSlot<'_> {
                 Outcome::Published { position: None, replicas }
             }
             (Change::Values { change, .. }, _) => {
+                self.state.values.committed_at = cx.now;
                 for response in responses {
                     response.send(cx.out);
                 }

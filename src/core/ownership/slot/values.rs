@@ -71,6 +71,7 @@ impl OwnedValues<'_, '_> {
             return self.is_refusing(cx);
         }
 
+        self.reconfirm_after_pause(cx);
         self.take_over(cx);
         self.phase_for_request(cx) == ValuePhase::Serving && self.is_set_confirmed(cx)
     }

@@ -23,6 +23,9 @@ use orbweb_protocol::peer::{Change, Lane, PeerFrame, ReplicaSet, ValuesSnapshot}
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
+/// After this long without a commit, the replicas' disks must learn of another one before the next write.
+const CONFIRM_AFTER_MS: u64 = 1_000;
+
 /// How an owner responds to requests for the values of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ValuePhase {
@@ -82,6 +85,8 @@ pub(crate) struct OwnerValueState {
     pub(crate) is_unclean: bool,
     /// Whether the set has committed its first, empty change.
     pub(crate) confirmation: Confirmation,
+    /// When this owner last committed a change of values.
+    pub(crate) committed_at: Millis,
     /// The index of the first change after the set was chosen.
     pub(crate) chosen_at_index: u64,
     /// The results of the writes that were in flight when the set was chosen. They wait for that change.
@@ -220,6 +225,24 @@ impl OwnedValues<'_, '_> {
         if let Some(log) = log {
             log.renew_snapshot_ids();
             cx.node.pending.needs_snapshot.insert(self.0.id);
+        }
+    }
+
+    /// Makes the first write after a pause wait for another empty change.
+    ///
+    /// A replica's disk that is restored from a snapshot seems complete, so the next owner may continue from it. If the
+    /// other disks knew no commit since that snapshot, they would lose an acknowledged write as an uncommitted one.
+    pub(super) fn reconfirm_after_pause(&mut self, cx: &SlotContext<'_>) {
+        if !cx.node.journal.unsynced.is_enabled() || is_disabled(Rule::ConfirmAfterPause) {
+            return;
+        }
+
+        let OwnerState { values, log, script, .. } = &mut *self.0.state;
+        let has_paused = cx.now.since(values.committed_at) >= CONFIRM_AFTER_MS
+            && log.as_deref().is_none_or(|log| log.first_value_change(0).is_none());
+        // The result of a script is prepared for the next index of the log.
+        if has_paused && script.is_none() && values.confirmation == Confirmation::Done {
+            values.confirmation = Confirmation::Needed;
         }
     }
 
