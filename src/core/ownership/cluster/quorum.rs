@@ -53,8 +53,8 @@ pub struct QuorumState {
     pub former_name: Option<NameHash>,
     /// Without `majority`, the members that it counts and doesn't see. A node that joins counts them, too.
     pub missing: Names,
-    /// Without `majority`, the number of its members that have joined. A node that joins learns from it whether it
-    /// replaces a missing one. `None` from release 0.6.
+    /// Without `majority`, how many members the cluster may have before a new one replaces a missing one. `None` from
+    /// release 0.6.
     pub size: Option<u16>,
 }
 

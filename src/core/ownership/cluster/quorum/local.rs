@@ -9,6 +9,9 @@ use orbweb_protocol::time::Millis;
 #[cfg(test)]
 mod tests;
 
+/// The size of a cluster that a node joins through a peer of release 0.6. The node then replaces no member.
+const UNKNOWN_SIZE: u16 = u16::MAX;
+
 impl Quorum {
     /// `is_first_contact`: this node knew no other one before this observation.
     pub(super) fn count_locally(
@@ -44,9 +47,22 @@ impl Quorum {
 
         let live = names_of(observation, |_| true);
         self.missing = self.names().into_iter().filter(|name| !contains(&live, name)).collect();
-        self.size = u16::try_from(self.established().len()).ok();
+        self.update_size(observation);
         let members = member_sets(&self.membership);
         Count { live_members: members.clone(), members, decision }
+    }
+
+    fn update_size(&mut self, observation: Observation<'_>) {
+        // Until a node is in the view, it doesn't know whether its peers count it already.
+        if !observation.view.contains(observation.me) {
+            return;
+        }
+
+        // While members are missing, a node that leaves keeps its place. Otherwise a minority would replace the other
+        // side by a rolling restart.
+        let size = u16::try_from(self.established().len()).ok();
+        let is_kept = !self.missing.is_empty() && self.size != Some(UNKNOWN_SIZE);
+        self.size = if is_kept { size.max(self.size) } else { size };
     }
 
     /// Adds the nodes that have joined, and removes those that are leaving, have a new name, or were replaced.
@@ -62,11 +78,11 @@ impl Quorum {
         self.has_found_cluster |= is_joining;
 
         // Without the members that its peers miss, a node that starts in a minority would take that for the cluster.
-        let mut size = names.iter().filter(|name| !contains(&self.failed_joiners, name)).count();
+        let known = names.iter().filter(|name| !contains(&self.failed_joiners, name)).count();
         if names.is_empty() || is_first_contact || is_joining {
             for peer in in_view().filter(|peer| peer.id.incarnation != observation.me) {
                 names.extend(&peer.state.missing);
-                size = size.max(peer.state.size.map_or(usize::MAX, usize::from));
+                self.size = self.size.max(peer.state.size.or(Some(UNKNOWN_SIZE)));
             }
         }
 
@@ -94,7 +110,7 @@ impl Quorum {
         );
         names.retain(|name| !contains(&leaving, name) && !contains(&renamed, name));
         self.set_names(sorted(names.into_iter()));
-        self.remove_replaced(size, &live);
+        self.remove_replaced(known.max(self.size.unwrap_or(0).into()), &live);
     }
 
     /// While members are missing, a new node doesn't make the cluster larger than `size`, but takes the place of one.

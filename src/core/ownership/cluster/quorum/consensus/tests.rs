@@ -179,6 +179,15 @@ fn nodes_may_die_one_after_the_other_until_two_are_left() {
 }
 
 #[test]
+fn nodes_may_be_replaced_one_after_the_other_without_a_pause() {
+    let mut nodes = Nodes { seeds: String::new(), ..Nodes::new("abcdef") };
+    for live in ["abc", "bc", "bcd", "cd", "cde", "de", "def"] {
+        assert_eq!(nodes.observe_for(500, &[live]), live);
+    }
+    assert_eq!(nodes.sets('f'), ["def"]);
+}
+
+#[test]
 fn graceful_leaves_never_cost_the_quorum() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe(&["abcde"]);

@@ -229,8 +229,51 @@ fn the_stable_membership_shrinks_only_to_a_view_with_half_of_it() {
     harness.after(60_000);
     assert_eq!(harness.stable(), "abcde");
     harness.stabilizes_with("abc");
-    harness.sees("ax");
+    harness.sees("abcx");
     assert_eq!(harness.stable(), "abcx", "a new node counts at once");
+}
+
+#[test]
+fn a_new_node_takes_the_place_of_a_missing_member() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.stabilizes_with("abc");
+    for view in ["ac", "acd", "ad", "ade", "ae", "aef", "af", "afg"] {
+        harness.sees(view);
+        assert_eq!(harness.stable().len(), 3, "with {view}");
+    }
+    assert_eq!(harness.stable(), "afg");
+
+    harness.sees("abfg");
+    assert_eq!(harness.stable(), "abfg", "a replaced member may return");
+}
+
+#[test]
+fn a_node_that_restarts_in_a_minority_replaces_no_missing_member() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.stabilizes_with("abcde");
+    harness.sees("ab");
+    harness.receives_leave_of("b");
+    harness.sees("a");
+    harness.leaving.clear();
+    harness.sees("a");
+
+    harness.sees("ab");
+    assert_eq!(harness.stable(), "abcde");
+}
+
+#[test]
+fn a_node_that_joins_replaces_a_missing_member_unless_its_peers_count_it_already() {
+    for size in [4, 5] {
+        let mut harness = new_harness(2, DegradedPolicy::Half);
+        harness.gossip.missing = sorted("de".chars().map(|name| NameHash::of(&id(name).name)));
+        harness.gossip.size = Some(size);
+        harness.joining = "a";
+        harness.sees("bc");
+
+        harness.joining = "";
+        harness.sees("abc");
+        assert_eq!(harness.stable().len(), usize::from(size));
+    }
 }
 
 #[test]
