@@ -167,6 +167,8 @@ orbweb_protocol::rules! {
     StoreCommits = "store-commits",
     /// With `data_sync = "0s"`, the first write after a pause waits for the commit of an empty change.
     ConfirmAfterPause = "confirm-after-pause",
+    /// With `partition = "majority"`, a value table replaces one that is too old to compare.
+    MajorityHasOneHistory = "majority-has-one-history",
     /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
     OutnumberSeeds = "outnumber-seeds",
     /// While members are missing, a restarted node doesn't count towards a majority.

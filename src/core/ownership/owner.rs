@@ -225,7 +225,8 @@ impl Ownership {
             PeerFrame::Promise(response) => self.handle_promise(from, response, now, out),
             PeerFrame::Pull { claim, pull, slots } => {
                 self.record_divergence(from, &slots);
-                self.pulls.served.start(from, PullId { claim, pull }, slots, &self.slots, now, out);
+                let cx = &mut self.node.context(now, out);
+                self.pulls.served.start(from, PullId { claim, pull }, slots, &self.slots, cx);
             }
             PeerFrame::Pulled { claim, pull, number, snapshots, last } => {
                 let part = PulledPart { id: PartId { pull, number }, claim, snapshots, last };

@@ -134,6 +134,26 @@ pub enum Record {
     },
 }
 
+impl Record {
+    fn snapshot(&self) -> Option<&SlotSnapshot> {
+        match self {
+            Self::Slot { snapshot, .. }
+            | Self::SlotPart { snapshot, .. }
+            | Self::MergedSnapshot { snapshot, .. } => Some(snapshot),
+            _ => None,
+        }
+    }
+
+    fn snapshot_mut(&mut self) -> Option<&mut SlotSnapshot> {
+        match self {
+            Self::Slot { snapshot, .. }
+            | Self::SlotPart { snapshot, .. }
+            | Self::MergedSnapshot { snapshot, .. } => Some(snapshot),
+            _ => None,
+        }
+    }
+}
+
 /// The time of a write, on both clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WriteTime {

@@ -40,7 +40,8 @@ const FRAMES: &str = concat!(
     include_str!("../../../tests/fixtures/golden/frames-4.txt"),
     include_str!("../../../tests/fixtures/golden/frames-5.txt"),
     include_str!("../../../tests/fixtures/golden/frames-6.txt"),
-    include_str!("../../../tests/fixtures/golden/frames-7.txt")
+    include_str!("../../../tests/fixtures/golden/frames-7.txt"),
+    include_str!("../../../tests/fixtures/golden/frames-8.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/fixtures/golden/link-frames-1.txt");
 

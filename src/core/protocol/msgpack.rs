@@ -38,6 +38,12 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError>
     T::deserialize(&mut Decoder::<false>(Reader::new(bytes)))
 }
 
+/// Like [`decode`], and also returns the bytes after the value.
+pub fn decode_first<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), DecodeError> {
+    let mut decoder = Decoder::<false>(Reader::new(bytes));
+    Ok((T::deserialize(&mut decoder)?, decoder.0.rest))
+}
+
 /// Like [`decode`], for structs with field names.
 pub fn decode_named<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     T::deserialize(&mut Decoder::<true>(Reader::new(bytes)))

@@ -35,6 +35,10 @@ rules! {
 BackupNoticesConversion = "backup-notices-conversion",
     /// A merge by key gives a value table a version that only copies of the result have.
     MergesAreVersioned = "merges-are-versioned",
+    /// A history remembers more epochs than its fingerprint covers.
+    ArchiveEpochs = "archive-epochs",
+    /// A history doesn't count as having the changes of an epoch that it has forgotten.
+    ForgottenIsUnknown = "forgotten-is-unknown",
     /// A member isn't resurrected if a table doesn't have it although the table's history includes the member's change.
     HistoryImpliesRemovals = "history-implies-removals",
     /// A node links with another cluster only at an address in its `join`.

@@ -54,7 +54,9 @@ pub use value::{
     ReplySnapshot, TableChange, TablePart, TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
     VersionVector,
 };
-pub use version_vector::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
+pub use version_vector::{
+    ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, PROTOCOL_OF_ARCHIVE,
+};
 
 /// Maximum size of a frame: a response full of publications of the maximum size.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;

@@ -108,6 +108,8 @@ pub struct ValueTable {
     touched_at: Millis,
     /// See [`Self::take_conflicts`].
     conflicts: u64,
+    /// Whether only one side of a partition can have written to the slot.
+    is_linearizable: bool,
 }
 
 static EMPTY_TABLE: ValueTable = ValueTable {
@@ -133,6 +135,7 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     keep_tombstones_until: Millis(0),
     touched_at: Millis(0),
     conflicts: 0,
+    is_linearizable: false,
 };
 
 impl HasEmpty for ValueTable {
@@ -210,6 +213,18 @@ impl ValueTable {
     /// The version to send with a snapshot, or `None` if the table has no history.
     pub fn version(&self) -> Option<TableVersion> {
         Some(TableVersion { history: self.history.clone()?, committed: self.committed })
+    }
+
+    /// The same without the archive of the history, for a node that gets no keys with it.
+    pub(crate) fn brief_version(&self) -> Option<TableVersion> {
+        let VersionVector { origins, epochs, merge_id, .. } = self.history.as_ref()?;
+        let history = VersionVector {
+            origins: origins.clone(),
+            epochs: epochs.clone(),
+            merge_id: *merge_id,
+            archive: Vec::new(),
+        };
+        Some(TableVersion { history, committed: self.committed })
     }
 
     /// The cached replies of operations.

@@ -4,7 +4,9 @@ use super::{
 };
 use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, TableChange};
+use orbweb_protocol::peer::{
+    ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, TableChange, VersionVector,
+};
 use orbweb_protocol::peer::{
     KnownReplicaSet, RangeTerm, Registration, ReplicaSet, TablePart, TableVersion, ValueDelta,
     ValueSnapshot, ValuesSnapshot,
@@ -75,17 +77,20 @@ pub(super) fn check_table_part(
 pub(super) fn check_version(
     TableVersion { history, committed }: &TableVersion,
 ) -> Result<(), InvalidFrame> {
-    let (origins, epochs) = (&history.origins, &history.epochs);
+    let VersionVector { origins, epochs, archive, .. } = history;
     ensure(
-        origins.len() <= HISTORY_ORIGINS_MAX && epochs.len() <= HISTORY_EPOCHS_MAX,
+        origins.len() <= HISTORY_ORIGINS_MAX
+            && epochs.len() <= HISTORY_EPOCHS_MAX
+            && archive.len() <= ARCHIVED_EPOCHS_MAX,
         InvalidFrame::Value,
     )?;
+    let epochs = || archive.iter().chain(epochs);
     let is_sorted = origins.is_sorted_by(|previous, next| previous.id < next.id)
-        && epochs.is_sorted_by(|previous, next| {
+        && epochs().is_sorted_by(|previous, next| {
             (previous.term, previous.owner) < (next.term, next.owner)
         });
     ensure(is_sorted, InvalidFrame::Value)?;
-    ensure(epochs.iter().all(|it| it.term < COUNTER_MAX), InvalidFrame::OutOfRange)?;
+    ensure(epochs().all(|it| it.term < COUNTER_MAX), InvalidFrame::OutOfRange)?;
     check_stamp(committed)
 }
 

@@ -27,11 +27,9 @@ impl From<Stamp> for MemberStamp {
 impl MemberStamp {
     /// Like [`VersionVector::contains`].
     pub fn is_in(self, history: &VersionVector, horizon: u64) -> bool {
-        let mut epochs = history.epochs.iter();
+        let mut epochs = history.of_term(self.term);
         self.term < horizon
-            || epochs.any(|it| {
-                (it.term, it.owner as u32) == (self.term, self.owner) && self.index <= it.last
-            })
+            || epochs.any(|it| it.owner as u32 == self.owner && self.index <= it.last)
     }
 }
 

@@ -3,6 +3,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORMAT_MAX, Record, SegmentError, SegmentHeader};
 use crate::msgpack;
+use crate::peer::SlotSnapshot;
 
 const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
@@ -32,7 +33,7 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     for _ in 0..prefixes {
         bytes.extend_from_slice(SKIPPED_BY_OLD_RELEASES);
     }
-    if let Err(error) = rmp_serde::encode::write(bytes, record) {
+    if let Err(error) = encode(bytes, record) {
         bytes.truncate(start);
         return Err(error);
     }
@@ -46,6 +47,31 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
         Record::Votes(votes) if votes.has_revocations => append(bytes, &Record::HasRevocations),
         _ => Ok(()),
     }
+}
+
+/// The archive of a snapshot follows its record, where older releases ignore it.
+fn encode(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
+    let archive = record.snapshot().map_or(&[][..], SlotSnapshot::archive);
+    if archive.is_empty() {
+        return rmp_serde::encode::write(bytes, record);
+    }
+
+    let mut record = record.clone();
+    if let Some(snapshot) = record.snapshot_mut() {
+        snapshot.set_archive(Vec::new());
+    }
+    rmp_serde::encode::write(bytes, &record)?;
+    rmp_serde::encode::write(bytes, archive)
+}
+
+fn decode(encoded: &[u8]) -> Result<Record, msgpack::DecodeError> {
+    let (mut record, rest) = msgpack::decode_first::<Record>(encoded)?;
+    if let Some(snapshot) = record.snapshot_mut()
+        && !rest.is_empty()
+    {
+        snapshot.set_archive(msgpack::decode(rest)?);
+    }
+    Ok(record)
 }
 
 /// The checksum is seeded with the length. So a run of zeros, which a file may contain after a power loss, isn't a
@@ -112,8 +138,8 @@ fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), Segment
     while let Some(newer @ [_, ..]) = encoded.strip_prefix(SKIPPED_BY_OLD_RELEASES) {
         encoded = newer;
     }
-    let record = msgpack::decode(encoded)
-        .map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
+    let record =
+        decode(encoded).map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
     Ok((record, position + LENGTH_BYTES + CHECKSUM_BYTES + length))
 }
 
@@ -122,6 +148,36 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::ids::{Epoch, Slot};
+    use crate::peer::{EpochChanges, TablePart, TableVersion, VersionVector};
+    use crate::user::Stamp;
+
+    #[test]
+    fn a_reader_without_archives_finds_the_rest_of_a_snapshot() {
+        let record = |archive| {
+            let history = VersionVector { archive, ..VersionVector::default() };
+            let committed = Stamp { epoch: Epoch::NONE, index: 0 };
+            let mut snapshot = SlotSnapshot {
+                slot: Slot(1),
+                applied: vec![],
+                streams: vec![],
+                detached: vec![],
+                keys: vec![],
+                users: vec![],
+                extensions: None,
+            };
+            snapshot.extensions_mut().table_part =
+                Some(TablePart::Last(TableVersion { history, committed }));
+            Record::MergedSnapshot { snapshot, from_owner: true }
+        };
+        let whole = record(vec![EpochChanges { term: 1, owner: 2, last: 3 }]);
+        let mut bytes = Vec::new();
+        append(&mut bytes, &whole).unwrap();
+
+        assert_eq!(read_record(&bytes, 0), Ok((whole, bytes.len())));
+        let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES..];
+        assert_eq!(msgpack::decode::<Record>(body).unwrap(), record(vec![]));
+    }
 
     #[test]
     fn a_reader_without_the_newer_records_finds_one_without_effect() {

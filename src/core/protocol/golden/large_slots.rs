@@ -12,7 +12,7 @@ fn pulled(part: TablePart) -> PeerFrame {
 
 fn catch_up() -> Vec<PeerFrame> {
     let epochs = vec![EpochChanges { term: 7, owner: 5, last: 10 }];
-    let history = VersionVector { origins: vec![], epochs, merge_id: None };
+    let history = VersionVector { origins: vec![], epochs, ..VersionVector::default() };
     let version = TableVersion { history, committed: STAMP };
     let table = Some(Box::new(KnownTable { epoch: EPOCH, version: version.clone() }));
     let change = Arc::new(ValuesSnapshot::new(EPOCH));

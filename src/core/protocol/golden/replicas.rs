@@ -108,6 +108,11 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         origins: vec![HistoryOrigin { id: 77, horizon: 2 }],
         epochs: vec![EpochChanges { term: 7, owner: 5, last: 10 }],
         merge_id: None,
+        archive: vec![],
+    };
+    let archived = VersionVector {
+        archive: vec![EpochChanges { term: 1, owner: 4, last: 6 }],
+        ..history.clone()
     };
     let known = KnownReplicaSet {
         set: set(),
@@ -135,6 +140,10 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         table(
             TablePart::Last(TableVersion { history, committed: STAMP }),
             RecordsPart::Last(vec![RANGE]),
+        ),
+        table(
+            TablePart::Last(TableVersion { history: archived, committed: STAMP }),
+            RecordsPart::More,
         ),
         PeerFrame::Replicate { tails: vec![tail()] },
         PeerFrame::Follow { slots: vec![follow_request] },

@@ -17,7 +17,7 @@ pub(super) enum Token<'a> {
 }
 
 pub(super) struct Reader<'a> {
-    rest: &'a [u8],
+    pub(super) rest: &'a [u8],
     /// The number of arrays and maps that are open.
     depth: usize,
 }

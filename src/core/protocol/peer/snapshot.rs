@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::event::EventsSnapshot;
-use super::value::{TablePart, ValuesSnapshot};
+use super::value::{EpochChanges, TablePart, ValuesSnapshot};
 use crate::channel::{Channel, ChannelOptions};
 use crate::ids::{Epoch, Position, Slot, StreamEpoch};
 use crate::message::{OperationId, Publication};
@@ -37,6 +37,22 @@ impl SlotSnapshot {
     /// The extensions, created if there are none yet.
     pub fn extensions_mut(&mut self) -> &mut SnapshotExtensions {
         self.extensions.get_or_insert_default()
+    }
+
+    /// The archive of the value table's history, if this is the table's last part.
+    pub fn archive(&self) -> &[EpochChanges] {
+        match self.extensions.as_ref().and_then(|it| it.table_part.as_ref()) {
+            Some(TablePart::Last(version)) => &version.history.archive,
+            _ => &[],
+        }
+    }
+
+    /// Replaces that archive. Release 0.6 can't decode a snapshot that has one.
+    pub fn set_archive(&mut self, archive: Vec<EpochChanges>) {
+        let part = self.extensions.as_mut().and_then(|it| it.table_part.as_mut());
+        if let Some(TablePart::Last(version)) = part {
+            version.history.archive = archive;
+        }
     }
 }
 

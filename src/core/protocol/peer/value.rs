@@ -252,7 +252,7 @@ pub struct PurgedKey {
 }
 
 /// Describes which changes a *value table*, all values of one slot, includes.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub struct VersionVector {
     /// The origins of the table, sorted by id. A table has several after it was merged with another one.
     pub origins: Vec<HistoryOrigin>,
@@ -260,8 +260,12 @@ pub struct VersionVector {
     pub epochs: Vec<EpochChanges>,
     /// Identifies the last merge by key since the table was taken over. The result of merges depends on their order, so
     /// two tables with the same changes can differ.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub merge_id: Option<NonZeroU64>,
+    /// The epochs before `epochs`, in order, as far as this replica remembers them. They are no part of the fingerprint,
+    /// and only travel with a whole table (version 8).
+    #[serde(default)]
+    pub archive: Vec<EpochChanges>,
 }
 
 /// The origin of a value table: the event of its creation, which all copies of the table share.
@@ -269,7 +273,7 @@ pub struct VersionVector {
 pub struct HistoryOrigin {
     /// Tables with a common origin have the same id.
     pub id: u64,
-    /// The table has all changes that tables of this origin got before this term.
+    /// The table's epochs before this term are no longer in [`VersionVector::epochs`], or precede the origin.
     pub horizon: u64,
 }
 

@@ -1,25 +1,61 @@
 //! The version vector of a value table, also called its *history*, records which changes the table has applied. It has
 //! one entry per epoch. If a key is missing although the history covers its change, the key was deleted. So tombstones
 //! don't have to wait for unreachable nodes.
+//!
+//! A history is bounded, so it forgets its oldest epochs. A forgotten epoch is unknown: another table may have made its
+//! changes on the other side of a partition. Only a later epoch that both tables remember proves that they share the past.
 use std::num::NonZeroU64;
 
-use xxhash_rust::xxh3::Xxh3;
+use serde::{Serialize, Serializer};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::ids::Epoch;
 use crate::mutant::{Rule, is_disabled};
 use crate::peer::{EpochChanges, HistoryOrigin, VersionVector};
 use crate::user::Stamp;
 
-/// Maximum number of epochs in a history. A history counts as having all changes of earlier epochs. So if a slot
-/// changes owner more often than this on one side of a partition, changes that the other side committed in such an
-/// epoch are dropped.
+/// Maximum number of epochs that the fingerprint of a history covers. Earlier ones move to its archive.
 pub const HISTORY_EPOCHS_MAX: usize = 16;
+/// Maximum number of epochs in the archive, which then takes 6 KiB. A table that was away for more epochs can't be
+/// compared, and is merged by key.
+pub const ARCHIVED_EPOCHS_MAX: usize = 256;
+/// The first protocol version whose snapshots have the archive.
+pub const PROTOCOL_OF_ARCHIVE: u16 = 8;
 /// Maximum number of origins in a history. It gains one when it is merged with a table that was created elsewhere.
 pub const HISTORY_ORIGINS_MAX: usize = 16;
 
 impl EpochChanges {
     fn epoch(&self) -> (u64, u64) {
         (self.term, self.owner)
+    }
+
+    /// The id of the origin that stands for a table whose history ends here.
+    fn origin_id(&self) -> u64 {
+        xxh3_64([self.term, self.owner, self.last].map(u64::to_le_bytes).as_flattened())
+    }
+}
+
+/// Adds changes to a sorted list of epochs.
+fn insert(epochs: &mut Vec<EpochChanges>, changes: EpochChanges) {
+    match epochs.binary_search_by_key(&changes.epoch(), EpochChanges::epoch) {
+        Ok(index) => epochs[index].last = changes.last.max(epochs[index].last),
+        Err(index) => {
+            epochs.reserve_exact(1);
+            epochs.insert(index, changes);
+        }
+    }
+}
+
+/// Fields are positional on the wire, and earlier versions read fewer of them. So only trailing empty fields are
+/// omitted.
+impl Serialize for VersionVector {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { origins, epochs, merge_id, archive } = self;
+        match (merge_id, archive.is_empty()) {
+            (None, true) => (origins, epochs).serialize(serializer),
+            (_, true) => (origins, epochs, merge_id).serialize(serializer),
+            (_, false) => (origins, epochs, merge_id, archive).serialize(serializer),
+        }
     }
 }
 
@@ -47,12 +83,49 @@ impl VersionVector {
 
     /// The index of this table's last change in the epoch of `other`.
     fn last_of(&self, other: &EpochChanges) -> u64 {
-        self.epochs.iter().rev().find(|it| it.epoch() == other.epoch()).map_or(0, |it| it.last)
+        self.find(other).map_or(0, |it| it.last)
     }
 
-    /// Returns the *horizon*: the term before which this history has all changes of `other`. A change may come from any
-    /// origin of `other`, and terms of different origins aren't comparable.
+    /// This history's entry for the epoch of `other`.
+    fn find(&self, other: &EpochChanges) -> Option<&EpochChanges> {
+        self.of_term(other.term).find(|it| it.owner == other.owner)
+    }
+
+    /// The entries of one term. There are several if both sides of a partition have used it.
+    pub(crate) fn of_term(&self, term: u64) -> impl Iterator<Item = &EpochChanges> {
+        [&self.epochs, &self.archive].into_iter().flat_map(move |epochs| {
+            let first = epochs.partition_point(|it| it.term < term);
+            epochs[first..].iter().take_while(move |it| it.term == term)
+        })
+    }
+
+    /// All epochs that this history remembers, in order.
+    fn remembered(&self) -> impl DoubleEndedIterator<Item = &EpochChanges> {
+        self.archive.iter().chain(&self.epochs)
+    }
+
+    /// Returns the *horizon*: the term before which this history is proven to have all changes of `other`, although it
+    /// doesn't remember their epochs.
     pub fn horizon_for(&self, other: &Self) -> u64 {
+        if self.is_comparable_to(other) { self.forgotten_before(other) } else { 0 }
+    }
+
+    /// Whether the epochs that this history has forgotten are also the past of `other`.
+    fn is_comparable_to(&self, other: &Self) -> bool {
+        self.epochs.len() < HISTORY_EPOCHS_MAX
+            || other.remembered().rev().any(|it| self.find(it).is_some())
+            || is_disabled(Rule::ForgottenIsUnknown)
+    }
+
+    /// The term before which this history remembers no epochs of the origins of `other`.
+    fn forgotten_before(&self, other: &Self) -> u64 {
+        let archived_since = self.archive.first().map_or(u64::MAX, |it| it.term);
+        self.listed_since(other).min(archived_since)
+    }
+
+    /// The same without the archive. A change may come from any origin of `other`, and terms of different origins
+    /// aren't comparable.
+    fn listed_since(&self, other: &Self) -> u64 {
         let horizon = |theirs: &HistoryOrigin| {
             self.origins.iter().find(|ours| ours.id == theirs.id).map_or(0, |ours| ours.horizon)
         };
@@ -82,10 +155,17 @@ impl VersionVector {
         })
     }
 
+    /// Whether `other` ends before all epochs that this history remembers. It is then either outdated, or has diverged.
+    pub fn has_forgotten(&self, other: &Self) -> bool {
+        other.epochs.last().is_some_and(|last| last.term < self.forgotten_before(other))
+    }
+
     /// Whether this history has had an unclean failover that the other one doesn't know. Its later owners then have no
     /// evidence that the changes which only the other table has were never acknowledged.
     pub fn has_unclean_failover_since(&self, other: &Self) -> bool {
-        self.epochs.iter().any(|it| it.last == 0 && !other.epochs.contains(it))
+        let is_unknown =
+            |it: &EpochChanges| other.find(it).is_none() && it.term >= other.horizon_for(self);
+        self.remembered().any(|it| it.last == 0 && is_unknown(it))
     }
 
     /// The term from which this history had all changes of `other` until the two diverged. `None` if it may lack any:
@@ -93,13 +173,17 @@ impl VersionVector {
     pub fn shares_past_since(&self, other: &Self) -> Option<u64> {
         let has_same_origins =
             self.origins.iter().map(|it| it.id).eq(other.origins.iter().map(|it| it.id));
-        if !has_same_origins || self.has_unclean_failover_since(other) {
+        if !has_same_origins
+            || !self.is_comparable_to(other)
+            || self.has_unclean_failover_since(other)
+        {
             return None;
         }
 
         // Only `other` may since have merged the changes that an earlier unclean failover has lost.
-        let unclean_terms = self.epochs.iter().filter(|it| it.last == 0).map(|it| it.term);
-        unclean_terms.chain(self.origins.iter().map(|it| it.horizon)).max()
+        let unclean_terms = self.remembered().filter(|it| it.last == 0).map(|it| it.term);
+        let archived_since = self.archive.first().map_or(u64::MAX, |it| it.term);
+        unclean_terms.chain(self.origins.iter().map(|it| it.horizon.min(archived_since))).max()
     }
 
     /// Whether adding another history would leave this one unchanged. Unlike [`Self::covers`], this also holds for
@@ -107,7 +191,7 @@ impl VersionVector {
     pub fn absorbs(&self, other: &Self) -> bool {
         let mut union = self.clone();
         union.add_all(other);
-        union == *self
+        (union.origins == self.origins) && (union.epochs == self.epochs)
     }
 
     fn covers_each(&self, other: &Self, needed: impl Fn(&EpochChanges) -> u64) -> bool {
@@ -115,9 +199,10 @@ impl VersionVector {
         let is_covered = |it: &EpochChanges| it.term < horizon || needed(it) <= self.last_of(it);
         // The other history no longer lists the changes before its horizon, so they can't be compared one by one.
         let term_bound = self.epochs.last().map_or(0, |it| it.term + 1).max(horizon);
+        let was_merged = other.epochs.last().is_some_and(|last| self.has_origin(last.origin_id()));
         other.origins.iter().all(|origin| self.has_origin(origin.id))
-            && other.horizon_for(other) <= term_bound
-            && other.epochs.iter().all(is_covered)
+            && other.listed_since(other) <= term_bound
+            && (was_merged || other.epochs.iter().all(is_covered))
     }
 
     /// The fingerprint is equal on all nodes whose table has this history and was last taken over in `epoch`.
@@ -133,9 +218,11 @@ impl VersionVector {
         hash.digest()
     }
 
-    /// Approximate memory usage of the two lists in bytes.
+    /// Approximate memory usage of the lists in bytes.
     pub fn bytes(&self) -> usize {
-        size_of_val(&self.origins[..]) + size_of_val(&self.epochs[..])
+        size_of_val(&self.origins[..])
+            + size_of_val(&self.epochs[..])
+            + size_of_val(&self.archive[..])
     }
 }
 
@@ -148,18 +235,26 @@ impl VersionVector {
     }
 
     fn add_changes(&mut self, changes: EpochChanges) {
-        match self.epochs.binary_search_by_key(&changes.epoch(), EpochChanges::epoch) {
-            Ok(index) => self.epochs[index].last = changes.last.max(self.epochs[index].last),
-            Err(index) => {
-                self.epochs.reserve_exact(1);
-                self.epochs.insert(index, changes);
-            }
-        }
+        insert(&mut self.epochs, changes);
         if self.epochs.len() > HISTORY_EPOCHS_MAX {
-            let horizon = self.epochs.remove(0).term + 1;
+            let oldest = self.epochs.remove(0);
             for it in &mut self.origins {
-                it.horizon = it.horizon.max(horizon);
+                it.horizon = it.horizon.max(oldest.term + 1);
             }
+            self.add_to_archive(oldest);
+        }
+    }
+
+    fn add_to_archive(&mut self, changes: EpochChanges) {
+        if is_disabled(Rule::ArchiveEpochs) {
+            return;
+        }
+
+        insert(&mut self.archive, changes);
+        // A term is forgotten as a whole, because a horizon can't divide it.
+        if self.archive.len() > ARCHIVED_EPOCHS_MAX {
+            let oldest_term = self.archive[0].term;
+            self.archive.retain(|it| it.term > oldest_term);
         }
     }
 
@@ -193,11 +288,25 @@ impl VersionVector {
 
     /// Adds all changes of another history.
     pub fn add_all(&mut self, other: &Self) {
+        let branch_end = |one: &Self, other: &Self| {
+            if other.covers(one) { None } else { one.epochs.last().copied() }
+        };
+        let branch_ends = [branch_end(self, other), branch_end(other, self)];
+
         for origin in &other.origins {
             self.add_origin(*origin);
         }
-        for changes in &other.epochs {
+        for changes in other.epochs.iter().chain(&other.archive) {
             self.add_changes(*changes);
+        }
+
+        // A branch that is too old for `epochs` would leave no trace there. A replica from before the merge would then
+        // seem to have its keys, and to have deleted them.
+        for end in branch_ends.into_iter().flatten() {
+            if self.epochs.first().is_some_and(|oldest| end.epoch() < oldest.epoch()) {
+                let horizon = self.listed_since(self);
+                self.add_origin(HistoryOrigin { id: end.origin_id(), horizon });
+            }
         }
     }
 }

@@ -94,7 +94,7 @@ impl SnapshotBuilder {
         now: Millis,
     ) -> SnapshotParts {
         self.bytes_max = table.part_bytes();
-        let values = match changes.zip(table.version()) {
+        let values = match changes.zip(table.brief_version()) {
             Some((changes, version)) => {
                 self.add_changes(changes, table.epoch());
                 self.values_for(0, table.epoch());

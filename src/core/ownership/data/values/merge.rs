@@ -20,7 +20,8 @@ use orbweb_protocol::value::{KeySpace, ValueKey};
 
 impl ValueTable {
     /// Merges the complete table of another node, as an owner or a claimant does.
-    pub fn merge_table(&mut self, other: Self, now: Millis) {
+    pub fn merge_table(&mut self, mut other: Self, now: Millis) {
+        other.is_linearizable = self.is_linearizable;
         if self.supersedes(&other) {
             self.adopt_commits(&other);
         } else if other.supersedes(self) {
@@ -33,7 +34,8 @@ impl ValueTable {
 
     /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
     /// of its own: the owner must then merge the follower's table first.
-    pub fn install_table(&mut self, owners: Self, now: Millis) -> bool {
+    pub fn install_table(&mut self, mut owners: Self, now: Millis) -> bool {
+        owners.is_linearizable = self.is_linearizable;
         let has_same_keys = [0, owners.keys_fingerprint].contains(&self.keys_fingerprint);
         if self.is_replaced_by(&owners) {
             self.replace_with(owners);
@@ -114,8 +116,15 @@ impl ValueTable {
         let is_later = self.epoch > other.epoch
             && !history.has_unclean_failover_since(theirs)
             && !is_disabled(Rule::LaterHistoryWins);
+        // A table that is too old to compare can only be outdated, unless both sides of a partition may serve.
+        let is_outdated = self.is_linearizable && history.has_forgotten(theirs);
         self.epoch >= other.epoch && history.covers(theirs)
-            || is_later && history.covers_committed(theirs, other.committed)
+            || is_later && (is_outdated || history.covers_committed(theirs, other.committed))
+    }
+
+    /// Records for the next merges whether `partition` is `majority`.
+    pub(crate) fn set_linearizable(&mut self, is_linearizable: bool) {
+        self.is_linearizable = is_linearizable && !is_disabled(Rule::MajorityHasOneHistory);
     }
 
     /// Adopts the commit point of a table that this one supersedes.

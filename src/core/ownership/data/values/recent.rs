@@ -63,7 +63,10 @@ impl ValueTable {
 
     /// The description of a large table for the node from which this one pulls.
     pub(crate) fn known(&self) -> Option<KnownTable> {
-        Some(KnownTable { epoch: self.epoch, version: self.version().filter(|_| self.is_large())? })
+        Some(KnownTable {
+            epoch: self.epoch,
+            version: self.brief_version().filter(|_| self.is_large())?,
+        })
     }
 
     /// The changes that the table of the node `to` lacks. `None` if it needs the whole table.

@@ -7,10 +7,13 @@ use crate::data::slot_data::{
     ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, SnapshotParts, snapshot_bytes,
 };
 use crate::procedures::slots::Slots;
+use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{FRAME_BYTES_MAX, Lane, PeerFrame, SlotPositions, SlotSnapshot};
+use orbweb_protocol::peer::{
+    FRAME_BYTES_MAX, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, SlotPositions, SlotSnapshot,
+};
 use orbweb_protocol::time::Millis;
 
 /// The maximum number of unacknowledged parts per node.
@@ -38,6 +41,8 @@ struct ServedPull {
     sent: u64,
     /// The sizes of the unacknowledged parts, oldest first.
     unacknowledged: VecDeque<usize>,
+    /// Whether the receiver can decode the archive of a history.
+    sends_archives: bool,
     /// Whether the last part was sent.
     all_sent: bool,
     /// The timer for the next acknowledgement.
@@ -63,7 +68,12 @@ impl ServedPull {
                 data.start_snapshot(slot, &streams, changes, now)
             });
         }
-        let part = self.snapshot.as_mut().and_then(|snapshot| snapshot.next(now));
+        let mut part = self.snapshot.as_mut().and_then(|snapshot| snapshot.next(now));
+        if let Some(part) = &mut part
+            && !self.sends_archives
+        {
+            part.set_archive(Vec::new());
+        }
         self.snapshot.take_if(|snapshot| snapshot.is_empty());
         let bytes = part.as_ref().map_or(0, snapshot_bytes);
         self.parts.extend(part);
@@ -125,9 +135,9 @@ impl ServedPulls {
         id: PullId,
         slots: Vec<SlotPositions>,
         slot_table: &Slots,
-        now: Millis,
-        out: &mut Output,
+        cx: &mut SlotContext<'_>,
     ) {
+        let SlotContext { now, ref node, ref mut out } = *cx;
         let key = (to, id.pull);
         if self.open.len() >= PULLS_MAX
             || self.open.contains_key(&key)
@@ -149,6 +159,7 @@ impl ServedPulls {
             snapshot: None,
             sent,
             unacknowledged,
+            sends_archives: node.cluster.protocol_version >= PROTOCOL_OF_ARCHIVE,
             all_sent,
             timer: ResponseTimer::start(now),
         };

@@ -76,6 +76,9 @@ impl SlotState {
         let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);
         let mut part = AssembledPart { snapshot, table: assembled };
         let result = stored.update(&mut node.memory.usage, |data| {
+            if let Some(table) = data.values.existing_mut() {
+                table.set_linearizable(node.cluster.memberships.is_some());
+            }
             let is_refused = catch_up == Some(CatchUp::Refused)
                 || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);
             let is_applied = data.merge_from(part, from_owner, now);

@@ -1,7 +1,9 @@
 //! Tests of tables with a history (a record of their applied changes): which one wins, and what remains when two have
 //! diverged.
 use super::*;
-use orbweb_protocol::peer::{HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, ValueDelta};
+use orbweb_protocol::peer::{
+    ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, ValueDelta,
+};
 
 const NOW: Millis = Millis(0);
 
@@ -143,17 +145,81 @@ fn a_table_that_started_empty_merges_values_restored_from_disk() {
     assert_eq!(keys_after_merging(&disk, &fresh), [1, 2]);
 }
 
-#[test]
-fn a_history_stays_bounded_and_still_covers_a_very_old_table() {
+/// Numbers of epochs that fit into the archive, and that don't.
+const MANY_EPOCHS: usize = 3 * HISTORY_EPOCHS_MAX;
+const TOO_MANY_EPOCHS: usize = 2 * ARCHIVED_EPOCHS_MAX;
+
+/// The initial table after the key 1 was deleted, and this many owners have written the key 3.
+fn after_crash_loop(owners: usize) -> ValueTable {
     let mut table = initial_table();
     write(&mut table, &[(1, false)], true);
-    for term in 2..3 * HISTORY_EPOCHS_MAX as u64 {
+    for term in 3..3 + owners as u64 {
         table = taken_over(&table, term);
         write(&mut table, &[(3, true)], true);
     }
     purge_tombstones(&mut table);
-    assert_eq!(table.version().map(|it| it.history.epochs.len()), Some(HISTORY_EPOCHS_MAX));
-    assert_eq!(keys_after_merging(&initial_table(), &table), [2, 3]);
+    table
+}
+
+/// The initial table after another side of a partition has written the key 4.
+fn other_side() -> ValueTable {
+    let mut table = taken_over(&initial_table(), 2);
+    write(&mut table, &[(4, true)], true);
+    table
+}
+
+#[test]
+fn a_history_still_covers_a_table_that_has_missed_many_epochs() {
+    assert_eq!(keys_after_merging(&initial_table(), &after_crash_loop(MANY_EPOCHS)), [2, 3]);
+}
+
+#[test]
+fn a_crash_loop_loses_no_write_or_deletion_of_either_side() {
+    let mut other = other_side();
+    write(&mut other, &[(2, false)], true);
+    purge_tombstones(&mut other);
+    assert_eq!(keys_after_merging(&other, &after_crash_loop(MANY_EPOCHS)), [3, 4]);
+}
+
+#[test]
+fn a_table_that_is_too_old_to_compare_is_merged_once() {
+    let (mut owner, mut follower) = (after_crash_loop(TOO_MANY_EPOCHS), other_side());
+    let history = owner.version().expect("a history").history;
+    assert_eq!(
+        [history.epochs.len(), history.archive.len()],
+        [HISTORY_EPOCHS_MAX, ARCHIVED_EPOCHS_MAX]
+    );
+    assert_eq!(keys_after_merging(&follower, &owner), [1, 2, 3, 4]);
+    assert!(!install(&mut follower, &owner));
+
+    let mut unmerged = owner.clone();
+    merge(&mut owner, &follower);
+    merge(&mut unmerged, &owner);
+    assert!(unmerged.value(&key(4), NOW).is_some());
+
+    write(&mut owner, &[(4, false)], true);
+    purge_tombstones(&mut owner);
+    assert_eq!(keys_after_merging(&follower, &owner), [1, 2, 3]);
+    assert!(install(&mut follower, &owner) && follower == owner);
+}
+
+#[test]
+fn with_a_majority_a_table_that_is_too_old_to_compare_is_outdated() {
+    let mut tables = [initial_table(), after_crash_loop(TOO_MANY_EPOCHS)];
+    for table in &mut tables {
+        table.set_linearizable(true);
+    }
+    assert_eq!(keys_after_merging(&tables[0], &tables[1]), [2, 3]);
+}
+
+#[test]
+fn tables_that_have_split_recently_share_the_epochs_that_both_have_forgotten() {
+    let mut one = after_crash_loop(TOO_MANY_EPOCHS);
+    let mut other = taken_over(&one, one.epoch().term + 1);
+    write(&mut one, &[(2, false)], true);
+    write(&mut other, &[(4, true)], true);
+    purge_tombstones(&mut one);
+    assert_eq!(keys_after_merging(&one, &other), [3, 4]);
 }
 
 #[test]
