@@ -15,6 +15,13 @@ struct Cluster {
 impl Cluster {
     /// Also returns the nodes, in the preference order of the lock's slot. "a" holds the lock.
     fn with_lock(is_majority: bool) -> (Self, [Incarnation; 3]) {
+        Self::with_lock_and(is_majority, |_| {})
+    }
+
+    fn with_lock_and(
+        is_majority: bool,
+        configure: fn(&mut StateMachine),
+    ) -> (Self, [Incarnation; 3]) {
         let nodes = [1, 2, 3].map(Incarnation);
         let mut mesh =
             Mesh::start(&nodes, MeshConfig { settings: SETTINGS, options: OPTIONS, tick_ms: 20 });
@@ -22,6 +29,7 @@ impl Cluster {
             mesh.stable_membership = Some(nodes.into());
             mesh.machines.values_mut().for_each(|machine| machine.disk().require_synced_votes());
         }
+        mesh.machines.values_mut().for_each(configure);
         let disks = Disks::attach(&mut mesh);
         let mut cluster = Self { mesh, disks };
         cluster.show_all();
@@ -248,6 +256,44 @@ fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_e
     cluster.start(owner);
     cluster.show_all();
     assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(None));
+}
+
+/// With `data_sync = "0s"`, the lock is released, and then the power fails. One replica's disk is restored from a snapshot
+/// from before that write, and the other replica starts last. The write is preceded and followed by pauses.
+fn assert_write_survives_snapshot(pause_before_ms: u64, pause_after_ms: u64) {
+    for restores_owner in [false, true] {
+        let (mut cluster, [owner, follower, third]) =
+            Cluster::with_lock_and(true, |machine| machine.disk().require_sync());
+        let (restored, late) = if restores_owner { (owner, follower) } else { (follower, owner) };
+        cluster.run(pause_before_ms);
+        let snapshot = cluster.disks.0[&restored].clone();
+
+        let number = cluster.mesh.start_request(owner, alice(), unlock());
+        let reply = (0..50).find_map(|_| {
+            cluster.run(20);
+            cluster.mesh.replies.remove(&number)
+        });
+        assert_eq!(reply.map(is_granted), Some(Ok(true)));
+        cluster.run(pause_after_ms);
+
+        cluster.mesh.machines.clear();
+        cluster.disks.0.insert(restored, snapshot);
+        let (_, third) = (cluster.start(restored), cluster.start(third));
+        cluster.show_all();
+        cluster.start(late);
+        cluster.show_all();
+        assert_eq!(cluster.request(third, read()).map(lock_holder), Some(None));
+    }
+}
+
+#[test]
+fn a_write_just_after_a_snapshot_survives_its_restore() {
+    assert_write_survives_snapshot(0, 300);
+}
+
+#[test]
+fn a_write_just_before_a_power_loss_survives_the_restore_of_a_snapshot() {
+    assert_write_survives_snapshot(2_000, 0);
 }
 
 #[test]
