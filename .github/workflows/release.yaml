@@ -1,4 +1,4 @@
-# For a tag such as v0.6.0: builds the files of a release on both architectures, tests them, and publishes them.
+# For a tag such as v0.7.0: builds the files of a release on both architectures, tests them, and publishes them.
 name: Release
 
 on:

@@ -1,14 +1,15 @@
 """Streams at the Redis port."""
 
 import asyncio
+import itertools
 import pathlib
 
 import pytest
-from harness import backup, eventually
+from harness import backup
 from harness.advice import restart, run
 from harness.layouts import in_both_versions_and_layouts
 from harness.node import BINARY
-from harness.redis import RedisClient, owner_first, redis_cluster, redis_server, start_all
+from harness.redis import RedisClient, owner_first, redis_cluster, redis_server, start_all, wait_replicated
 from harness.redis_differential import ConnectionPair, StreamCommands
 from test_redis_collections import FEW_SLOTS, blocked, connect
 
@@ -72,18 +73,14 @@ async def test_streams_survive_a_restart_a_conversion_and_a_backup(tmp_path: pat
 
 
 @pytest.mark.upgrade
-async def test_scripts_run_during_an_upgrade_and_streams_wait_for_its_end(released: str) -> None:
+async def test_scripts_and_streams_work_through_an_upgrade_and_a_rollback(released: str) -> None:
     async with redis_cluster(2, peers=True, binary=released) as c:
-        old, new = await owner_first(c)
-        new.binary = BINARY
-        await restart(new)
-        client = await RedisClient.connect(new.redis_port)
-        assert await client.pipeline([["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]] * 9) == [*range(1, 10)]
-        assert "release 0.6 on all nodes" in str(await client("XADD", "events", "*", "a", 1))
-
-        async def has_added() -> bool:
-            return await client("XADD", "events", "1-1", "a", 1) == b"1-1"
-
-        old.binary = BINARY
-        await restart(old)
-        await eventually(has_added)
+        for step, (binary, node) in enumerate(itertools.product((BINARY, released), c), start=1):
+            node.binary = binary
+            await restart(node)
+            await wait_replicated(c)
+            client = await RedisClient.connect(node.redis_port)
+            counts = await client.pipeline([["EVAL", "return redis.call('INCR', KEYS[1])", 1, f"n{step}"]] * 9)
+            assert counts == [*range(1, 10)]
+            assert await client("XADD", "events", f"{step}-1", "a", 1) == b"%d-1" % step
+            assert await client("XLEN", "events") == step

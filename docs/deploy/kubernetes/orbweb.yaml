@@ -10,7 +10,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.6.0
+    app.kubernetes.io/version: 0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -25,7 +25,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.6.0
+    app.kubernetes.io/version: 0.7.0
 data:
   orbweb.toml: |
     [token]
@@ -46,7 +46,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.6.0
+    app.kubernetes.io/version: 0.7.0
 spec:
   selector:
     app.kubernetes.io/name: orbweb
@@ -64,7 +64,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.6.0
+    app.kubernetes.io/version: 0.7.0
     app.kubernetes.io/component: peers
     orbweb/job: orbweb
 spec:
@@ -85,7 +85,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.6.0
+    app.kubernetes.io/version: 0.7.0
   annotations:
     # Distinguishes the clusters of one release, if it has this chart under several aliases.
     orbweb/chart: orbweb
@@ -106,10 +106,10 @@ spec:
       labels:
         app.kubernetes.io/instance: orbweb
         app.kubernetes.io/name: orbweb
-        app.kubernetes.io/version: 0.6.0
+        app.kubernetes.io/version: 0.7.0
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 7b7ca227e2c503fe93d21002ac045ad97d554b4394c93778da21fe49b531c456
+        checksum/values: 367f1548b009b81179ab555c3fb90629b69e6abfdc8c54474ef16ec62a5fca61
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
@@ -142,7 +142,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: orbweb
-          image: orbweb:0.6.0
+          image: orbweb:0.7.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
