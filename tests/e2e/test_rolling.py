@@ -22,7 +22,7 @@ BETWEEN = 300
 # A node with this prefix also offers the next protocol version, if its build has debug assertions.
 NEXT_PROTOCOL = ["env", "ORBWEB_NEXT_PROTOCOL=1"]
 # `tests/integration/processes/releases.rs` says what these directories have.
-GOLDEN = pathlib.Path(__file__).parents[1] / "fixtures/golden/data-0.5"
+GOLDEN = pathlib.Path(__file__).parents[1] / "fixtures/golden"
 INCREMENT_BOTH = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])"
 
 
@@ -128,11 +128,13 @@ async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(
 
 
 @pytest.mark.upgrade
-async def test_the_golden_disks_survive_an_upgrade_and_a_rollback(released):
+@pytest.mark.parametrize("golden", ["data-0.5", "data-0.6"])
+async def test_the_golden_disks_survive_an_upgrade_and_a_rollback(released, golden):
     async with cluster(0, args=setting("slots=16", "partition=majority", "bootstrap_expect=3", "data_sync=0s")) as c:
         for name in ("n1", "n2", "n3"):
             # The file `cluster` ties a directory to the secret of its cluster.
-            disk = shutil.copytree(GOLDEN / name, f"{c.directory}/{name}", ignore=shutil.ignore_patterns("cluster"))
+            disk = f"{c.directory}/{name}"
+            shutil.copytree(GOLDEN / golden / name, disk, ignore=shutil.ignore_patterns("cluster"))
             open_redis(c.node(name, binary=released)).args += setting(f"data_dir={disk}")
         c.seed_with_all_peers()
         await start_all(c)

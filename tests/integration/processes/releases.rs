@@ -3,18 +3,22 @@
 //! Each release ran as one node with [`SETTINGS`], stored what the checks below expect, and got SIGTERM. All TTLs were
 //! 7 days. They don't run while a cluster is down, and `--pause-ttl` stops them in the backup.
 //!
-//! Release 0.5 ran as three nodes, which also had [`CLUSTER_OF_0_5`]. Database 0 was converted from sharded to whole
+//! Release 0.5 ran as three nodes, which also had [`CLUSTER`]. Database 0 was converted from sharded to whole
 //! before the last writes, and all nodes were killed at once.
+//!
+//! So did release 0.6, whose nodes were also killed and restarted before the last writes. It stored a Redis stream and a
+//! revocation, too. Its values age by the wall clock, so their TTLs and that of the revocation were 100 years.
 use std::fs;
 use std::net::TcpStream;
+use std::ops::RangeInclusive;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::processes::clients::http;
 use crate::processes::clients::redis::Redis;
 use crate::processes::clients::workerman::{Workerman, string};
+use crate::processes::clients::{centrifuge, http};
 use crate::processes::harness::{API_KEY, Node, Process, cluster_with, eventually};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
@@ -28,19 +32,22 @@ inbox.history_ttl = "7days"
 namespaces.news.history_size = 10
 namespaces.news.history_ttl = "7days"
 "#;
-const CLUSTER_OF_0_5: &str = r#"
+const CLUSTER: &str = r#"
 partition = "majority"
 bootstrap_expect = 3
 data_sync = "0s"
 values.sharded = ["*"]
 "#;
 const DAY_S: u64 = 86_400;
+/// What may be left of the TTLs of values, in seconds.
+const WEEK: RangeInclusive<u64> = 6 * DAY_S..=7 * DAY_S;
+const CENTURY: RangeInclusive<u64> = 50 * 365 * DAY_S..=100 * 365 * DAY_S;
 
 #[test]
 fn a_data_dir_of_release_0_3_opens() -> Result<()> {
     with_data_dir("data-0.3", |node| {
         check_streams_and_users(node)?;
-        check_strings(node)?;
+        check_strings(node, &WEEK)?;
         check_jobs(node)?;
         check_replies(node, &[("DBSIZE", "4")])
     })
@@ -48,7 +55,7 @@ fn a_data_dir_of_release_0_3_opens() -> Result<()> {
 
 #[test]
 fn a_data_dir_of_release_0_4_opens() -> Result<()> {
-    with_data_dir("data-0.4", check_all_types)
+    with_data_dir("data-0.4", |node| check_all_types(node, &WEEK))
 }
 
 /// No key is read before the conversion, so that of release 0.3 also finds a key outside its group.
@@ -56,11 +63,11 @@ fn a_data_dir_of_release_0_4_opens() -> Result<()> {
 fn the_keys_of_releases_without_layouts_are_sharded_until_they_are_converted() -> Result<()> {
     with_data_dir("data-0.3", |node| {
         make_whole(node)?;
-        check_strings(node)
+        check_strings(node, &WEEK)
     })?;
     with_data_dir("data-0.4", |node| {
         make_whole(node)?;
-        check_all_types(node)
+        check_all_types(node, &WEEK)
     })
 }
 
@@ -77,16 +84,34 @@ fn make_whole(node: &Node) -> Result<()> {
     })
 }
 
-/// Two nodes are fewer than `bootstrap_expect`, so they serve only because their disks have the membership.
 #[test]
 fn data_dirs_of_release_0_5_open_with_their_membership_and_layout() -> Result<()> {
-    let directories = [copy_data_dir("data-0.5/n1")?, copy_data_dir("data-0.5/n2")?];
-    let [node, _other] = cluster_with(|number| {
-        let path = directories[number - 1].path();
-        format!("{SETTINGS}{CLUSTER_OF_0_5}data_wait = \"1s\"\ndata_dir = {path:?}")
-    })?;
-    check_all_types(&node)?;
+    with_two_of_three("data-0.5", |node| check_all_types(node, &WEEK))
+}
 
+#[test]
+fn data_dirs_of_release_0_6_open_with_their_redis_streams_and_revocations() -> Result<()> {
+    with_two_of_three("data-0.6", check_data_of_0_6)
+}
+
+/// Two nodes are fewer than `bootstrap_expect`, so they serve only because their disks have the membership.
+fn with_two_of_three(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
+    let directories =
+        [copy_data_dir(&format!("{name}/n1"))?, copy_data_dir(&format!("{name}/n2"))?];
+    let [node, other] = cluster_with(|number| {
+        let path = directories[number - 1].path();
+        format!("{SETTINGS}{CLUSTER}data_wait = \"1s\"\ndata_dir = {path:?}")
+    })?;
+    check(&node)?;
+    check_converted_layout(&node)?;
+
+    for output in [node.process.output()?, other.process.output()?] {
+        ensure!(!output.contains("data.damaged"), "a node has found damage: {output}");
+    }
+    Ok(())
+}
+
+fn check_converted_layout(node: &Node) -> Result<()> {
     let layout = http::api(node.admin, "layout", &json!({}))?;
     let sharded: Value = (1..16).map(|database| database.to_string()).collect();
     ensure!(layout == json!({"sharded": sharded, "groups": []}), "the layout is {layout}");
@@ -95,15 +120,23 @@ fn data_dirs_of_release_0_5_open_with_their_membership_and_layout() -> Result<()
 
 #[test]
 fn a_backup_of_release_0_4_is_restored() -> Result<()> {
-    check_backup("backup-0.4.orbweb")
+    with_backup("backup-0.4.orbweb", |node| check_all_types(node, &WEEK))
 }
 
 #[test]
 fn a_backup_of_release_0_5_is_restored() -> Result<()> {
-    check_backup("backup-0.5.orbweb")
+    with_backup("backup-0.5.orbweb", |node| check_all_types(node, &WEEK))
 }
 
-fn check_backup(name: &str) -> Result<()> {
+#[test]
+fn a_backup_of_release_0_6_is_restored_with_its_layout() -> Result<()> {
+    with_backup("backup-0.6.orbweb", |node| {
+        check_data_of_0_6(node)?;
+        check_converted_layout(node)
+    })
+}
+
+fn with_backup(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
     let node = Node::start("", SETTINGS)?;
     // The command line is split at spaces, which the checkout's path may have.
     let directory = TempDir::new()?;
@@ -112,7 +145,7 @@ fn check_backup(name: &str) -> Result<()> {
     let target = format!("--node http://{} --api-key {API_KEY}", node.admin);
     let restore = Process::spawn(&format!("restore {} --pause-ttl {target}", file.display()), "")?;
     ensure!(restore.wait()?.success(), "the restore failed: {}", restore.output()?);
-    check_all_types(&node)?;
+    check(&node)?;
     node.stop()
 }
 
@@ -133,11 +166,34 @@ fn with_data_dir(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
     node.stop()
 }
 
-fn check_all_types(node: &Node) -> Result<()> {
+fn check_data_of_0_6(node: &Node) -> Result<()> {
+    check_all_types(node, &CENTURY)?;
+    check_redis_stream(node)?;
+
+    centrifuge::connect(node.address, &centrifuge::login("alice"))?;
+    let refusal = centrifuge::connect(node.address, &centrifuge::login("mallory")).err();
+    let refusal = format!("{refusal:?}");
+    ensure!(refusal.contains("3500"), "a revoked token has got {refusal}");
+    Ok(())
+}
+
+/// The first entry was trimmed. The last one was deleted, and its id stays used.
+fn check_redis_stream(node: &Node) -> Result<()> {
+    let mut redis = redis(node)?;
+    redis.call(&["SELECT", "1"])?;
+    let entries = redis.call(&["XRANGE", "stream", "-", "+"])?.join(" ");
+    ensure!(entries == "2-1 a 1 3-1 a 2 b 3", "the stream has {entries:?}");
+
+    let next = redis.call(&["XADD", "stream", "4-*", "a", "4"])?;
+    ensure!(next == ["4-2"], "the next entry has got the id {next:?}");
+    Ok(())
+}
+
+fn check_all_types(node: &Node, ttl_s: &RangeInclusive<u64>) -> Result<()> {
     check_streams_and_users(node)?;
-    check_strings(node)?;
+    check_strings(node, ttl_s)?;
     check_jobs(node)?;
-    check_ttl(node, "hash")?;
+    check_ttl(node, "hash", ttl_s)?;
     check_replies(
         node,
         &[
@@ -168,8 +224,8 @@ fn check_streams_and_users(node: &Node) -> Result<()> {
 }
 
 /// `app_queues:string` belongs to a key group. Release 0.3 stored it outside of it.
-fn check_strings(node: &Node) -> Result<()> {
-    check_ttl(node, "expiring")?;
+fn check_strings(node: &Node, ttl_s: &RangeInclusive<u64>) -> Result<()> {
+    check_ttl(node, "expiring", ttl_s)?;
     check_replies(
         node,
         &[
@@ -196,9 +252,9 @@ fn check_jobs(node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn check_ttl(node: &Node, key: &str) -> Result<()> {
+fn check_ttl(node: &Node, key: &str, expected_s: &RangeInclusive<u64>) -> Result<()> {
     let ttl: u64 = redis(node)?.call(&["TTL", key])?.concat().parse()?;
-    ensure!((6 * DAY_S..=7 * DAY_S).contains(&ttl), "{key} expires in {ttl} s");
+    ensure!(expected_s.contains(&ttl), "{key} expires in {ttl} s");
     Ok(())
 }
 
