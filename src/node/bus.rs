@@ -9,9 +9,7 @@ use super::shards::Shard;
 use super::shared::SharedHandles;
 use super::task_set::TaskSet;
 use orbweb_api::Api;
-use orbweb_client::bus::{
-    BridgedNamespace, BridgedSpace, Bus, BusMembers, BusSpace, PROTOCOL_OF_BUS_HANDOVER,
-};
+use orbweb_client::bus::{BridgedNamespace, BridgedSpace, Bus, BusMembers, BusSpace};
 use orbweb_membership::{Membership, Snapshot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_transport::Peers;
@@ -73,7 +71,6 @@ fn bus_members(snapshot: &Snapshot) -> BusMembers {
         peers: others.map(|member| member.id.incarnation).collect(),
         exited: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         is_complete: has_found_cluster && !snapshot.is_incomplete(),
-        resumable_as: (snapshot.lowest_version.version >= PROTOCOL_OF_BUS_HANDOVER)
-            .then_some(snapshot.me.incarnation),
+        resumable_as: Some(snapshot.me.incarnation),
     }
 }

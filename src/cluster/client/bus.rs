@@ -38,8 +38,8 @@ pub use message::{
 };
 use queue::SubscriberQueues;
 pub use queue::{BusDelivery, DisconnectReason};
+pub use router::BusMembers;
 use router::Router;
-pub use router::{BusMembers, PROTOCOL_OF_BUS_HANDOVER};
 pub use subscriber::BusSubscriber;
 
 /// A handle to the node's bus. Clones share the same state. All waits are cancel-safe and bounded in time.

@@ -97,9 +97,6 @@ pub enum StoreError {
         "the database is being converted to another layout; try again, and see `orbweb layout`"
     )]
     Converting,
-    /// A node of release 0.5 would drop its link.
-    #[error("streams need release 0.6 on all nodes")]
-    NoStreams,
     /// No owner responded to a read within a few seconds.
     #[error("the read timed out; try again")]
     ReadTimeout,
@@ -276,14 +273,6 @@ impl Store {
         self.inner.conditions.wait_out_outage(limit).await
     }
 
-    /// Fails if a transaction uses a type that a member doesn't know.
-    pub fn check_types(&self, transaction: &Transaction) -> Result<(), StoreError> {
-        if self.inner.conditions.is_upgrading() && transaction.uses_streams() {
-            return Err(StoreError::NoStreams);
-        }
-        Ok(())
-    }
-
     /// The slot of a key. All keys of a transaction must be in one slot.
     pub fn slot(&self, key: &ValueKey) -> Slot {
         key.slot(self.inner.slots)
@@ -455,19 +444,6 @@ impl Store {
     fn send(&self, kind: RequestKind) -> Result<oneshot::Receiver<Reply>, StoreError> {
         if !self.is_serving() {
             return Err(StoreError::NotServing);
-        }
-        match &kind {
-            RequestKind::Operation(OperationBody::Values(operation))
-                if let ValueRequest::Run(transaction) = &*operation.request =>
-            {
-                self.check_types(transaction)?
-            }
-            RequestKind::Read(Query::Values(query))
-                if query.uses_streams() && self.inner.conditions.is_upgrading() =>
-            {
-                return Err(StoreError::NoStreams);
-            }
-            _ => {}
         }
 
         let (caller, reply) = oneshot::channel();

@@ -82,7 +82,7 @@ pub struct MemberMetadata {
     pub distrusted: Vec<IncarnationHash>,
     /// The membership on which it bases its quorum.
     pub quorum: QuorumState,
-    /// The identity of its cluster, once it knows one. Release 0.5 doesn't gossip this.
+    /// The identity of its cluster, once it knows one.
     pub cluster: Option<ClusterId>,
     /// The layout of the cluster's keys, once it knows one. Membership doesn't interpret the text.
     pub layout: Option<String>,

@@ -163,8 +163,8 @@ mod tests {
             VersionTracker::new(5).observe(&members, Millis(0)).problem()
         };
         assert_eq!(problem(5), None);
-        let expected =
-            "b supports only protocol version 4: upgrade all nodes to release 0.4, and then to 0.5";
+        let expected = "b supports only protocol version 4: \
+                        upgrade all nodes to release 0.4, then to 0.5, and then to 0.6";
         assert_eq!(problem(4).as_deref(), Some(expected));
     }
 }

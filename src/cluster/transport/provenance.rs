@@ -37,7 +37,7 @@ impl Mesh {
         address: SocketAddr,
         hello: &Hello,
     ) -> Result<(), HandshakeError> {
-        let Some(theirs) = hello.provenance else { return Ok(()) };
+        let theirs = hello.provenance.unwrap_or_default();
         let own = self.provenance();
         if lock(&self.admission).admits(own, address, &hello.node, theirs) {
             return Ok(());

@@ -59,7 +59,6 @@ impl PublicationCounter {
                 body: OperationBody::Publish { .. } | OperationBody::PublishTransient { .. },
                 ..
             })
-            | PeerFrame::Fanout { channel, forwarded: false, .. }
             | PeerFrame::Query { channel, query: Query::Fanout(_), .. } => channel,
             _ => return,
         };

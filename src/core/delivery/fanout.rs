@@ -24,9 +24,7 @@ use orbweb_ownership::output::Output;
 use orbweb_ownership::owner::Ownership;
 use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{
-    FanoutMessage, NumberedPublication, OperationBody, PROTOCOL_OF_RELIABLE_FANOUT, PeerFrame,
-};
+use orbweb_protocol::peer::{FanoutMessage, NumberedPublication, OperationBody, PeerFrame};
 use orbweb_protocol::reliable_channel::Packet;
 use orbweb_protocol::time::Millis;
 use peers::Peers;
@@ -60,11 +58,6 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     fn reply(&mut self, to: RequestId, reply: Reply) {
         self.actions.push(Action::Reply { to, reply });
-    }
-
-    /// Whether all members understand the frames of this module.
-    fn is_supported(&self) -> bool {
-        self.ownership.cluster_state().protocol_version >= PROTOCOL_OF_RELIABLE_FANOUT
     }
 }
 
@@ -105,7 +98,7 @@ impl Fanout {
         request: Request,
         cx: &mut Context<'_>,
     ) -> Option<Request> {
-        if request.options.is_stream() || !cx.is_supported() {
+        if request.options.is_stream() {
             return Some(request);
         }
 

@@ -31,7 +31,7 @@ use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::{
     ControlCommand, ControlResult, Lane, NumberedPublication, PeerFrame, Query, RangeTerm,
 };
-use orbweb_protocol::time::OWNER_TIMEOUT_MS;
+use orbweb_protocol::time::{OWNER_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX};
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
 use reads::Reads;
@@ -79,13 +79,15 @@ impl Router {
         let Request { id, channel, options, kind } = request;
         let (kind, timeout_ms) = match kind {
             RequestKind::OperationWithTimeout(body, timeout_ms) => {
-                (RequestKind::Operation(body), context.limit_timeout(timeout_ms))
+                (RequestKind::Operation(body), timeout_ms)
             }
             RequestKind::ReadWithTimeout(query, timeout_ms) => {
-                (RequestKind::Read(query), context.limit_timeout(timeout_ms))
+                (RequestKind::Read(query), timeout_ms)
             }
             kind => (kind, OWNER_TIMEOUT_MS),
         };
+        // An owner could execute a later retry a second time.
+        let timeout_ms = timeout_ms.clamp(OWNER_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX);
 
         let (subscriptions, queries) = (&mut self.subscriptions, &mut self.queries);
         let slot = match context.slot_for(&channel, &kind) {
@@ -116,8 +118,8 @@ impl Router {
             }
             RequestKind::Read(query) => self.reads.read(Some(id), to, query, queries, context),
             RequestKind::Fanout(message) => {
-                // It skips its channel's history, or a member has release 0.5. The router resends it only if an owner has
-                // reported that it didn't accept it.
+                // It skips its channel's history. The router resends it only if an owner has reported that it didn't
+                // accept it.
                 queries.submit_or_fail(id, to, Query::Fanout(message), Purpose::Reply(id), context);
             }
             RequestKind::AwaitApplied(channel) => {

@@ -208,7 +208,6 @@ impl Ownership {
         self.detect_stall(now);
         match frame {
             PeerFrame::Operation(_)
-            | PeerFrame::Fanout { .. }
             | PeerFrame::Query { .. }
             | PeerFrame::Unsubscribe { .. }
             | PeerFrame::Interest { .. } => self.handle_request(from, frame, now, out),
@@ -245,8 +244,10 @@ impl Ownership {
             PeerFrame::Followed { slots } => {
                 self.slots.handle_snapshot_acks(from, &slots, &mut self.node.context(now, out));
             }
-            // Release 0.5 sends these only beside 0.4, and this node serves in no such cluster.
-            PeerFrame::LeaseRequest { .. } | PeerFrame::LeaseGrant { .. } => {}
+            // These are sent only beside a node that is too old, and this node serves in no such cluster.
+            PeerFrame::Fanout { .. }
+            | PeerFrame::LeaseRequest { .. }
+            | PeerFrame::LeaseGrant { .. } => {}
             PeerFrame::NodeLeaseRequest { number, slots } => {
                 self.handle_node_lease_request(from, number, &slots, now, out);
             }

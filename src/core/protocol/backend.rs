@@ -13,9 +13,6 @@ use super::user::{PositionField, Stamp, UserChange};
 /// An unacknowledged batch is redelivered after this time. The node must have stopped trying to send it by then.
 pub const REDELIVERY_MS: u64 = 10_000;
 
-/// The first protocol version in which owners count and report the messages that no device has received.
-pub const PROTOCOL_OF_UNDELIVERED: u16 = 7;
-
 /// Selects the events that the backend receives. It must be the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EventFilter {

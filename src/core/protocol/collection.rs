@@ -56,7 +56,7 @@ use packed_map::PackedMap;
 pub use selection::Selection;
 pub use set::SetOp;
 pub use sorted_set::{AddOptions, Score, SortedSetOp};
-pub use stream::{EntryId, NewId, PROTOCOL_OF_STREAMS, StreamOp, Trim};
+pub use stream::{EntryId, NewId, StreamOp, Trim};
 
 /// The length of the hash that precedes a name in its key.
 const PREFIX_BYTES: usize = 4;

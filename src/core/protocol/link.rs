@@ -16,9 +16,9 @@ use super::msgpack;
 pub const ALPN: &[u8] = b"orbweb/1";
 /// The oldest version of peer frames that this build supports: that of the previous release. When you raise it, delete
 /// the comparisons with versions up to it, and extend [`upgrade_advice`].
-pub const PROTOCOL_MIN: u16 = 6;
-/// The newest version of peer frames that this build supports. Release 0.5 uses version 6, which has the frames in
-/// `tests/fixtures/golden/frames-1.txt` to `frames-6.txt`.
+pub const PROTOCOL_MIN: u16 = 7;
+/// The newest version of peer frames that this build supports. Release 0.6 uses version 7, which has the frames in
+/// `tests/fixtures/golden/frames-1.txt` to `frames-7.txt`.
 ///
 /// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
@@ -55,9 +55,10 @@ pub const PROOFS_MAX: usize = 4;
 /// The advice for the operator if a node's newest version is too old for another node.
 pub fn upgrade_advice(version: u16) -> &'static str {
     match version {
-        ..=3 => "upgrade all nodes to release 0.3, then to 0.4, and then to 0.5",
-        4 => "upgrade all nodes to release 0.4, and then to 0.5",
-        5 => "upgrade all nodes to release 0.5 first",
+        ..=3 => "upgrade all nodes to release 0.3, then to 0.4, to 0.5 and to 0.6",
+        4 => "upgrade all nodes to release 0.4, then to 0.5, and then to 0.6",
+        5 => "upgrade all nodes to release 0.5, and then to 0.6",
+        6 => "upgrade all nodes to release 0.6 first",
         _ => "upgrade all nodes one release at a time",
     }
 }
@@ -112,7 +113,7 @@ pub struct Hello {
     pub links: u32,
     /// Proofs that the node knows the cluster's secret: one for each secret that it accepts.
     pub proofs: Vec<Bytes>,
-    /// Release 0.5 sends none, and is admitted without it.
+    /// Releases up to 0.5 send none. Their hello must be decoded, so that they learn why they are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
 }

@@ -33,7 +33,7 @@ pub use control::{
     Subscription,
 };
 pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
-pub use fanout::{FanoutMessage, NumberedPublication, PROTOCOL_OF_RELIABLE_FANOUT};
+pub use fanout::{FanoutMessage, NumberedPublication};
 pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
@@ -81,8 +81,8 @@ pub enum PeerFrame {
     // From a requester to an owner, on the data lane.
     /// A numbered operation. The owner applies it once, in the order of the numbers.
     Operation(Operation),
-    /// A publication to an ephemeral channel: one without history. The owner forwards it to all nodes with subscribers.
-    /// From version 7 on, `Reliable` carries these.
+    /// A publication without history, up to version 6. `Reliable` carries these now, and this frame is ignored. A node
+    /// of 0.6 still sends it while it counts one of 0.5 as a member.
     Fanout {
         /// The slot that `channel` hashes to. The receiver should own it.
         slot: Slot,
@@ -311,7 +311,7 @@ pub enum PeerFrame {
         /// One acknowledgement for each slot.
         slots: Vec<FollowAck>,
     },
-    /// Requests a lease for single slots. It is decoded, because a node of 0.5 may send it, and then ignored.
+    /// Requests a lease for single slots. No supported release sends it, and it is ignored.
     #[serde(rename = "Confirm")]
     LeaseRequest {
         /// Chosen by the owner. The `LeaseGrant` repeats it.

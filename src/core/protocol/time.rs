@@ -18,8 +18,6 @@ pub const BUSY_TIMEOUT_MS: u64 = 60_000;
 
 /// The longest timeout that a request for values can ask for. Owners recognise the retry of a missing node this long.
 pub const REQUEST_TIMEOUT_MS_MAX: u64 = 60_000;
-/// The first version whose owners do so.
-pub const PROTOCOL_OF_LONG_TIMEOUTS: u16 = 7;
 
 /// The deadline of a request for values whose slot is busy at `now`.
 pub fn extended_deadline(started_at: Millis, now: Millis) -> Millis {

@@ -13,9 +13,7 @@ use super::channel::Channel;
 use super::ids::{ClientId, Epoch, Position};
 use super::peer::Attribute;
 pub use position::PositionField;
-pub use revocation::{
-    PROTOCOL_OF_REVOCATION_FLAG, REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved,
-};
+pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
 
 /// Maximum size of an attribute's key in bytes. A key is a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;
@@ -25,8 +23,6 @@ pub const ATTRIBUTE_VALUE_BYTES_MAX: usize = 4 * 1024;
 pub const ATTRIBUTES_MAX: usize = 64;
 /// A client can add an attribute only while its user has fewer. The remaining places are the backend's.
 pub const CLIENT_ATTRIBUTES_MAX: usize = 48;
-/// The first protocol version in which an owner learns that a change comes from a client.
-pub const PROTOCOL_OF_CLIENT_ATTRIBUTES: u16 = 7;
 /// Maximum number of subscriptions in a user's record. They don't count towards the limit of a connection.
 pub const USER_SUBSCRIPTIONS_MAX: usize = 100;
 

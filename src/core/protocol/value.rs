@@ -147,11 +147,6 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Whether nodes before version 7 can't read it.
-    pub fn uses_streams(&self) -> bool {
-        self.steps.iter().any(|step| matches!(&step.edit, ValueEdit::Collection(op) if op.kind() == CollectionKind::Stream))
-    }
-
     /// The keys of all guards and steps.
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let guarded = self.guards.iter().map(|guard| &guard.key);
@@ -357,14 +352,6 @@ pub enum ValueQuery {
 }
 
 impl ValueQuery {
-    /// Whether nodes before version 7 can't read it.
-    pub fn uses_streams(&self) -> bool {
-        match self {
-            Self::Members(_, op) => op.kind() == CollectionKind::Stream,
-            query => matches!(query, Self::AwaitEntries(..)),
-        }
-    }
-
     /// The slot whose owner answers the query, in a cluster with this many slots.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {

@@ -99,19 +99,18 @@ pub struct ClientBackup {
     pub from: SocketAddr,
     /// The last session (PHP's serialized `$_SESSION`) that a worker wrote for it.
     pub session: Bytes,
-    /// Release 0.5 omits them until it knows that no member is older.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bindings: Option<ClientBindings>,
+    /// What a worker has bound to it.
+    pub bindings: ClientBindings,
 }
 
 /// The user and the worker of a client. They decide whether `onClose` is safe after its node has failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientBindings {
     /// The uid that a worker has bound to it.
     pub user: Option<Bytes>,
     /// The worker that got its last event.
     pub worker: Option<WorkerRef>,
-    /// Its groups, if its user's next client gets them. Release 0.5 can't read these.
+    /// Its groups, if its user's next client gets them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<Bytes>,
 }
@@ -141,17 +140,17 @@ impl ClientBackup {
     }
 
     pub(super) fn groups(&self) -> &[Bytes] {
-        self.bindings.as_ref().map_or(&[], |bindings| &bindings.groups)
+        &self.bindings.groups
     }
 
-    /// `None` if it has no uid, or its node runs an older version.
+    /// `None` if it has no uid.
     pub fn user(&self) -> Option<&Bytes> {
-        self.bindings.as_ref()?.user.as_ref()
+        self.bindings.user.as_ref()
     }
 
-    /// `None` if it has no worker, or its node runs an older version.
+    /// `None` if it has no worker.
     pub fn worker(&self) -> Option<&WorkerRef> {
-        self.bindings.as_ref()?.worker.as_ref()
+        self.bindings.worker.as_ref()
     }
 
     /// The header fields of its events. `node` is where workers reach its node.

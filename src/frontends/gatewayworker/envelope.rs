@@ -47,7 +47,7 @@ pub(super) enum Envelope {
     },
 }
 
-/// The messages with which a user's new client gets the state of a lost one. Release 0.5 has none.
+/// The messages with which a user's new client gets the state of a lost one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ResumeMessage {
     /// To all nodes: a client of the sender has got this uid.

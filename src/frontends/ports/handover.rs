@@ -24,7 +24,7 @@ use super::listener::{bind_socket, is_socket_file, local_address};
 use orbweb_config::PortAddress;
 use orbweb_runtime::tasks::lock;
 
-/// Follows the protocol's name for a subscriber. Release 0.5 would resume it without its subscriptions, and now closes it.
+/// Release 0.6 appends this to the protocol's name for a subscriber.
 const SUBSCRIBER_SUFFIX: &str = " subscriber";
 /// Beyond this size of all saved subscribers, further ones are closed. Each has its own copy of a shared message.
 const SUBSCRIBER_BYTES_MAX: usize = 64 << 20;
@@ -238,7 +238,6 @@ impl Handover {
                 && let Some(subscriber) = save()
             {
                 bytes += subscriber.0.len();
-                connection.saved.protocol += SUBSCRIBER_SUFFIX;
                 connection.saved.subscriber = Some(subscriber);
                 connections.push(connection);
             }

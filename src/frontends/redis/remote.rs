@@ -32,8 +32,8 @@ pub(crate) const BUSY_TIMEOUT: Resp = Resp::static_error(
     "ERR the outcome is unknown: the request timed out during a long script or a large write",
 );
 
-/// The error of commands that their sender must run, although they are on one slot. Only older releases cause that: an
-/// owner of 0.5 declines very large ones, and with the layout of 0.4, one request can't have keys of two groups.
+/// The error of commands that their sender must run, although they are on one slot. With the layout of 0.4, one request
+/// can't have keys of two groups.
 pub(crate) const DECLINED: Resp =
     Resp::static_error("TRYAGAIN the owner of the keys has declined the command");
 
@@ -45,7 +45,7 @@ struct RemoteRequest {
     watched: Vec<ValueGuard>,
     /// The group that the sender has prepared. Keys of other groups count as being in another slot.
     group: Option<GroupId>,
-    /// The layout with which the sender has placed the keys. Release 0.5 may omit an inherited one.
+    /// The layout with which the sender has placed the keys. Every supported release sends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     layout: Option<ClusterLayout>,
 }
@@ -56,7 +56,7 @@ pub(crate) enum Work {
     Parts(Vec<PlanPart>),
     /// The request is large, so these values have its parts.
     Uploaded(Vec<ValueKey>),
-    /// Scripts that share one commit. Release 0.5 declines them.
+    /// Scripts that share one commit.
     Batch(Vec<RemoteCall>),
 }
 

@@ -11,10 +11,9 @@ pub(super) fn error_label(error: StoreError) -> &'static str {
         StoreError::NoMemory => "no_memory",
         StoreError::NoDisk => "no_disk",
         StoreError::NoReplica => "no_replica",
-        StoreError::NotServing
-        | StoreError::NoStreams
-        | StoreError::LayoutChanged
-        | StoreError::Converting => "not_serving",
+        StoreError::NotServing | StoreError::LayoutChanged | StoreError::Converting => {
+            "not_serving"
+        }
         StoreError::Busy | StoreError::ReadTimeout | StoreError::OutcomeUnknown => "no_answer",
     }
 }

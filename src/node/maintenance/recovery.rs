@@ -118,8 +118,7 @@ pub async fn recover(
     let older = Duration::from_millis(elapsed_ms);
     tracing::info!(slots = on_disk.slot_data().count(), ?older, "data.recovered");
 
-    // Release 0.5 reports no clock, and its values don't age by one.
-    let running = reports.iter().filter(|report| is_running(report) && report.lived_ms.is_some());
+    let running = reports.iter().filter(|report| is_running(report));
     let peer_unix_ms = running.map(|report| report.time_ms.unwrap_or(0)).min();
     Recovered { on_disk, state, peer_unix_ms }
 }

@@ -91,7 +91,7 @@ impl BackupWorld {
             (process.routing.connect(user), SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5).into());
         let worker = Some(WorkerRef::Named(format!("App:{}", self.machines[&node])));
         let bindings =
-            Some(ClientBindings { user: Some(user.to_owned().into()), worker, groups: Vec::new() });
+            ClientBindings { user: Some(user.to_owned().into()), worker, groups: Vec::new() };
         process
             .clients
             .insert(id, ClientBackup { id, port: 8282, from, session: "".into(), bindings });

@@ -26,8 +26,8 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryBudget;
 
+pub use handover::Checkpoint;
 use handover::Handover;
-pub use handover::{Checkpoint, PROTOCOL_OF_BUS_HANDOVER};
 pub use members::BusMembers;
 use members::{DISCOVERY_TIMEOUT, FormerPeer};
 use peer::BusPeer;

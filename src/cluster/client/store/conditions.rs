@@ -9,7 +9,6 @@ use tokio::sync::watch;
 
 use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::state::ClusterState;
-use orbweb_protocol::collection::PROTOCOL_OF_STREAMS;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::link::PROTOCOL_MIN;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};
@@ -28,8 +27,6 @@ pub struct ClusterConditions {
     outage: watch::Sender<Option<Duration>>,
     /// Set after a long outage, and while a member has an unsupported protocol version.
     refuses_requests: AtomicBool,
-    /// Set while a member runs release 0.5.
-    is_upgrading: AtomicBool,
     /// The latest layout that this node knows.
     layout: watch::Sender<Option<Arc<ClusterLayout>>>,
     /// How often it has changed.
@@ -68,18 +65,10 @@ impl ClusterConditions {
         // The owners would accept a layout from this node that the old member doesn't follow. 0 is an unknown version.
         let has_old_member = (1..PROTOCOL_MIN).contains(&cluster_state.protocol_version);
         self.refuses_requests.store(is_long || has_old_member, Ordering::Relaxed);
-        self.is_upgrading.store(
-            (1..PROTOCOL_OF_STREAMS).contains(&cluster_state.protocol_version),
-            Ordering::Relaxed,
-        );
 
         // This comes last, so that a request that has waited isn't refused.
         self.outage
             .send_replace(unavailable_since.map(|since| Duration::from_millis(now.since(since))));
-    }
-
-    pub(super) fn is_upgrading(&self) -> bool {
-        self.is_upgrading.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_outage(&self, limit: Duration) -> bool {

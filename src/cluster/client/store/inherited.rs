@@ -9,7 +9,7 @@ use orbweb_protocol::value::{
 };
 use orbweb_runtime::tasks::lock;
 
-pub(super) fn marker_of(group: GroupId) -> ValueKey {
+fn marker_of(group: GroupId) -> ValueKey {
     ValueKey::new(KeySpace::GROUP_MARKERS, &group.to_bytes())
         .expect("a short name")
         .in_group(Some(group))

@@ -76,9 +76,9 @@ impl Store {
         Ok(page)
     }
 
-    /// Nodes of release 0.5 would take a cursor with a tag for the end.
+    /// What a cursor remembers of the layout; 0 if it needs none, or the layout is unknown.
     fn layout_tag(&self, space: KeySpace) -> u64 {
-        if self.is_direct || !space.is_database() || self.inner.conditions.is_upgrading() {
+        if self.is_direct || !space.is_database() {
             return 0;
         }
         self.known_layout().map_or(0, |layout| 1 + layout.version % 31)

@@ -79,12 +79,6 @@ impl Store {
         self.inner.conditions.layout()
     }
 
-    /// The layout that a node of release 0.4 with this node's settings uses.
-    pub fn released_layout(&self) -> Arc<ClusterLayout> {
-        let known = self.known_layout().filter(|layout| layout.is_inherited());
-        known.unwrap_or_else(|| ClusterLayout::inherited(&self.inner.layout.configured).into())
-    }
-
     /// A number that grows whenever this node learns of another layout.
     pub fn layout_changes(&self) -> u64 {
         self.inner.conditions.layout_changes()

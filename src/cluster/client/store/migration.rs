@@ -20,7 +20,6 @@ use futures_util::stream;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
-use super::inherited::marker_of;
 use super::layout::{RETRY_INTERVAL, guard_version};
 use super::{Store, StoreError};
 use crate::mutant::{Rule, is_disabled};
@@ -206,15 +205,6 @@ impl Store {
             let counter = self.read_counter([source, target], &source_fence, layout).await?;
             let mut guards = vec![target_fence];
             guards.extend((!is_disabled(Rule::GuardMoves)).then_some(counter));
-            // A node of release 0.5 fills a group without the counters, and then sets its marker.
-            if layout.is_inherited()
-                && let Some(key) = moves[0].to.group().map(marker_of)
-            {
-                guards.push(ValueGuard {
-                    version: guard_version(&self.read(key.clone()).await?),
-                    key,
-                });
-            }
             let Some(copied) = self.copy(&moves[..count], guards).await? else {
                 self.forget_fence(target);
                 continue;
@@ -343,8 +333,8 @@ impl Store {
         layout: &ClusterLayout,
         to: &ValueKey,
     ) -> Result<bool, StoreError> {
-        // A node of release 0.5 would ignore the tombstone.
-        if self.inner.conditions.is_upgrading() || layout.is_inherited() {
+        // An inherited layout doesn't name the source of a key that is outside its group.
+        if layout.is_inherited() {
             return Err(StoreError::NoMemory);
         }
         let Some(from) = layout.source_of(to) else { return Ok(false) };

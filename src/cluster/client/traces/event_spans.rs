@@ -53,7 +53,6 @@ impl Tracer {
                     | OperationBody::PublishTransient { message, .. },
                 ..
             })
-            | PeerFrame::Fanout { channel, message, .. }
             | PeerFrame::Query { channel, query: Query::Fanout(message), .. } => {
                 owner_span(message, channel)
             }

@@ -28,7 +28,7 @@ struct Peer {
     standing: Standing,
     /// `None` until it is live.
     name: Option<NodeName>,
-    /// Whether a packet has arrived, which proves that the node understands them.
+    /// Whether a packet has arrived. Otherwise the node has no publications to send again.
     has_sent: bool,
     /// Retransmissions since the last acknowledgement.
     retries: u32,
@@ -192,11 +192,6 @@ impl Peers {
         self.peers.get(&node).map_or(0, |peer| peer.channel.acked())
     }
 
-    /// Whether a node understands packets. After a rollback, some nodes still do.
-    pub(super) fn is_supported_by(&self, node: Incarnation, cx: &Context<'_>) -> bool {
-        cx.is_supported() || self.peers.get(&node).is_some_and(|peer| peer.has_sent)
-    }
-
     fn get_or_insert(&mut self, node: Incarnation, now: Millis) -> &mut Peer {
         self.peers.entry(node).or_insert_with(|| {
             self.last_generation += 1;
@@ -216,7 +211,7 @@ impl Peers {
 impl Peer {
     fn flush(&mut self, node: Incarnation, cx: &mut Context<'_>) {
         let is_reachable = matches!(self.standing, Standing::Live | Standing::Unlisted(_));
-        if !is_reachable || !(self.has_sent || cx.is_supported()) {
+        if !is_reachable {
             return;
         }
         while let Some(packet) = self.channel.next_packet(Duration::from_millis(cx.now.0)) {

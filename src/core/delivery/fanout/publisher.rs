@@ -117,7 +117,6 @@ impl Fanout {
                 && pending
                     .sent_in
                     .is_none_or(|sent_in| sent_in != epoch && !is_disabled(Rule::ResendToNewOwner))
-                && (epoch.owner == self.me || self.peers.is_supported_by(epoch.owner, cx))
             {
                 due.push((*number, epoch));
             }
@@ -239,7 +238,7 @@ impl Publisher {
 
     /// Compares this node's promises with those of the preferred owners, for the publications that are overdue.
     pub(super) fn compare_promises(&mut self, cx: &mut Context<'_>) {
-        if !cx.is_supported() || is_disabled(Rule::ComparePromises) {
+        if is_disabled(Rule::ComparePromises) {
             return;
         }
 

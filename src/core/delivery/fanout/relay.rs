@@ -10,7 +10,7 @@ use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{FanoutMessage, Lane, NumberedPublication, PeerFrame};
+use orbweb_protocol::peer::{FanoutMessage, NumberedPublication};
 use orbweb_protocol::time::Millis;
 
 /// The publications that this node has got as an owner, and not confirmed yet.
@@ -181,21 +181,10 @@ impl Fanout {
             return None;
         }
 
-        if self.peers.is_supported_by(node, cx) {
-            let message = FanoutMessage::Deliver { publisher, publication: publication.clone() };
-            let sequence = self.peers.push(node, message, cx.now);
-            self.peers.flush(node, cx);
-            return sequence;
-        }
-
-        // A node of release 0.5 detects no duplicates, so it gets only the first copy.
-        if publication.age_ms > 0 {
-            self.dropped += 1;
-        } else {
-            let NumberedPublication { slot, channel, message, .. } = publication.clone();
-            cx.out.send(node, Lane::Data, PeerFrame::Ephemeral { slot, channel, message });
-        }
-        None
+        let message = FanoutMessage::Deliver { publisher, publication: publication.clone() };
+        let sequence = self.peers.push(node, message, cx.now);
+        self.peers.flush(node, cx);
+        sequence
     }
 
     /// Confirms the publications that all their recipients have acknowledged.

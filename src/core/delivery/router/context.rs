@@ -7,9 +7,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{OperationBody, Query};
-use orbweb_protocol::time::{
-    Millis, OWNER_TIMEOUT_MS, PROTOCOL_OF_LONG_TIMEOUTS, REQUEST_TIMEOUT_MS_MAX,
-};
+use orbweb_protocol::time::Millis;
 
 /// The inputs and output buffers for handling one event.
 pub struct Context<'a> {
@@ -37,11 +35,6 @@ impl Context<'_> {
         kind: &RequestKind,
     ) -> Result<Slot, ErrorCode> {
         let slot = match kind {
-            RequestKind::Read(query)
-                if !query.is_supported(self.ownership.cluster_state().protocol_version) =>
-            {
-                return Err(ErrorCode::NotAvailable);
-            }
             RequestKind::Read(Query::Export(query)) => Some(query.slot),
             RequestKind::Operation(OperationBody::Values(operation)) => {
                 operation.request.slot(self.slots).ok()
@@ -73,14 +66,6 @@ impl Context<'_> {
     /// Whether to ask a node about unanswered requests before they are sent to it again.
     pub(super) fn supports_inquiries(&self, node: Incarnation) -> bool {
         self.ownership.cluster_state().is_live(node) && !is_disabled(Rule::InquireBeforeResending)
-    }
-
-    /// The timeout that a request gets if it asks for this one. An owner could execute a later retry a second time.
-    pub(super) fn limit_timeout(&self, timeout_ms: u64) -> u64 {
-        match self.ownership.cluster_state().protocol_version >= PROTOCOL_OF_LONG_TIMEOUTS {
-            true => timeout_ms.clamp(OWNER_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX),
-            false => OWNER_TIMEOUT_MS,
-        }
     }
 
     pub(super) fn reply(&mut self, to: RequestId, reply: Reply) {

@@ -82,10 +82,7 @@ pub(super) struct PendingQuery {
 
 impl PendingQuery {
     fn send(&mut self, number: u64, owner: Incarnation, context: &mut Context<'_>) {
-        let version = context.ownership.cluster_state().protocol_version;
-        if self.sent_to.is_some() && self.query.is_at_most_once()
-            || !self.query.is_supported(version)
-        {
+        if self.sent_to.is_some() && self.query.is_at_most_once() {
             return;
         }
         (self.sent_to, self.retry) = (Some(owner), Backoff::start(context.now, RETRY_INTERVAL_MS));

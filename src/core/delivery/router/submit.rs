@@ -1,43 +1,24 @@
-//! Submits operations of local clients to the owners, and handles their results. A publication without history is an
-//! operation only if it has an idempotency key. The owner remembers such keys in a stream that stores nothing else.
+//! Submits operations of local clients to the owners, and handles their results. A publication without history is no
+//! operation: see `fanout.rs`.
 use super::{Context, NOT_OWNER_BACKOFF_MS};
 use crate::event::{Reply, RequestId};
 use crate::mutant::{Rule, is_disabled};
 use crate::operations::{Destination, Operations, OperationsToSend};
-use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Inquiry, Lane, OperationBody, Outcome, PeerFrame};
-use orbweb_protocol::user::PROTOCOL_OF_CLIENT_ATTRIBUTES;
 
 impl Operations {
     /// Sends an operation to its owner, and keeps it queued until the owner responds.
     pub(super) fn submit(
         &mut self,
         id: RequestId,
-        mut to: Destination,
+        to: Destination,
         body: OperationBody,
         timeout_ms: u64,
         context: &mut Context<'_>,
     ) {
         let (slot, preferred_owner) = (to.slot, context.preferred_owner(to.slot));
-        if let OperationBody::Publish { message, key } = &body
-            && !to.options.is_stream()
-        {
-            // A member has release 0.5, which doesn't support `fanout.rs`. Delivery is at most once.
-            if key.is_none() {
-                let (channel, message) = (to.channel, message.clone());
-                let Some(owner) = preferred_owner else {
-                    return context.fail(id, ErrorCode::Internal);
-                };
-                let frame = PeerFrame::Fanout { slot, channel, message, forwarded: false };
-                context.out.send(owner, Lane::Data, frame);
-                return context.reply(id, Reply::Published { position: None, copies: 0 });
-            }
-            // The stream only remembers idempotency keys. It drops each publication as soon as enough nodes store the
-            // key.
-            (to.options.history_size, to.options.history_ttl_ms) = (0, IDEMPOTENCY_TTL_MS);
-        }
         let current_owner = self.owner(slot);
         let Some(number) = self.try_push(id, to, body, timeout_ms, context.now) else {
             return context.fail(id, ErrorCode::TooManyRequests);
@@ -59,13 +40,7 @@ impl Operations {
         context: &mut Context<'_>,
     ) {
         let epoch = context.ownership.promised(slot);
-        for mut operation in self.prepare_send(slot, range, epoch, owner, context.now) {
-            if let OperationBody::ClientAttribute(change) = &operation.body
-                && context.ownership.cluster_state().protocol_version
-                    < PROTOCOL_OF_CLIENT_ATTRIBUTES
-            {
-                operation.body = OperationBody::User(change.clone());
-            }
+        for operation in self.prepare_send(slot, range, epoch, owner, context.now) {
             context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
         }
     }

@@ -209,8 +209,7 @@ impl SlotData {
         positions.collect()
     }
 
-    /// The positions that a pull lists for each stream: the ends of earlier epochs, and then the last position. Nodes of
-    /// 0.4 use only the last one.
+    /// The positions that a pull lists for each stream: the ends of earlier epochs, and then the last position.
     pub fn known_positions(&self) -> Vec<LastPosition> {
         let positions = self.streams.iter().flat_map(|(channel, stream)| {
             let ends =

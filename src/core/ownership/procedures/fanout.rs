@@ -174,7 +174,7 @@ impl Ownership {
         let parked = self.node.parked.iter(request.publication.slot);
         let mut earlier = parked.take_while(|other| other.sequence <= request.sequence);
         earlier.any(|other| match &other.frame {
-            PeerFrame::Query { channel, .. } | PeerFrame::Fanout { channel, .. } => {
+            PeerFrame::Query { channel, .. } => {
                 other.from == request.publisher && *channel == request.publication.channel
             }
             _ => false,

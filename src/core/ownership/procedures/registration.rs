@@ -226,7 +226,7 @@ impl Ownership {
         let registration = |(set, (), slots): (_, _, Vec<Slot>)| Registration {
             set,
             slots: ranges_by_term(slots.into_iter().map(with_term)),
-            has_revocations: self.node.reports_revocations(),
+            has_revocations: self.node.registry.has_revocations(),
         };
         group_by_set(sets).map(registration).collect()
     }
@@ -321,7 +321,7 @@ impl Ownership {
                 slots: ranges(slots),
                 is_from_owner,
                 lease_remaining_ms: leased_ms,
-                has_revocations: self.node.reports_revocations(),
+                has_revocations: self.node.registry.has_revocations(),
             }
         };
         group_by_set(sets).map(known).collect()

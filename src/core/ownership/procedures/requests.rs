@@ -10,7 +10,7 @@ use crate::slot::parked::OwnerRequest;
 use crate::slot::state::Role;
 use crate::slot::values::{LargeWrite, OwnedValues, PreparedWrite};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     KeySpace, ScriptJob, ScriptResult, ValueKey, ValueResponse, ValueState,
@@ -169,15 +169,7 @@ impl Ownership {
                 owned.handle_request(request, &mut self.node.context(now, out));
             }
             Route::Park => self.node.parked.park(slot, request, out),
-            Route::Redirect(owner) => match request.frame {
-                PeerFrame::Fanout { slot, channel, message, forwarded: false } => {
-                    if let Some(owner) = owner {
-                        let frame = PeerFrame::Fanout { slot, channel, message, forwarded: true };
-                        out.send(owner, Lane::Data, frame);
-                    }
-                }
-                _ => request.redirect(owner, out),
-            },
+            Route::Redirect(owner) => request.redirect(owner, out),
         }
     }
 
@@ -210,9 +202,7 @@ fn slot_and_epoch(request: &PeerFrame) -> (Slot, Epoch) {
     match request {
         PeerFrame::Operation(operation) => (operation.slot, operation.epoch),
         PeerFrame::Query { slot, epoch, .. } => (*slot, *epoch),
-        PeerFrame::Fanout { slot, .. } | PeerFrame::Unsubscribe { slot, .. } => {
-            (*slot, Epoch::NONE)
-        }
+        PeerFrame::Unsubscribe { slot, .. } => (*slot, Epoch::NONE),
         PeerFrame::Interest { interest, .. } => (interest.slot, Epoch::NONE),
         other => unreachable!("not a request: {other:?}"),
     }

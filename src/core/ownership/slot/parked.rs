@@ -220,7 +220,6 @@ impl Parked {
 fn payload_bytes(frame: &PeerFrame) -> usize {
     match frame {
         PeerFrame::Operation(operation) => operation.body.len(),
-        PeerFrame::Fanout { message, .. } => message.size_bytes(),
         PeerFrame::Query { query, .. } => query.size_bytes(),
         PeerFrame::Interest { interest, .. } => interest.size_bytes(),
         _ => 0,
@@ -232,8 +231,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use orbweb_protocol::channel::Channel;
+    use orbweb_protocol::channel::{Channel, ChannelOptions};
+    use orbweb_protocol::ids::Epoch;
     use orbweb_protocol::message::Message;
+    use orbweb_protocol::peer::Query;
 
     fn request(sequence: u64, since: u64) -> OwnerRequest {
         let frame = PeerFrame::Inspect { number: 1 };
@@ -262,11 +263,13 @@ mod tests {
         let data = vec![b' '; PARKED_BYTES_MAX / 2].into();
         let message = Arc::new(Message { data, ..Message::default() });
         let half = |sequence, since| OwnerRequest {
-            frame: PeerFrame::Fanout {
+            frame: PeerFrame::Query {
+                number: sequence,
                 slot: Slot(1),
                 channel: Channel::parse("c").expect("a name"),
-                message: message.clone(),
-                forwarded: false,
+                epoch: Epoch::NONE,
+                options: ChannelOptions::default(),
+                query: Query::Fanout(message.clone()),
             },
             ..request(sequence, since)
         };

@@ -140,7 +140,7 @@ impl PresenceTracker<'_, '_> {
     /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations and
     /// positions.
     pub(super) fn expire_sessions(&mut self, cx: &mut SlotContext<'_>) {
-        // Release 0.5 stores revocations without the flag.
+        // A disk of release 0.5 has revocations without the flag.
         let has_revocation =
             |record: &UserRecord| record.changes().any(|last| last.change.is_revocation());
         if !cx.node.registry.has_revocations()

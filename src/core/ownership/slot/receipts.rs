@@ -4,7 +4,6 @@ use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use crate::cluster::departures::REJOIN_WINDOW_MS;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::backend::PROTOCOL_OF_UNDELIVERED;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::time::Millis;
@@ -65,11 +64,8 @@ impl OwnedSlot<'_> {
         let Some(wait_ms) = cx.node.webhook_filter.undelivered_after_ms else {
             return Millis::NEVER;
         };
-        // An owner of release 0.5 would drop the events, and after a failover, receipts may be on their way.
-        if cx.node.cluster.protocol_version < PROTOCOL_OF_UNDELIVERED
-            || self.state.may_miss_data(cx.now)
-            || cx.now.since(self.state.won_at) < REJOIN_WINDOW_MS
-        {
+        // After a failover, receipts may be on their way.
+        if self.state.may_miss_data(cx.now) || cx.now.since(self.state.won_at) < REJOIN_WINDOW_MS {
             return cx.now;
         }
 

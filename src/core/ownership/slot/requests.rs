@@ -128,9 +128,6 @@ impl OwnedSlot<'_> {
         let from = request.from;
         match request.frame {
             PeerFrame::Operation(operation) => self.handle_operation(from, operation, cx),
-            PeerFrame::Fanout { channel, message, .. } => {
-                self.state.fan_out(self.id, channel, message, cx.out)
-            }
             PeerFrame::Query { .. } => self.handle_query(request, cx),
             PeerFrame::Unsubscribe { channel, client, detach, .. } => {
                 let subscribers = self.state.subscribers.as_mut();

@@ -177,11 +177,7 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         cx: &SlotContext<'_>,
     ) -> Result<UserState, ErrorCode> {
-        let has_record = || self.data().is_some_and(|data| data.user(channel).is_some());
-        if channel.inbox_user().is_some()
-            && self.may_miss_records(cx)
-            && (cx.node.gateways_await_records() || !has_record())
-        {
+        if channel.inbox_user().is_some() && self.may_miss_records(cx) {
             // Requesters retry the first error at once, but the second can last.
             let is_brief = self.state.may_miss_data(cx.now);
             return Err(if is_brief { ErrorCode::Internal } else { ErrorCode::NoReplica });

@@ -14,9 +14,6 @@ use super::{
 };
 use crate::value::STEP_OVERHEAD_BYTES;
 
-/// The budget for one step of a removal: about 1,000 members. Removing a member costs far more than reading it.
-const REMOVAL_STEP_BYTES: usize = PAGE_BYTES / 8;
-
 /// The parts of each member that a read returns. The other part is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Parts {
@@ -104,7 +101,7 @@ pub enum MemberOp {
     RemoveRange {
         /// The range to remove.
         selection: Selection,
-        /// Whether it may stop early, and leave the rest to another operation. Only release 0.5 asks for that.
+        /// Ignored: it only keeps its place on the wire. No supported release sets it.
         in_steps: bool,
     },
 }
@@ -158,9 +155,7 @@ impl MemberOp {
                 let members = collection.range(0..collection.len(), *end == End::Back);
                 return editor.pop(members.take(saturate(*count)));
             }
-            Self::RemoveRange { selection, in_steps } => {
-                remove_range(editor, selection, *in_steps)?
-            }
+            Self::RemoveRange { selection, .. } => remove_range(editor, selection)?,
         }
         Ok(editor.len().abs_diff(collection.len()) as i64)
     }
@@ -263,26 +258,18 @@ fn sample(editor: &mut Editor<'_>, count: u64, seed: u64, parts: Parts) {
     editor.set_returned(Returned::Members(members.iter().map(|it| parts.of(it)).collect()));
 }
 
-fn remove_range(
-    editor: &mut Editor<'_>,
-    selection: &Selection,
-    in_steps: bool,
-) -> Result<(), OpError> {
+fn remove_range(editor: &mut Editor<'_>, selection: &Selection) -> Result<(), OpError> {
     let collection = editor.collection;
     let ranks = selection.ranks(collection, false);
     if collection.kind() == CollectionKind::List {
         editor.remove_elements(ranks);
         return Ok(());
     }
-    if in_steps {
-        editor.limit(REMOVAL_STEP_BYTES);
-    }
+
     let members =
         editor.take_affordable(collection.range(ranks.clone(), false), |it| it.name.len());
-    match Selection::of_ranks(collection, ranks.start + members.len()..ranks.end) {
-        Some(_) if !in_steps => return Err(OpError::OverBudget),
-        Some(selection) => editor.continue_with(MemberOp::RemoveRange { selection, in_steps }),
-        None => {}
+    if members.len() < ranks.len() {
+        return Err(OpError::OverBudget);
     }
     for member in members.iter() {
         editor.remove(member.name_bytes(), member.value);

@@ -13,9 +13,6 @@ use super::op::{OpError, OpResult};
 use super::{Collection, Returned, Selection};
 use crate::value::StepStatus;
 
-/// The first protocol version whose nodes can store a stream.
-pub const PROTOCOL_OF_STREAMS: u16 = 7;
-
 /// The id of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct EntryId {

@@ -127,20 +127,14 @@ fn a_large_read_continues_after_its_last_member_although_ranks_shift() {
 }
 
 #[test]
-fn a_large_removal_runs_in_steps_or_not_at_all() {
-    let (mut set, selection) = (ranking(15_000), Selection::Ranks(0, 13_999));
-    let whole = CollectionOp::Any(
-        SortedSet,
-        MemberOp::RemoveRange { selection: selection.clone(), in_steps: false },
-    );
-    assert!(whole.run(&set, stamp(1, 2), PAGE_BYTES).is_err());
-    let mut next =
-        Some(CollectionOp::Any(SortedSet, MemberOp::RemoveRange { selection, in_steps: true }));
-    let mut steps = 0;
-    while let Some(op) = next {
-        (next, steps) = (run(&mut set, &op, stamp(1, 2)).output.rest, steps + 1);
-    }
-    assert_eq!((steps, set.len(), set.at(0).map(|it| it.name)), (11, 1_000, Some(&b"14000"[..])));
+fn a_large_removal_runs_at_once_or_not_at_all() {
+    let set = ranking(15_000);
+    let selection = Selection::Ranks(0, 13_999);
+    let op = CollectionOp::Any(SortedSet, MemberOp::RemoveRange { selection, in_steps: false });
+    assert!(op.run(&set, stamp(1, 2), PAGE_BYTES).is_err());
+
+    let result = op.run(&set, stamp(1, 2), usize::MAX).expect("it is within the budget");
+    assert!(result.output.rest.is_none());
 }
 
 #[test]

@@ -10,9 +10,6 @@ use crate::ids::{Incarnation, Slot};
 use crate::message::{Message, PUBLICATION_OVERHEAD_BYTES};
 use crate::reliable_channel::ChannelMessage;
 
-/// The first version with these messages.
-pub const PROTOCOL_OF_RELIABLE_FANOUT: u16 = 7;
-
 /// A publication without history, with the numbers by which a receiver detects a duplicate.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NumberedPublication {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Lane;
-use crate::backend::PROTOCOL_OF_UNDELIVERED;
 use crate::backup::{Entry, ExportPage, ExportQuery};
 use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Position};
@@ -65,11 +64,6 @@ impl Query {
     /// Whether it reads values, and doesn't only wait for them to appear.
     pub fn reads_values(&self) -> bool {
         matches!(self, Self::Values(query) if !query.is_wait())
-    }
-
-    /// Whether nodes with this protocol version know the query.
-    pub fn is_supported(&self, version: u16) -> bool {
-        !matches!(self, Self::Undelivered) || version >= PROTOCOL_OF_UNDELIVERED
     }
 
     /// Whether the requester must not retry the query, because the owner may have acted on it.

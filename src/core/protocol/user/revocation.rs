@@ -13,9 +13,6 @@ pub const REVOCATIONS_MAX: usize = 64;
 /// Maximum size of a token id in bytes. It equals the gateway's limit.
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
-/// The first protocol version in which nodes announce that their cluster has revocations.
-pub const PROTOCOL_OF_REVOCATION_FLAG: u16 = 7;
-
 /// Keys of revocations and of positions start with this character.
 const RESERVED: char = '\0';
 const ISSUED_BEFORE_KEY: &str = "\0made before";

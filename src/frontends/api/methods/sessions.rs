@@ -109,18 +109,13 @@ impl Api {
 
     /// How many messages in a user's inbox no device has received.
     pub(super) async fn undelivered_count(&self, user: &str) -> Result<u64, ApiError> {
-        let not_available = |reason: &str| Err(ApiError::NotAvailable(reason.to_owned()));
         if !self.offline_messages {
-            return not_available("clients confirm no messages: `session.offline_messages` is off");
+            let reason = "clients confirm no messages: `session.offline_messages` is off";
+            return Err(ApiError::NotAvailable(reason.to_owned()));
         }
 
         let (inbox, options) = self.owners.inbox(user)?;
-        let response = match self.owners.read(inbox, options.options(), Query::Undelivered).await {
-            Err(ApiError::Refused(ErrorCode::NotAvailable)) => {
-                return not_available("a node still runs release 0.5");
-            }
-            response => response?,
-        };
+        let response = self.owners.read(inbox, options.options(), Query::Undelivered).await?;
         match &*response {
             Response::Undelivered(count) => Ok(*count),
             response => Err(unexpected_reply(response)),

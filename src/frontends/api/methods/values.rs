@@ -301,7 +301,6 @@ impl From<StoreError> for ApiError {
             StoreError::Limit(_) | StoreError::TooLarge | StoreError::TooManyMembers(_) => {
                 Self::LimitExceeded(error.to_string())
             }
-            StoreError::NoStreams => Self::NotAvailable(error.to_string()),
             StoreError::Busy => Self::Busy,
             StoreError::NoMemory => Self::Refused(ErrorCode::NoMemory),
             StoreError::NoDisk => Self::Refused(ErrorCode::NoDisk),

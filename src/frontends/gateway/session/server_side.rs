@@ -150,7 +150,7 @@ impl Session {
         };
 
         match reply {
-            // An owner of release 0.5 may respond without the record.
+            // No session starts without its record, which has the revocations.
             Reply::Subscribed(subscribed)
                 if !is_own_inbox || subscribed.user.channels().is_some() =>
             {

@@ -110,11 +110,10 @@ impl CloseReports {
         now: Instant,
     ) {
         let mut by_worker = BTreeMap::<_, Vec<_>>::new();
-        // Without its bindings, nobody knows whether a client's user is back.
-        let is_reported =
-            |it: &ClientBackup| it.bindings.is_some() && self.mode != NodeDownClose::Never;
-        for client in clients.into_iter().filter(is_reported) {
-            by_worker.entry(client.worker().cloned()).or_default().push(client);
+        if self.mode != NodeDownClose::Never {
+            for client in clients {
+                by_worker.entry(client.worker().cloned()).or_default().push(client);
+            }
         }
         self.reports.extend(by_worker.into_iter().map(|(worker, remaining)| Report {
             node,

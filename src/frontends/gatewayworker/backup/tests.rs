@@ -46,7 +46,7 @@ pub(super) fn backup_of(client: u32, session: usize) -> ClientBackup {
         port: 8282,
         from,
         session: vec![b's'; session].into(),
-        bindings: None,
+        bindings: ClientBindings::default(),
     }
 }
 
@@ -111,14 +111,8 @@ fn the_backup_node_is_the_next_node() {
 }
 
 #[test]
-fn a_backup_is_decoded_with_and_without_bindings() {
-    let client = backup_of(8, 3);
-    let encoded = rmp_serde::to_vec(&(client.id, client.port, client.from, &client.session))
-        .expect("encoded");
-    assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));
-
-    let bindings =
-        Some(ClientBindings { user: Some("ann".into()), worker: None, groups: Vec::new() });
+fn a_backup_is_decoded_without_groups() {
+    let bindings = ClientBindings { user: Some("ann".into()), worker: None, groups: Vec::new() };
     let client = ClientBackup { bindings, ..backup_of(8, 3) };
     let encoded = rmp_serde::to_vec(&client).expect("encoded");
     assert_eq!(orbweb_protocol::msgpack::decode(&encoded).ok(), Some(client));

@@ -127,7 +127,7 @@ impl Client {
             true => directory.groups(id).map(|group| Bytes::copy_from_slice(group)).collect(),
             false => Vec::new(),
         };
-        let bindings = Some(ClientBindings { user, worker: self.worker.to_ref(), groups });
+        let bindings = ClientBindings { user, worker: self.worker.to_ref(), groups };
         let session = Bytes::copy_from_slice(directory.session(id));
         ClientBackup { id, port: self.listener.port, from, session, bindings }
     }

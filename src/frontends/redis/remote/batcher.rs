@@ -190,9 +190,7 @@ impl Sender {
 fn may_concern_one(reply: &RemoteReply) -> bool {
     match reply {
         RemoteReply::Declined => true,
-        RemoteReply::Failed(error) => {
-            [OOM, StoreError::NoStreams.into(), StoreError::TooLarge.into()].contains(error)
-        }
+        RemoteReply::Failed(error) => [OOM, StoreError::TooLarge.into()].contains(error),
         _ => false,
     }
 }

@@ -97,7 +97,7 @@ impl RemoteRunner {
     fn execute(&self, job: &ScriptJob) -> Result<Finished, RemoteReply> {
         let RemoteRequest { work, watched, group, layout } =
             self.decode(&job.code).ok_or(RemoteReply::Declined)?;
-        let layout = layout.map_or_else(|| self.store.released_layout(), Arc::new);
+        let layout = Arc::new(layout.ok_or(RemoteReply::Declined)?);
         let (store, bytes_max) = (self.store.clone(), self.limits.memory_bytes);
         let slot = OwnedSlot { store, slot: job.slot, layout: layout.clone(), group, bytes_max };
         for guard in &watched {
@@ -133,7 +133,6 @@ impl RemoteRunner {
             .is_some()
             .then(|| (layout.clone(), values.used_keys().cloned().collect()));
         let (mut transaction, mut reply) = (values.into_transaction(), encode(&reply));
-        self.store.check_types(&transaction).map_err(|error| RemoteReply::Failed(error.into()))?;
         transaction.guards.extend(watched);
         if reply.len() > REPLY_BYTES_MAX {
             let steps = self.store.steps_to_upload(job.slot, &reply);

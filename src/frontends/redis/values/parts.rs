@@ -96,7 +96,7 @@ pub(crate) fn run_parts(
             PlanPart::Script(call) => PartResult::Script(run_script(call, values)?),
             PlanPart::Command(call, keys) => {
                 let plan = call.with_call(layout, |command, call| command.planner()?(call));
-                // A sender that omits its layout may have other key groups.
+                // A sender of another release may plan the command with other keys.
                 let plan =
                     plan.ok().filter(|plan| plan.keys().eq(&keys)).ok_or(RemoteReply::Declined)?;
                 let reply = plan.run_on(values);

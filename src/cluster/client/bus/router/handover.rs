@@ -14,9 +14,6 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::reliable_channel::ReceivePosition;
 
-/// The first version whose nodes pass a queue on to a successor.
-pub const PROTOCOL_OF_BUS_HANDOVER: u16 = 7;
-
 /// Where a process has stopped receiving. The next release must be able to read it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Checkpoint {

@@ -27,7 +27,7 @@ pub struct BusMembers {
     pub exited: BTreeSet<Incarnation>,
     /// Whether this node has no reason to expect further members.
     pub is_complete: bool,
-    /// This process, if all members would pass their queues for it on to its successor.
+    /// This process. The members pass their queues for it on to a successor that names it.
     pub resumable_as: Option<Incarnation>,
 }
 

@@ -235,17 +235,3 @@ fn a_node_without_subscribers_stops_getting_publications_after_its_return() {
     publish(&mut mesh, owner, "1");
     assert_eq!(mesh.sent.map(|sent| sent.len()), Some(0));
 }
-
-#[test]
-fn beside_release_0_5_only_its_frames_are_sent() {
-    let (mut mesh, nodes @ [_, successor, third]) = cluster();
-    let mixed = ClusterState { protocol_version: 6, ..mesh.cluster_state(&nodes, &[]) };
-    mesh.set_cluster_state(&nodes, &mixed);
-    mesh.drop_if =
-        |frame| matches!(frame, PeerFrame::Reliable(_) | PeerFrame::ComparePromises { .. });
-    subscribe(&mut mesh, third);
-
-    publish(&mut mesh, successor, "1");
-    mesh.run(1_000);
-    assert_eq!((received(&mesh, third), mesh.dropped.len()), (vec!["1"], 0));
-}

@@ -95,7 +95,7 @@ fn read_into(mut on_disk: RecoveredState, file: &[u8]) -> RecoveredState {
 
 impl Mesh {
     /// Three new nodes, the first of which is restored from disk.
-    fn restored(recovered: RecoveredState) -> Self {
+    pub(super) fn restored(recovered: RecoveredState) -> Self {
         Self::restored_with(recovered, &EventFilter::default())
     }
 

@@ -104,11 +104,9 @@ fn a_substitute_follower_commits_no_revocation() {
 }
 
 #[test]
-fn revocations_from_before_an_upgrade_count_and_each_disk_knows_of_them() {
+fn each_disk_knows_that_its_cluster_has_revocations() {
     let (mut mesh, nodes @ [owner, follower, third, ..]) = five_nodes(false);
     let mut disks = Disks::attach(&mut mesh);
-    let mixed = ClusterState { protocol_version: 6, ..mesh.cluster_state(&nodes, &[]) };
-    mesh.set_cluster_state(&nodes, &mixed);
     revoke(&mut mesh, owner);
 
     heal(&mut mesh);
@@ -116,4 +114,21 @@ fn revocations_from_before_an_upgrade_count_and_each_disk_knows_of_them() {
     assert!(nodes.iter().all(|node| disks.read(*node).votes.expect("votes").has_revocations));
     run_without(&mut mesh, &[owner, follower], 6_000);
     assert_eq!(connect(&mut mesh, third), Err(ErrorCode::NoReplica));
+}
+
+/// Release 0.5 wrote revocations to its disks without the flag.
+#[test]
+fn a_restored_revocation_sets_the_flag() {
+    let (mut mesh, [owner, ..]) = five_nodes(false);
+    let mut disks = Disks::attach(&mut mesh);
+    revoke(&mut mesh, owner);
+    disks.sync(&mut mesh);
+
+    // This restores the slots, but not the votes, which have the flag.
+    let mut mesh = Mesh::restored(disks.read(owner));
+    let mut disks = Disks::attach(&mut mesh);
+    mesh.run(6_000);
+    disks.sync(&mut mesh);
+    let has_flag = |node: &Incarnation| disks.read(*node).votes.expect("votes").has_revocations;
+    assert!(mesh.machines.keys().all(has_flag));
 }

@@ -34,7 +34,7 @@ impl StagedTable {
 
         for delta in &part.deltas {
             match delta {
-                // Release 0.5 sends a flush after the values that must survive it.
+                // It would also remove the values of the earlier parts.
                 ValueDelta::FlushSpace { .. } if self.has_parts => return None,
                 ValueDelta::FlushSpace { key } => self.copy.flush_space(key.space(), self.stamp),
                 _ if !base.can_apply(delta) => return None,

@@ -51,7 +51,7 @@ impl OwnedSlot<'_> {
 
         // The publications that these ask for may be in a stream that only missing nodes have.
         let needs_all = matches!(recover, Recover::Last | Recover::Since(_) | Recover::Unread(_));
-        if needs_all && self.state.may_miss_data(cx.now) && cx.node.gateways_await_records() {
+        if needs_all && self.state.may_miss_data(cx.now) {
             return ErrorCode::Internal.into();
         }
 

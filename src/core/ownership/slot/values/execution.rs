@@ -7,7 +7,7 @@ use super::draft::{Draft, Write};
 use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::collection::{CollectionOp, MemberOp, PAGE_BYTES};
+use orbweb_protocol::collection::PAGE_BYTES;
 use orbweb_protocol::peer::{ValueDelta, ValueSnapshot, ValuesSnapshot};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
@@ -206,11 +206,7 @@ impl<'a> Execution<'a> {
         let run = |draft: &mut Draft| match &step.edit {
             ValueEdit::Collection(op) => {
                 let outcome = draft.run_op(op, stamp.into(), budget).ok()?;
-                let may_continue = matches!(
-                    **op,
-                    CollectionOp::Any(_, MemberOp::RemoveRange { in_steps: true, .. })
-                );
-                (may_continue || outcome.rest().is_none()).then_some(outcome)
+                outcome.rest().is_none().then_some(outcome)
             }
             ValueEdit::CopyCollection(source) => {
                 let collection = table.value(source, now).and_then(|value| value.collection);

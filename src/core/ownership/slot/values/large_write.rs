@@ -19,8 +19,6 @@ use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{ScriptResult, TRANSACTION_BYTES_MAX};
 
-/// An earlier follower discards its parts when another change comes between them.
-const PROTOCOL_OF_INTERLEAVED_PARTS: u16 = 7;
 /// How many parts are logged together. The next ones wait for their commit.
 const WINDOW_PARTS: usize = 4;
 
@@ -171,18 +169,13 @@ impl OwnedValues<'_, '_> {
         write.basis == self.basis(script_time, cx) && write.parts.as_ref().is_none_or(has_room)
     }
 
-    /// Logs the next parts, once the earlier ones are committed. Returns false if they must go all at once.
-    pub(super) fn send_window(&mut self, parts: &mut Parts, cx: &mut SlotContext<'_>) -> bool {
-        if cx.node.cluster.protocol_version < PROTOCOL_OF_INTERLEAVED_PARTS {
-            return false;
-        }
-
+    /// Logs the next parts, once the earlier ones are committed.
+    pub(super) fn send_window(&mut self, parts: &mut Parts, cx: &mut SlotContext<'_>) {
         if self.0.log_or_open(cx).committed() >= parts.last_index {
             for _ in 0..WINDOW_PARTS.min(parts.unsent.len()) {
                 self.send_part(parts, cx);
             }
         }
-        true
     }
 
     fn send_part(&mut self, parts: &mut Parts, cx: &mut SlotContext<'_>) {

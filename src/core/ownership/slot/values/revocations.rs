@@ -8,20 +8,6 @@ use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::PROTOCOL_OF_REVOCATION_FLAG;
-
-impl NodeState {
-    /// A gateway of release 0.5 admits a user whose record is refused, so even an outdated record is safer.
-    pub(crate) fn gateways_await_records(&self) -> bool {
-        self.cluster.protocol_version >= PROTOCOL_OF_REVOCATION_FLAG
-    }
-
-    /// Whether frames to other nodes have the flag.
-    pub(crate) fn reports_revocations(&self) -> bool {
-        self.registry.has_revocations()
-            && self.cluster.protocol_version >= PROTOCOL_OF_REVOCATION_FLAG
-    }
-}
 
 impl OwnedSlot<'_> {
     /// Whether missing nodes may have a revocation that this owner lacks. Unlike values, users don't resume after
@@ -39,12 +25,7 @@ impl OwnedSlot<'_> {
 
     /// Sets the flag, and starts to register it. Returns whether a revocation may be committed.
     pub(crate) fn register_revocations(&self, cx: &mut SlotContext<'_>) -> bool {
-        let NodeState { cluster, registry, pending, .. } = &mut *cx.node;
-        if cluster.protocol_version < PROTOCOL_OF_REVOCATION_FLAG {
-            // The scan of the slots sets it after the upgrade.
-            return true;
-        }
-
+        let NodeState { registry, pending, .. } = &mut *cx.node;
         let batch = registry.record_revocations();
         if registry.batches.get(&self.id).is_none_or(|own| *own < batch) {
             registry.enqueue(self.id);

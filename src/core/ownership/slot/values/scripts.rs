@@ -241,11 +241,11 @@ impl OwnedValues<'_, '_> {
                 .executed
                 .as_ref()
                 .is_ok_and(|executed| self.check_capacity(executed, cx).is_ok());
-        let goes_on = may_succeed
-            && write
-                .parts
-                .as_mut()
-                .is_some_and(|parts| self.send_window(parts, cx) && !parts.are_sent());
+        let mut goes_on = false;
+        if may_succeed && let Some(parts) = &mut write.parts {
+            self.send_window(parts, cx);
+            goes_on = !parts.are_sent();
+        }
         // A full log would park the request, which voids the write.
         let goes_on = goes_on || !self.0.state.accepts_changes();
 

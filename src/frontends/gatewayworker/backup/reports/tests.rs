@@ -51,11 +51,11 @@ impl Survivor {
             port: 8282,
             from: "192.0.2.1:5".parse().expect("an address"),
             session: Bytes::new(),
-            bindings: Some(ClientBindings {
+            bindings: ClientBindings {
                 groups: Vec::new(),
                 user: Some(user.into()),
                 worker: Some(WorkerRef::Named("127.0.0.1:App:0".to_owned())),
-            }),
+            },
         });
         let mut reports = CloseReports::new(LOCAL, mode);
         reports.start(FAILED, roster.cluster().nodes[&LOCAL].address, clients.into(), now);
