@@ -13,6 +13,8 @@ use orbweb_protocol::time::Millis;
 
 /// How many absent members are remembered in addition to those that a quorum counts.
 const UNCOUNTED_MAX: usize = 64;
+/// How many vacated addresses are remembered in addition to those of seeds.
+const VACATED_MAX: usize = 64;
 /// How long the address of a member is dialed, unless a quorum counts it.
 pub const DIAL_TTL_MS: u64 = 3_600_000;
 
@@ -50,6 +52,8 @@ pub struct AbsentMember {
 #[derive(Debug)]
 pub(super) struct AbsentMembers {
     pub(super) by_name: BTreeMap<NodeName, AbsentMember>,
+    /// The addresses that members have left, oldest first. They stay here when the member returns elsewhere.
+    pub(super) vacated: Vec<MemberAddress>,
     /// The live members at the last observation.
     live: Vec<Arc<LiveMember>>,
 }
@@ -67,7 +71,7 @@ impl AbsentMembers {
         };
         let by_name =
             stored.iter().map(|member| (member.name.clone(), absent(member.address))).collect();
-        Self { by_name, live: Vec::new() }
+        Self { by_name, vacated: stored.to_vec(), live: Vec::new() }
     }
 
     /// Compares the `live` members, which are sorted by name, with the last ones.
@@ -102,6 +106,18 @@ impl AbsentMembers {
         self.drop_oldest(is_counted);
     }
 
+    /// Forgets the oldest vacated addresses, except those of seeds: they are dialed for ever.
+    pub(super) fn limit_vacated(&mut self, seeds: &[SocketAddr]) {
+        let is_no_seed = |member: &MemberAddress| !seeds.contains(&member.address);
+        let others = self.vacated.iter().filter(|member| is_no_seed(member)).count();
+        let mut excess = others.saturating_sub(VACATED_MAX);
+        self.vacated.retain(|member| {
+            let is_forgotten = excess > 0 && is_no_seed(member);
+            excess -= usize::from(is_forgotten);
+            !is_forgotten
+        });
+    }
+
     /// Stops dialing and reporting the members that an operator has removed.
     pub(super) fn forget(&mut self, is_removed: impl Fn(&NodeName) -> bool) {
         for (_, absent) in self.by_name.iter_mut().filter(|(name, _)| is_removed(name)) {
@@ -132,6 +148,9 @@ impl AbsentMembers {
             is_recent: true,
         };
         self.by_name.insert(member.id.name.clone(), absent);
+
+        self.vacated.retain(|earlier| earlier.address != member.address);
+        self.vacated.push(MemberAddress { name: member.id.name.clone(), address: member.address });
     }
 
     /// A new node replaces the member that has been missing for longest.

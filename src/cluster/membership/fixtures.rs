@@ -65,6 +65,7 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
         quorum: Verdict { serving: Serving::Full, ..Verdict::default() },
         membership_to_save: Membership::default(),
         absent: BTreeMap::new(),
+        vacated: Vec::new(),
         missing_seeds: Vec::new(),
         healthy: true,
         identity: Default::default(),

@@ -218,6 +218,7 @@ impl MemberTracker {
         };
         let quorum = self.count_members(now, observation);
         self.absent.observe(now, &members, |name| quorum.counts(name));
+        self.absent.limit_vacated(&inputs.seeds.addresses);
         let lost = self.lost_addresses();
         self.update_cluster_id(&members, &quorum);
 
@@ -234,6 +235,7 @@ impl MemberTracker {
             identity: Identity { cluster: self.me.metadata.cluster, disk: self.disk },
             membership_to_save: self.quorum.to_save(),
             absent: self.absent.by_name.clone(),
+            vacated: self.absent.vacated.clone(),
             missing_seeds,
             dial_targets: self.dial_targets(&members, inputs.seeds, &lost),
             relays,

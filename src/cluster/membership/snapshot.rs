@@ -87,6 +87,8 @@ pub struct Snapshot {
     pub membership_to_save: Membership,
     /// The members that have failed or left, by name.
     pub absent: BTreeMap<NodeName, AbsentMember>,
+    /// The addresses that members have left, oldest first.
+    pub vacated: Vec<MemberAddress>,
     /// With `partition = "majority"` but without `bootstrap_expect`, the seeds that aren't in the view.
     pub missing_seeds: Vec<String>,
     /// The addresses to link with: those of the other live members, the seeds, and recently lost members.
@@ -142,6 +144,13 @@ impl Snapshot {
         let known: BTreeMap<_, _> =
             expected.map(|(name, absent)| (name, absent.address)).chain(live()).collect();
         let others = known.iter().filter(|(name, _)| ***name != self.me.name);
+        let others = others.map(|(&name, &address)| MemberAddress { name: name.clone(), address });
+
+        // These must ask for no merge after a restart. They come first, because the last address of a name is dialed.
+        let vacated_seeds = self.vacated.iter().filter(|MemberAddress { name, address }| {
+            let is_listed = known.values().any(|listed| listed == address);
+            !is_listed && *name != self.me.name && self.seeds.contains(address)
+        });
         Members {
             last_known: last_known.into_iter().cloned().collect(),
             stable: known
@@ -152,9 +161,7 @@ impl Snapshot {
                 .collect(),
             membership: self.membership_to_save.clone(),
             identity: self.identity,
-            addresses: others
-                .map(|(&name, &address)| MemberAddress { name: name.clone(), address })
-                .collect(),
+            addresses: vacated_seeds.cloned().chain(others).collect(),
         }
     }
 
@@ -165,6 +172,9 @@ impl Snapshot {
             .absent
             .iter()
             .map(|(name, absent)| MemberAddress { name: name.clone(), address: absent.address });
+        let at_seeds = self.members.iter().filter(|member| self.seeds.contains(&member.address));
+        let at_seeds = at_seeds
+            .map(|member| MemberAddress { name: member.id.name.clone(), address: member.address });
         Admission {
             cluster: self.identity.cluster,
             is_name_accepted: self
@@ -175,6 +185,7 @@ impl Snapshot {
                 .chain(self.absent.values().filter_map(|absent| absent.incarnation))
                 .collect(),
             lost: lost.collect(),
+            addresses: self.vacated.iter().cloned().chain(at_seeds).collect(),
         }
     }
 

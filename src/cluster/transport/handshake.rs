@@ -61,11 +61,12 @@ impl Handshake<'_> {
 
         let version = self.validate_hello(hello)?;
         self.mesh.check_disk(&own, hello).await?;
+        self.mesh.record_addresses(hello);
         if self.role == Role::Dialler {
             // A dual-stack socket reports an IPv4 address in its IPv6 form.
             let mut address = self.connection.remote_address();
             address.set_ip(address.ip().to_canonical());
-            self.mesh.check_cluster(address, hello)?;
+            self.mesh.check_cluster(address, hello).await?;
         }
 
         let accept = LinkFrame::Accept(Accept { version });

@@ -58,7 +58,7 @@ pub use stats::LinkStatus;
 pub use tls::{SERVER_NAME, TlsError};
 pub use transport::{SOCKET_BUFFER_BYTES, udp};
 
-use orbweb_protocol::identity::{Admission, Provenance};
+use orbweb_protocol::identity::{AddressHistory, Admission, Provenance};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::{CloseCode, Hello, Refusal};
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -174,6 +174,8 @@ struct Mesh {
     direct_link_refs: Arc<()>,
     dials: dial::Dials,
     admission: Mutex<Admission>,
+    /// Lock it after `admission`. Handshakes wait for its changes.
+    history: watch::Sender<AddressHistory>,
     address_cache: address_cache::AddressCache,
     limiter: Arc<limiter::HandshakeLimiter>,
     refusal_log: limiter::LoggedRefusals,
@@ -219,6 +221,7 @@ impl Peers {
             direct_link_refs: Arc::default(),
             dials: dial::Dials::default(),
             admission: Mutex::default(),
+            history: watch::Sender::default(),
             address_cache: address_cache::AddressCache::default(),
             limiter: Arc::default(),
             refusal_log: limiter::LoggedRefusals::default(),
@@ -261,7 +264,7 @@ impl Peers {
 
     /// Sets which nodes a dial may link with. Call this before their addresses become targets.
     pub fn set_admission(&self, admission: Admission) {
-        *tasks::lock(&self.mesh.admission) = admission;
+        self.mesh.set_admission(admission);
     }
 
     /// Maintains a liveness connection to each linked node, and the requested direct links. `listener` must be bound to
@@ -378,6 +381,7 @@ impl Mesh {
     /// exported from the TLS session.
     fn hello(&self, keying_material: [u8; 32]) -> Hello {
         let config = &self.config;
+        let provenance = self.provenance();
         Hello {
             version_min: *config.versions.start(),
             version_max: *config.versions.end(),
@@ -390,7 +394,8 @@ impl Mesh {
             age_ms: self.age_ms(),
             links: self.registry.count() as u32,
             proofs: self.proof_keys.prove(&keying_material, &config.node),
-            provenance: Some(self.provenance()),
+            provenance: Some(provenance),
+            addresses: self.addresses_to_report(provenance),
         }
     }
 

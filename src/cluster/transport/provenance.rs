@@ -1,16 +1,41 @@
 //! Applies the rules of [`orbweb_protocol::identity`] in a handshake: they keep out other clusters, and copied disks.
 use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::Mesh;
 use super::refusal::HandshakeError;
-use orbweb_protocol::identity::{DiskUser, Identity, Provenance};
+use orbweb_protocol::identity::{Admission, Answer, DiskUser, Identity, Provenance};
 use orbweb_protocol::link::{Hello, Refusal};
+use orbweb_protocol::membership::MemberAddress;
 use orbweb_runtime::tasks::lock;
 
 /// A new node looks for its seeds for this long, before a cluster that remembers its address may take it in.
 const SEED_TIMEOUT_MS: u64 = 2_000;
+/// How long a new node waits for its other seeds before it joins the cluster at the first one. They may be down.
+const OTHER_SEEDS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Mesh {
+    pub(super) fn set_admission(&self, admission: Admission) {
+        let mut current = lock(&self.admission);
+        self.history.send_modify(|history| history.record_own(&admission, self.age_ms()));
+        *current = admission;
+    }
+
+    /// Records the addresses in a valid hello.
+    pub(super) fn record_addresses(&self, hello: &Hello) {
+        let seeds = &lock(&self.admission).seeds;
+        self.history.send_modify(|history| history.record_hello(hello, seeds, self.age_ms()));
+    }
+
+    /// Returns the addresses for this node's hello.
+    pub(super) fn addresses_to_report(&self, own: Provenance) -> Vec<MemberAddress> {
+        let Some(cluster) = own.identity.cluster else { return Vec::new() };
+        let admission = lock(&self.admission);
+        self.history.borrow().to_report(cluster, &admission)
+    }
+
     /// Returns the identity fields of this node's hello.
     pub(super) fn provenance(&self) -> Provenance {
         let stored = self.config.provenance;
@@ -32,14 +57,23 @@ impl Mesh {
     }
 
     /// Checks the node that has answered at an address which this node has dialled.
-    pub(super) fn check_cluster(
+    pub(super) async fn check_cluster(
         &self,
         address: SocketAddr,
         hello: &Hello,
     ) -> Result<(), HandshakeError> {
         let theirs = hello.provenance.unwrap_or_default();
+        if theirs.identity.cluster.is_some() && self.provenance().identity.cluster.is_none() {
+            self.wait_for_other_seeds(address).await;
+        }
+
         let own = self.provenance();
-        if lock(&self.admission).admits(own, address, &hello.node, theirs) {
+        let me = self.incarnation();
+        let answer = Answer { me, own, address, peer: &hello.node, theirs, now_ms: self.age_ms() };
+        let admission = lock(&self.admission);
+        let mut is_admitted = false;
+        self.history.send_modify(|history| is_admitted = admission.admit(&answer, history));
+        if is_admitted {
             return Ok(());
         }
 
@@ -51,6 +85,17 @@ impl Mesh {
                 HandshakeError::Other("one of the two nodes has yet to join a cluster".to_owned())
             }
         })
+    }
+
+    /// Waits for the hellos of the other seeds, which may dispute the address. The cluster that `join` was written for
+    /// reports all of them in its first hello, so usually there is no wait.
+    async fn wait_for_other_seeds(&self, address: SocketAddr) {
+        let mut others = lock(&self.admission).seeds.clone();
+        others.retain(|seed| *seed != address);
+
+        let mut history = self.history.subscribe();
+        let all_known = history.wait_for(|history| others.iter().all(|seed| history.knows(*seed)));
+        let _in_time = timeout(OTHER_SEEDS_TIMEOUT, all_known).await.is_ok();
     }
 
     /// Refuses the link if one of its nodes has a copy of the other's disk, or the peer one of a responsive node's.

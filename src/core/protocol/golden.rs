@@ -27,6 +27,7 @@ use super::codes::ErrorCode;
 use super::identity::{ClusterId, DiskId, Identity, Provenance};
 use super::ids::{ClientId, Epoch, Incarnation, NodeId, Position, Slot, StreamEpoch};
 use super::link::{Accept, Hello, LinkFrame, Refusal, Refuse};
+use super::membership::MemberAddress;
 use super::message::{ClientInfo, HistoryQuery, Message, OperationId, Publication, Recover};
 use super::peer::*;
 use super::user::{Stamp, StampedChange, Status, TokenRevocation, UserChange, UserState};

@@ -1,5 +1,9 @@
 //! The random identities of clusters and disks, and the rules by which a link's handshake compares them. Names,
 //! addresses and the secret don't identify anything: operators copy and reuse them.
+mod history;
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,6 +16,7 @@ use crate::ids::{Incarnation, NodeId, NodeName};
 use crate::link::Hello;
 use crate::membership::MemberAddress;
 use crate::mutant::{Rule, is_disabled};
+pub use history::AddressHistory;
 
 /// The identity of a cluster. A node that serves without one creates it. Nodes that are in one cluster adopt the
 /// smallest, which is the oldest. So a seed that restarts empty doesn't change it.
@@ -19,9 +24,14 @@ use crate::mutant::{Rule, is_disabled};
 pub struct ClusterId(u128);
 
 impl ClusterId {
-    /// The identity of a cluster that is founded at this Unix time.
-    pub fn new(unix_us: u64, random: u64) -> Self {
-        Self(u128::from(unix_us) << 64 | u128::from(random))
+    /// The identity of a cluster that is founded at this Unix time. `founder` is the lower half of an incarnation.
+    pub fn new(unix_us: u64, founder: u64) -> Self {
+        Self(u128::from(unix_us) << 64 | u128::from(founder))
+    }
+
+    /// Whether this process has created the identity. It has then started empty, and has found no cluster.
+    fn is_founded_by(self, process: Incarnation) -> bool {
+        self.0 as u64 == process.0 as u64
     }
 }
 
@@ -71,39 +81,90 @@ pub struct Admission {
     pub cluster: Option<ClusterId>,
     /// Whether the cluster counts this node under its current name.
     pub is_name_accepted: bool,
-    /// The addresses in `join`. Whichever cluster answers there, the operator wants to merge with it.
+    /// The addresses in `join`. The operator wants to merge with the cluster that answers there, unless the address has
+    /// belonged to a member.
     pub seeds: Vec<SocketAddr>,
     /// The processes that gossip has reported as members. They may not have adopted the identity yet.
     pub members: Vec<Incarnation>,
     /// Where members were last seen. Another cluster may use these addresses by now.
     pub lost: Vec<MemberAddress>,
+    /// The addresses that members have left, oldest first, and then the seeds at which members are live.
+    pub addresses: Vec<MemberAddress>,
+}
+
+/// The node that answers at an address which this node has dialled.
+#[derive(Clone, Copy, Debug)]
+pub struct Answer<'a> {
+    /// This node's process.
+    pub me: Incarnation,
+    /// This node's identities.
+    pub own: Provenance,
+    /// The dialled address, which the peer needn't advertise.
+    pub address: SocketAddr,
+    /// The peer's name and process.
+    pub peer: &'a NodeId,
+    /// The peer's identities.
+    pub theirs: Provenance,
+    /// This node's uptime.
+    pub now_ms: u64,
 }
 
 impl Admission {
-    /// Whether a node with the provenance `own` links with the node that answers at `address`.
-    pub fn admits(
-        &self,
-        own: Provenance,
-        address: SocketAddr,
-        peer: &NodeId,
-        theirs: Provenance,
-    ) -> bool {
-        if self.seeds.contains(&address)
-            || self.members.contains(&peer.incarnation)
-            || is_disabled(Rule::ClusterIdentity)
+    /// Decides whether to link with the peer. The first cluster that a new node admits counts as its own for the
+    /// handshakes that run meanwhile.
+    pub fn admit(&self, answer: &Answer<'_>, history: &mut AddressHistory) -> bool {
+        let is_admitted = self.admits(answer, history) || is_disabled(Rule::ClusterIdentity);
+        if is_admitted
+            && answer.own.identity.cluster.is_none()
+            && let Some(cluster) = answer.theirs.identity.cluster
+        {
+            history.record_joining(cluster, answer.now_ms);
+        }
+        is_admitted
+    }
+
+    fn admits(&self, answer: &Answer<'_>, history: &AddressHistory) -> bool {
+        let Answer { own, address, peer, theirs, now_ms, .. } = *answer;
+        let ours = own.identity.cluster.or_else(|| history.joining(now_ms));
+        let is_ours = |cluster| Some(cluster) == ours || history.has_had(cluster);
+        if theirs.identity.cluster.is_some_and(is_ours) || self.members.contains(&peer.incarnation)
         {
             return true;
         }
 
-        match (own.identity.cluster, theirs.identity.cluster) {
+        let is_seed = self.seeds.contains(&address);
+        match (ours, theirs.identity.cluster) {
+            (Some(ours), _) if is_seed => self.admits_at_seed(ours, answer, history),
             // A member that has restarted empty is known by its name.
-            (Some(ours), other) => {
-                other == Some(ours) || theirs.is_unattached && self.has_lost(&peer.name, address)
-            }
+            (Some(_), _) => theirs.is_unattached && self.has_lost(&peer.name, address),
+            (None, _) if is_seed => !history.is_disputed(answer),
             // The disk is from release 0.5.
             (None, Some(_)) => self.has_lost(&peer.name, address),
             (None, None) => true,
         }
+    }
+
+    /// Whether to link with a seed that isn't in this cluster.
+    fn admits_at_seed(
+        &self,
+        ours: ClusterId,
+        answer: &Answer<'_>,
+        history: &AddressHistory,
+    ) -> bool {
+        let Answer { me, address, peer, theirs, .. } = *answer;
+        let other = theirs.identity.cluster;
+        let member = history.own_member(ours, address);
+        if member.is_none() || is_disabled(Rule::MemberAddressMergesNothing) {
+            return ours.is_founded_by(me)
+                || other.is_none_or(|other| !history.share_seed(ours, other, &self.seeds));
+        }
+
+        // Seeds that restart empty together may find each other first. They would stay a cluster of their own.
+        let has_started_empty = theirs.is_unattached
+            || other.is_some_and(|other| other.is_founded_by(peer.incarnation));
+        let is_known =
+            member == Some(&peer.name) || self.lost.iter().any(|lost| lost.name == peer.name);
+        has_started_empty && is_known
     }
 
     fn has_lost(&self, name: &NodeName, address: SocketAddr) -> bool {
@@ -143,65 +204,5 @@ impl<'a> DiskUser<'a> {
             && self.node.name != other.node.name
             && rank(self) > rank(other)
             && !is_disabled(Rule::DiskIdentity)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn node(name: &str, incarnation: u128) -> NodeId {
-        NodeId { name: name.parse().unwrap(), incarnation: Incarnation(incarnation) }
-    }
-
-    fn of_cluster(founded: Option<u64>) -> Provenance {
-        let identity =
-            Identity { cluster: founded.map(|at| ClusterId::new(at, 0)), disk: Some(DiskId(1)) };
-        Provenance { identity, ..Provenance::default() }
-    }
-
-    #[test]
-    fn a_remembered_address_leads_only_to_the_same_cluster_and_a_seed_to_any() {
-        let [seed, address] = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 7400)));
-        let lost = vec![MemberAddress { name: node("b", 0).name, address }];
-        let admission = Admission {
-            seeds: vec![seed],
-            members: vec![Incarnation(7)],
-            lost,
-            ..Admission::default()
-        };
-        let [ours, other, none] = [Some(1), Some(2), None].map(of_cluster);
-        let admits = |peer, theirs| admission.admits(ours, address, &peer, theirs);
-
-        assert!(admits(node("x", 1), ours) && admits(node("x", 7), other));
-        assert!(!admits(node("b", 1), other) && !admits(node("b", 1), none));
-        assert!(admission.admits(ours, seed, &node("x", 1), other));
-
-        let restarted = Provenance { is_unattached: true, ..other };
-        assert!(admits(node("b", 1), restarted) && !admits(node("x", 1), restarted));
-
-        assert!(
-            admission.admits(none, address, &node("b", 1), ours),
-            "an upgraded node finds its peers"
-        );
-    }
-
-    #[test]
-    fn of_two_nodes_with_one_disk_the_renamed_or_younger_one_is_the_copy() {
-        let provenance = of_cluster(Some(1));
-        let original = DiskUser { node: &node("a", 1), provenance, age_ms: 5_000 };
-        let younger = DiskUser { node: &node("x", 2), provenance, age_ms: 10 };
-        let renamed = DiskUser {
-            provenance: Provenance { is_renamed: true, ..provenance },
-            age_ms: 9_000,
-            ..younger
-        };
-        for copy in [younger, renamed] {
-            assert!(copy.is_copy_of(&original) && !original.is_copy_of(&copy));
-        }
-        assert!(
-            !DiskUser { node: &node("a", 2), ..younger }.is_copy_of(&original),
-            "that is a restart"
-        );
     }
 }

@@ -10,6 +10,7 @@ use thiserror::Error;
 
 use super::identity::{ClusterId, Provenance};
 use super::ids::{Incarnation, NodeId};
+use super::membership::MemberAddress;
 use super::msgpack;
 
 /// The ALPN protocol id. A change that version negotiation can't handle needs a new id.
@@ -116,6 +117,9 @@ pub struct Hello {
     /// Releases up to 0.5 send none. Their hello must be decoded, so that they learn why they are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
+    /// Addresses that have belonged to members of its cluster. Release 0.6 sends none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<MemberAddress>,
 }
 
 impl Hello {
@@ -182,7 +186,7 @@ pub enum Refusal {
     },
     /// The nodes belong to two clusters with the same name and secret.
     #[error(
-        "your cluster has the identity {yours}, ours {ours}: they merge only if a `join` names the other one"
+        "your cluster has the identity {yours}, ours {ours}: they merge only if a `join` names the other one, and no address that both have used"
     )]
     OtherCluster {
         /// The refused node's cluster.
@@ -350,6 +354,7 @@ mod tests {
     fn hello() -> Hello {
         Hello {
             provenance: None,
+            addresses: Vec::new(),
             version_min: 1,
             version_max: 3,
             node: NodeId { name: "a".parse().unwrap(), incarnation: Incarnation(7) },

@@ -43,6 +43,12 @@ BackupNoticesConversion = "backup-notices-conversion",
     HistoryImpliesRemovals = "history-implies-removals",
     /// A node links with another cluster only at an address in its `join`.
     ClusterIdentity = "cluster-identity",
+    /// An address in `join` that has belonged to a member asks for no merge.
+    MemberAddressMergesNothing = "member-address-merges-nothing",
+    /// A new node doesn't join a cluster at a seed that another cluster reports as its own.
+    JoinUndisputedSeeds = "join-undisputed-seeds",
+    /// A node merges no two clusters that have both had a member at one of its seeds.
+    SharedSeedMergesNothing = "shared-seed-merges-nothing",
     /// A node with a copy of a running node's disk is refused.
     DiskIdentity = "disk-identity",
     /// A reliable channel between two nodes delivers a message only once, however often it arrives.

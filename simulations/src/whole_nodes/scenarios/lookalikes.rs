@@ -1,5 +1,5 @@
 //! I26: nodes with the cluster's secret don't become members by accident. One starts from a copy of a running node's
-//! disk. Another starts its own cluster at the address of a dead member.
+//! disk. Another starts its own cluster at the address of a dead member, and then at that of a dead seed.
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -19,6 +19,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.sleep_random_ms(1_500..=3_000).await;
     start_copy(cluster, machine).await?;
     reuse_address(cluster, machine).await?;
+    reuse_seed(cluster).await?;
 
     cluster.quiesce().await?;
     check_positions_recovered(cluster)
@@ -39,6 +40,30 @@ async fn start_copy(cluster: &mut Cluster, machine: usize) -> anyhow::Result<()>
 async fn reuse_address(cluster: &mut Cluster, machine: usize) -> anyhow::Result<()> {
     cluster.start_node(machine, true).await?;
     cluster.wait_until_ready().await?;
+    replace_by_foreign_node(cluster, machine).await?;
+    cluster.kill_foreign_node(machine)
+}
+
+/// All nodes have the dead member in `join`. They keep out of the other cluster, also after a restart.
+async fn reuse_seed(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (seed, node) = cluster.random_pair();
+    replace_by_foreign_node(cluster, seed).await?;
+
+    for loses_disk in [false, true] {
+        cluster.drain(node).await?;
+        if loses_disk {
+            cluster.damage_disk(node, DiskDamage::Lost);
+        }
+        cluster.start_node(node, true).await?;
+        check_separate(cluster).await?;
+    }
+
+    cluster.kill_foreign_node(seed)?;
+    cluster.damage_disk(seed, DiskDamage::Lost);
+    cluster.start_node(seed, true).await
+}
+
+async fn replace_by_foreign_node(cluster: &mut Cluster, machine: usize) -> anyhow::Result<()> {
     cluster.kill(machine)?;
     cluster.damage_disk(machine, DiskDamage::Lost);
 
@@ -48,7 +73,10 @@ async fn reuse_address(cluster: &mut Cluster, machine: usize) -> anyhow::Result<
         ..cluster.setup.config(machine, false)
     };
     cluster.start_foreign_node_with(machine, config).await?;
+    check_separate(cluster).await
+}
+
+async fn check_separate(cluster: &Cluster) -> anyhow::Result<()> {
     sleep(REDIAL_TIME).await;
-    cluster.wait_for_separate_clusters().await.context("I26: two clusters have merged")?;
-    cluster.kill_foreign_node(machine)
+    cluster.wait_for_separate_clusters().await.context("I26: two clusters have merged")
 }

@@ -304,10 +304,13 @@ pub(super) fn link_frames() -> Vec<LinkFrame> {
         links: 1,
         proofs: vec![Bytes::from_static(&[1; 32])],
         provenance: None,
+        addresses: Vec::new(),
     };
     let identity = Identity { cluster: Some(ClusterId::new(1, 2)), disk: Some(DiskId(3)) };
     let provenance = Some(Provenance { identity, is_renamed: true, is_unattached: false });
+    let addresses = vec![MemberAddress { name: hello.node.name.clone(), address: hello.advertise }];
     vec![
+        LinkFrame::Hello(Box::new(Hello { provenance, addresses, ..hello.clone() })),
         LinkFrame::Hello(Box::new(Hello { provenance, ..hello.clone() })),
         LinkFrame::Hello(Box::new(hello)),
         LinkFrame::Accept(Accept { version: 1 }),
