@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 mod address_cache;
 mod backlog;
+mod congestion;
 mod dial;
 mod dial_failure;
 mod endpoint;

@@ -4,6 +4,7 @@ mod addresses;
 mod authentication;
 mod ca;
 mod configuration;
+mod congestion;
 mod direct_links;
 mod duplicate_names;
 mod faulty_socket;

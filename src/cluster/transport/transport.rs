@@ -5,7 +5,6 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use quinn::congestion::BbrConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     AckFrequencyConfig, AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, Runtime,
@@ -16,6 +15,7 @@ use quinn::{
 const LOG: &str = "orbweb::peers::transport";
 use ring::hmac;
 
+use super::congestion::BoundedBbrFactory;
 use super::run_clock::RunClock;
 use super::socket::MeshSocket;
 use super::tls::{Tls, first_eight_bytes};
@@ -152,7 +152,7 @@ fn transport_config(&PeersConfig { idle_timeout, uses_bbr, .. }: &PeersConfig) -
         .send_window(LINK_WINDOW.into())
         .ack_frequency_config(Some(acks));
     if uses_bbr {
-        transport.congestion_controller_factory(Arc::new(BbrConfig::default()));
+        transport.congestion_controller_factory(Arc::new(BoundedBbrFactory));
     }
     transport
 }

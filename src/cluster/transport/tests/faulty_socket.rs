@@ -1,14 +1,60 @@
 //! A UDP socket with fault injection. Once disconnected, it silently sends and receives nothing, and its port is free
-//! for another socket. It can also block incoming datagrams only, and record what it sends.
+//! for another socket. It can also block incoming datagrams only, record what it sends, and send it over a narrow path.
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+/// A bottleneck with a queue that drops what doesn't fit, and a long line behind it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NarrowPath {
+    pub(super) bytes_per_ms: u32,
+    pub(super) delay: Duration,
+    /// The longest wait at the bottleneck.
+    pub(super) queue: Duration,
+    /// The probability that a datagram is lost by chance.
+    pub(super) loss: f64,
+}
+
+#[derive(Debug)]
+struct Bottleneck {
+    path: NarrowPath,
+    /// When the queue will be empty.
+    free_at: Instant,
+    rng: StdRng,
+    line: mpsc::Sender<Datagram>,
+}
+
+struct Datagram {
+    arrives_at: Instant,
+    destination: SocketAddr,
+    contents: Vec<u8>,
+}
+
+impl Bottleneck {
+    fn push(&mut self, destination: SocketAddr, contents: &[u8]) {
+        let now = Instant::now();
+        if self.free_at > now + self.path.queue || self.rng.random_bool(self.path.loss) {
+            return;
+        }
+
+        let busy = Duration::from_millis(contents.len() as u64) / self.path.bytes_per_ms;
+        self.free_at = self.free_at.max(now) + busy;
+        let arrives_at = self.free_at + self.path.delay;
+        let datagram = Datagram { arrives_at, destination, contents: contents.to_vec() };
+        assert!(self.line.try_send(datagram).is_ok(), "the line holds too many datagrams");
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct FaultySocket {
@@ -16,13 +62,20 @@ pub(super) struct FaultySocket {
     address: SocketAddr,
     incoming_blocked: AtomicBool,
     sent: Mutex<Option<Vec<u8>>>,
+    bottleneck: Mutex<Option<Bottleneck>>,
 }
 
 impl FaultySocket {
     pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>) -> Self {
         let address = socket.local_addr().unwrap();
         let (incoming_blocked, sent) = (AtomicBool::new(false), Mutex::new(None));
-        Self { socket: Mutex::new(Some(socket)), address, incoming_blocked, sent }
+        Self {
+            socket: Mutex::new(Some(socket)),
+            address,
+            incoming_blocked,
+            sent,
+            bottleneck: Mutex::default(),
+        }
     }
 
     pub(super) fn disconnect(&self) {
@@ -32,6 +85,26 @@ impl FaultySocket {
     /// Receives nothing from now on.
     pub(super) fn block_incoming(&self) {
         self.incoming_blocked.store(true, Ordering::Relaxed);
+    }
+
+    /// Sends everything over this path from now on.
+    pub(super) fn narrow(&self, path: NarrowPath) {
+        let (line, mut datagrams) = mpsc::channel::<Datagram>(10_000);
+        let socket = self.socket().expect("a connected socket");
+        tokio::spawn(async move {
+            while let Some(Datagram { arrives_at, destination, contents }) = datagrams.recv().await
+            {
+                sleep_until(arrives_at).await;
+                let contents = &contents[..];
+                let transmit =
+                    Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
+                let _lost = socket.try_send(&transmit);
+            }
+        });
+
+        let rng = StdRng::seed_from_u64(1);
+        *self.bottleneck.lock().unwrap() =
+            Some(Bottleneck { path, free_at: Instant::now(), rng, line });
     }
 
     /// Records what is sent from now on.
@@ -57,6 +130,13 @@ impl AsyncUdpSocket for FaultySocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if let Some(sent) = &mut *self.sent.lock().unwrap() {
             sent.extend_from_slice(transmit.contents);
+        }
+        if let Some(bottleneck) = &mut *self.bottleneck.lock().unwrap() {
+            let size = transmit.segment_size.unwrap_or(transmit.contents.len());
+            for datagram in transmit.contents.chunks(size) {
+                bottleneck.push(transmit.destination, datagram);
+            }
+            return Ok(());
         }
         self.socket().map_or(Ok(()), |socket| socket.try_send(transmit))
     }
