@@ -108,8 +108,8 @@ pub struct ValueTable {
     touched_at: Millis,
     /// See [`Self::take_conflicts`].
     conflicts: u64,
-    /// Whether only one side of a partition can have written to the slot.
-    is_linearizable: bool,
+    /// Whether a table that is too old to compare is outdated, and can't have diverged.
+    has_one_history: bool,
 }
 
 static EMPTY_TABLE: ValueTable = ValueTable {
@@ -135,7 +135,7 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     keep_tombstones_until: Millis(0),
     touched_at: Millis(0),
     conflicts: 0,
-    is_linearizable: false,
+    has_one_history: false,
 };
 
 impl HasEmpty for ValueTable {

@@ -21,7 +21,7 @@ use orbweb_protocol::value::{KeySpace, ValueKey};
 impl ValueTable {
     /// Merges the complete table of another node, as an owner or a claimant does.
     pub fn merge_table(&mut self, mut other: Self, now: Millis) {
-        other.is_linearizable = self.is_linearizable;
+        other.has_one_history = self.has_one_history;
         if self.supersedes(&other) {
             self.adopt_commits(&other);
         } else if other.supersedes(self) {
@@ -35,7 +35,7 @@ impl ValueTable {
     /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
     /// of its own: the owner must then merge the follower's table first.
     pub fn install_table(&mut self, mut owners: Self, now: Millis) -> bool {
-        owners.is_linearizable = self.is_linearizable;
+        owners.has_one_history = self.has_one_history;
         let has_same_keys = [0, owners.keys_fingerprint].contains(&self.keys_fingerprint);
         if self.is_replaced_by(&owners) {
             self.replace_with(owners);
@@ -116,15 +116,14 @@ impl ValueTable {
         let is_later = self.epoch > other.epoch
             && !history.has_unclean_failover_since(theirs)
             && !is_disabled(Rule::LaterHistoryWins);
-        // A table that is too old to compare can only be outdated, unless both sides of a partition may serve.
-        let is_outdated = self.is_linearizable && history.has_forgotten(theirs);
-        self.epoch >= other.epoch && history.covers(theirs)
-            || is_later && (is_outdated || history.covers_committed(theirs, other.committed))
+        let is_outdated = self.has_one_history && history.has_forgotten(theirs);
+        self.epoch >= other.epoch && (is_outdated || history.covers(theirs))
+            || is_later && history.covers_committed(theirs, other.committed)
     }
 
-    /// Records for the next merges whether `partition` is `majority`.
-    pub(crate) fn set_linearizable(&mut self, is_linearizable: bool) {
-        self.is_linearizable = is_linearizable && !is_disabled(Rule::MajorityHasOneHistory);
+    /// Sets for the next merges whether a table that is too old to compare is outdated.
+    pub(crate) fn set_one_history(&mut self, has_one_history: bool) {
+        self.has_one_history = has_one_history && !is_disabled(Rule::MajorityHasOneHistory);
     }
 
     /// Adopts the commit point of a table that this one supersedes.

@@ -16,6 +16,7 @@ use crate::slot::owned::OwnedSlot;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::PROTOCOL_OF_ARCHIVE;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -71,13 +72,17 @@ impl SlotState {
         }
         node.journal.append_snapshot(&snapshot, from_owner);
 
+        // With a majority, only one side of a partition has written. An owner of release 0.6 assumes that in any cluster,
+        // and would never merge the table of a follower that didn't.
+        let has_one_history = node.cluster.memberships.is_some()
+            || node.cluster.protocol_version < PROTOCOL_OF_ARCHIVE;
         let stored = self.replica.open(self.id, node);
         let last_merge = stored.data.values.merge_id();
         let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);
         let mut part = AssembledPart { snapshot, table: assembled };
         let result = stored.update(&mut node.memory.usage, |data| {
             if let Some(table) = data.values.existing_mut() {
-                table.set_linearizable(node.cluster.memberships.is_some());
+                table.set_one_history(has_one_history);
             }
             let is_refused = catch_up == Some(CatchUp::Refused)
                 || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);

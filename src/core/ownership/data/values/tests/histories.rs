@@ -207,7 +207,7 @@ fn a_table_that_is_too_old_to_compare_is_merged_once() {
 fn with_a_majority_a_table_that_is_too_old_to_compare_is_outdated() {
     let mut tables = [initial_table(), after_crash_loop(TOO_MANY_EPOCHS)];
     for table in &mut tables {
-        table.set_linearizable(true);
+        table.set_one_history(true);
     }
     assert_eq!(keys_after_merging(&tables[0], &tables[1]), [2, 3]);
 }
