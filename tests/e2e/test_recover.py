@@ -163,7 +163,9 @@ async def test_all_replicas_of_some_slots_are_lost(settings: tuple[str, ...], sy
 
 @pytest.mark.parametrize("fault", ["kill", "stop"])
 async def test_nodes_with_disks_start_again_in_any_order(fault: str) -> None:
-    async with with_values(3, *MAJORITY, "data_sync=0s" if fault == "kill" else "data_sync=100ms", disks=True) as c:
+    # After a kill, only the default of `data_sync` leaves complete disks.
+    settings = [] if fault == "kill" else ["data_sync=100ms"]
+    async with with_values(3, *MAJORITY, *settings, disks=True) as c:
         await ends_healthy(c[0])
         for node in c:
             node.kill() if fault == "kill" else await stop(node)
