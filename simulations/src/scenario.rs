@@ -41,6 +41,8 @@ pub(crate) enum Scenario {
     OneWay,
     /// Whole nodes: the link between two nodes fails and recovers repeatedly.
     FlappingLink,
+    /// Whole nodes: the network of one node drops out repeatedly.
+    Blips,
     /// Whole nodes: the link between two nodes has a high latency.
     SlowLink,
     /// Whole nodes: a node joins and two leave at once, over links with little bandwidth.
@@ -69,6 +71,8 @@ pub(crate) enum Scenario {
     Pause,
     /// Whole nodes: processes are starved of CPU.
     Starvation,
+    /// Whole nodes: the host of one node, or of all, freezes repeatedly.
+    Freezes,
     /// Whole nodes: all processes are starved of CPU at once.
     Overload,
     /// Whole nodes: one node stalls repeatedly, and the disk of another one hangs.
@@ -117,7 +121,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 48] = [
+    pub(crate) const WHOLE_NODE: [Self; 50] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -131,6 +135,7 @@ impl Scenario {
         Self::IsolateOne,
         Self::OneWay,
         Self::FlappingLink,
+        Self::Blips,
         Self::SlowLink,
         Self::NarrowLinks,
         Self::SplitHalves,
@@ -145,6 +150,7 @@ impl Scenario {
         Self::Standstill,
         Self::Pause,
         Self::Starvation,
+        Self::Freezes,
         Self::Overload,
         Self::SlowNode,
         Self::ZoneLoss,
@@ -195,6 +201,8 @@ impl Scenario {
         matches!(
             self,
             Self::IsolateOne
+                | Self::Blips
+                | Self::Freezes
                 | Self::OneWay
                 | Self::SplitHalves
                 | Self::ThreeWay

@@ -5,7 +5,7 @@
 //! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes, [`disks`] stores
 //! their data, and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
 //! runs nodes that don't belong to the cluster. [`sessions`] adds devices that come and go, and their backend.
-//! [`redis_ports`] connects Redis clients.
+//! [`redis_ports`] connects Redis clients, and [`probe`] checks that a node serves.
 //! [`watcher`] records their status, and [`convergence`] waits for
 //! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it,
 //! and [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`]
@@ -19,6 +19,7 @@ pub(crate) mod frozen;
 mod network;
 mod pause_switch;
 mod plan;
+mod probe;
 mod redis_ports;
 mod report;
 mod run;

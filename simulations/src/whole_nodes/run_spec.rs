@@ -55,6 +55,11 @@ impl RunSpec {
                 ..generated.with_redis_port()
             },
             Scenario::SlowNode => generated.with_disks(),
+            Scenario::Blips | Scenario::Freezes => {
+                let nodes = if self.seed.is_multiple_of(2) { 3 } else { 5 };
+                Setup { copies: 2, publish_interval_ms: 500, ..generated }
+                    .resized(Some(nodes), Some(6))
+            }
             Scenario::ZoneLoss => Setup { nodes: 6, copies: 2, ..generated },
             Scenario::Databases
             | Scenario::Conversion

@@ -1,6 +1,7 @@
 //! The whole-node scenarios, one per file. Each is an async function that starts with all nodes serving and clients
 //! publishing, and returns once the cluster has quiesced.
 mod aftermath;
+mod blips;
 mod bridge;
 mod clocks;
 mod databases;
@@ -8,6 +9,7 @@ mod disks;
 mod disorder;
 mod fifty;
 mod flapping_link;
+mod freezes;
 mod full_target;
 mod heavy_loss;
 mod hot_channel;
@@ -104,6 +106,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::IsolateOne => isolate_one::run(cluster).await,
         Scenario::OneWay => one_way::run(cluster).await,
         Scenario::FlappingLink => flapping_link::run(cluster).await,
+        Scenario::Blips => blips::run(cluster).await,
         Scenario::SlowLink => slow_link::run(cluster).await,
         Scenario::NarrowLinks => narrow_links::run(cluster).await,
         Scenario::SplitHalves => split_halves::run(cluster).await,
@@ -118,6 +121,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Standstill => standstill::run(cluster).await,
         Scenario::Pause => pause::run(cluster).await,
         Scenario::Starvation => starvation::run(cluster).await,
+        Scenario::Freezes => freezes::run(cluster).await,
         Scenario::Overload => overload::run(cluster).await,
         Scenario::SlowNode => slow_node::run(cluster).await,
         Scenario::ZoneLoss => zone_loss::run(cluster).await,
