@@ -27,6 +27,7 @@ use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::GatewayStats;
 use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_membership::absent::Standing;
+use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
@@ -307,6 +308,10 @@ fn round_trip(link: &LinkStatus) -> (NodeName, u64) {
     (link.id.name.clone(), u64::try_from(link.rtt.as_micros()).unwrap_or(u64::MAX))
 }
 
+fn impairment(snapshot: Option<&Snapshot>, member: &LiveMember) -> Option<String> {
+    Some(snapshot?.impairment(member)?.as_str().to_owned())
+}
+
 #[async_trait]
 impl NodeContext for LocalNodeContext {
     async fn ready(&self) -> Result<(), Vec<String>> {
@@ -366,7 +371,7 @@ impl NodeContext for LocalNodeContext {
             client_url: self.client_url.clone(),
             link_address: me.map(|me| me.address.to_string()),
             zone: self.zone.clone(),
-            impairment: me.and_then(|me| me.metadata.impairment).map(|it| it.as_str().to_owned()),
+            impairment: me.and_then(|me| impairment(snapshot.as_deref(), me)),
             standby: cluster_state.view.is_standby(self.id.incarnation),
             slots_owned: status.slots_owned,
             slots_claiming: status.slots_claiming,
@@ -424,7 +429,7 @@ impl NodeContext for LocalNodeContext {
             let placeholder = NodeReport {
                 copies_set: Some(metadata.copies.into()),
                 zone: metadata.zone.as_deref().map(str::to_owned),
-                impairment: metadata.impairment.map(|it| it.as_str().to_owned()),
+                impairment: impairment(snapshot.as_deref(), member),
                 standby: self.cluster_state.load().view.is_standby(member.id.incarnation),
                 ..NodeReport::unresponsive(
                     member.id.clone(),

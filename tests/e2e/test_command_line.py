@@ -167,7 +167,7 @@ async def statuses(node):
 
 
 @pytest.mark.timing  # the state lasts for two seconds
-async def test_a_resumed_node_agrees_with_its_peers_that_it_is_outside_the_view():
+async def test_a_resumed_node_agrees_with_its_peers_that_it_is_on_standby():
     async with cluster(3) as c:
         key = await c.key(c[2])
         c[2].pause()
@@ -176,17 +176,18 @@ async def test_a_resumed_node_agrees_with_its_peers_that_it_is_outside_the_view(
         finally:
             c[2].resume()
 
-        # The peers readmit it after two seconds. Until then, its own view excludes it, too.
+        # It gets its slots back after two seconds.
         async def agree():
             whole, table = await statuses(c[0])
             views = {node["name"]: node["view_hash"] for node in whole["nodes"]}
             owned = {node["name"]: node["slots_owned"] for node in whole["nodes"]}
             assert views.keys() == {"n1", "n2", "n3"} and len(set(views.values())) == 1, views
             assert owned["n3"] == 0, owned
+            assert [node["impairment"] for node in whole["nodes"] if node.get("standby")] == ["flaps"], whole
             assert whole["views_agree"] is True and "disagree" not in table, table
             return True
 
-        await eventually(agree, 2, "all see the same two nodes")
+        await eventually(agree, 2, "all have the same view")
         await c.settled(within=20)
         whole, table = await statuses(c[0])
         assert whole["views_agree"] is True and "disagree" not in table

@@ -86,7 +86,7 @@ async def pause_until_removed(c, node, key):
 
 
 async def flap(c, *nodes):
-    """Pauses the nodes in turn, until flap damping would keep each out of the view for 8 s."""
+    """Pauses the nodes in turn, until flap damping would keep each without slots for 8 s."""
     keys = [await c.key(node) for node in nodes]
     for node, key in 2 * list(zip(nodes, keys, strict=True)):
         await pause_until_removed(c, node, key)

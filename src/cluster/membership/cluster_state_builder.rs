@@ -73,7 +73,7 @@ fn build_cluster_state(
     let on_standby =
         snapshot.members.iter().filter(|member| view.is_standby(member.id.incarnation));
     let (returning, impaired): (Vec<_>, Vec<_>) =
-        on_standby.partition(|member| member.metadata.impairment == Some(Impairment::Probation));
+        on_standby.partition(|member| snapshot.impairment(member) == Some(Impairment::Probation));
     joining.extend(returning.into_iter().map(|member| member.to_view_member()));
     let planned = planned.with_standby(impaired.into_iter().map(|member| member.id.incarnation));
     let zones = snapshot.zones();

@@ -52,6 +52,7 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
     Snapshot {
         me: members[0].id.clone(),
         view: View::new(up.map(|member| member.to_view_member())),
+        damped: Vec::new(),
         lowest_version: VersionTracker::new(1).observe(&members, Millis(0)),
         dial_targets: Vec::new(),
         relays: BTreeMap::new(),

@@ -22,7 +22,7 @@ use super::member_tracker::{Inputs, MemberTracker};
 use super::metadata::{self, MemberMetadata, MemberState};
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot};
-use super::standby::LocalHealth;
+use super::standby::{Impairment, LocalHealth};
 use super::transport::ChannelTransport;
 use super::versions::LowestVersion;
 use orbweb_ownership::stall::TICK_MS;
@@ -387,7 +387,7 @@ fn log_changes(before: &Snapshot, after: &Snapshot) {
         let node = member.id.incarnation;
         match (before.view.is_standby(node), after.view.is_standby(node)) {
             (false, true) => {
-                let cause = member.metadata.encode_impairment();
+                let cause = after.impairment(member).map(Impairment::as_str);
                 tracing::warn!(peer = %member.id, cause, "member.standby");
             }
             (true, false) if after.view.contains(node) => {

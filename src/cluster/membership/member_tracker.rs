@@ -14,9 +14,10 @@ use super::rejoin_barrier::RejoinBarrier;
 use super::relay::relays;
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest, replication_factor};
-use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
+use super::standby::{ImpairmentTracker, LocalHealth, PROTOCOL_OF_DAMPED_STANDBY, choose_standby};
 use super::versions::VersionTracker;
-use super::view_tracker::ViewTracker;
+use super::view_tracker::{Eligible, ViewTracker};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::quorum::{Observation, Peer, Phase, Quorum, Verdict};
 use orbweb_ownership::serving::DEGRADED_AFTER_MS;
 use orbweb_ownership::stall::StallDetector;
@@ -190,23 +191,18 @@ impl MemberTracker {
         self.confirmed_deaths.observe(now, inputs.linked);
 
         let members = self.members(now, inputs);
-        let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);
-        let candidate = |m: &Arc<LiveMember>| Candidate {
-            member: m.to_view_member(),
-            links: m.metadata.links(),
-            distrusted: m.metadata.distrusted.clone(),
-        };
-        let candidates = up.map(candidate).collect();
-        let view = self.view_tracker.observe(now, candidates);
-        let standby = choose_standby(&view, &members);
+        let lowest_version = self.versions.observe(&members, now);
+        let eligible = self.eligible(now, &members);
+        let damped = eligible.damped();
+
+        // Nodes with different views would disagree on the members, and on the followers of slots.
+        let keeps_damped = lowest_version.version >= PROTOCOL_OF_DAMPED_STANDBY
+            && !is_disabled(Rule::ServeWhileDamped);
+        let view = if keeps_damped { eligible.all } else { eligible.trusted };
+        let standby = choose_standby(&view, &members, &damped);
         let view = view.with_standby(standby);
-        let distrusted = self.view_tracker.distrusted();
-        if self.me.metadata.distrusted != distrusted {
-            Arc::make_mut(&mut self.me).metadata.distrusted = distrusted;
-        }
 
         let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
-        let lowest_version = self.versions.observe(&members, now);
         let observation = Observation {
             me: self.me.id.incarnation,
             stalled: self.stall_detector.is_resuming(now) || !inputs.healthy,
@@ -230,6 +226,7 @@ impl MemberTracker {
         Snapshot {
             me: self.me.id.clone(),
             view,
+            damped,
             lowest_version,
             quorum,
             identity: Identity { cluster: self.me.metadata.cluster, disk: self.disk },
@@ -252,6 +249,23 @@ impl MemberTracker {
         }
     }
 
+    /// Returns the members that may be in the view, and updates the list of distrusted nodes that this node gossips.
+    fn eligible(&mut self, now: Millis, members: &[Arc<LiveMember>]) -> Eligible {
+        let up = members.iter().filter(|member| member.metadata.state == MemberState::Up);
+        let candidate = |m: &Arc<LiveMember>| Candidate {
+            member: m.to_view_member(),
+            links: m.metadata.links(),
+            distrusted: m.metadata.distrusted.clone(),
+        };
+        let eligible = self.view_tracker.observe(now, up.map(candidate).collect());
+
+        let distrusted = self.view_tracker.distrusted();
+        if self.me.metadata.distrusted != distrusted {
+            Arc::make_mut(&mut self.me).metadata.distrusted = distrusted;
+        }
+        eligible
+    }
+
     fn count_members(&mut self, now: Millis, observation: Observation<'_>) -> Verdict {
         let verdict = self.quorum.observe(now, observation);
         let state = self.quorum.state();
@@ -259,7 +273,8 @@ impl MemberTracker {
             Arc::make_mut(&mut self.me).metadata.quorum = state;
         }
 
-        // The view tracker counts live nodes, whereas the quorum also counts the members that are down.
+        // Below `PROTOCOL_OF_DAMPED_STANDBY`, the quorum may lack only the damped members. The view tracker doesn't
+        // see that: it counts no members that are down.
         if !verdict.has_majority() && verdict.members.are_agreed && !verdict.is_blocked {
             self.view_tracker.end_delays(now);
         }

@@ -7,4 +7,6 @@ orbweb_protocol::rules! {
     StandbyLimit = "standby-limit",
     /// A member returns from standby only after it has been well for a while.
     StandbyProbation = "standby-probation",
+    /// A flapping member waits for its slots on standby, and so serves its clients.
+    ServeWhileDamped = "serve-while-damped",
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::absent::{AbsentMember, Standing};
 use super::metadata::{MemberDigest, MemberMetadata, MemberState};
+use super::standby::Impairment;
 use super::versions::LowestVersion;
 use orbweb_ownership::quorum::Verdict;
 use orbweb_ownership::view::{Member, NameHash, View};
@@ -79,6 +80,8 @@ pub struct Snapshot {
     pub members: Vec<Arc<LiveMember>>,
     /// The members to which the ring assigns slots.
     pub view: View,
+    /// The members whose delay of flap damping hasn't passed.
+    pub damped: Vec<Incarnation>,
     /// The lowest protocol version of any live or recently seen member.
     pub lowest_version: LowestVersion,
     /// The members that count, and whether this node may serve.
@@ -120,6 +123,11 @@ impl Snapshot {
     /// This node, with the metadata that it gossips.
     pub fn me(&self) -> Option<&LiveMember> {
         self.member(self.me.incarnation)
+    }
+
+    /// Why a member should own no slots, if it is impaired.
+    pub fn impairment(&self, member: &LiveMember) -> Option<Impairment> {
+        Impairment::of(member, &self.damped)
     }
 
     /// Whether a change of the membership is yet to be committed, or to make this node a member. Until then, the cluster

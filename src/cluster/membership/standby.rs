@@ -1,6 +1,7 @@
 //! Standby for members that are alive but can't do their part. Each node judges only itself, and gossips its
-//! [`Impairment`]. Every node computes from that gossip which members are on standby, so all have the same view. A
-//! member on standby owns no slots, but still counts towards quorums. Pure.
+//! [`Impairment`]; only that it flaps is decided by its peers ([`crate::view_tracker`]). Every node computes from that
+//! gossip which members are on standby, so all have the same view. A member on standby owns no slots, but serves its
+//! clients and counts towards quorums. Pure.
 use std::sync::Arc;
 
 use super::snapshot::LiveMember;
@@ -11,6 +12,9 @@ use orbweb_protocol::time::Millis;
 
 #[cfg(test)]
 mod tests;
+
+/// The first version that puts a damped member on standby. Earlier ones leave it out of the view.
+pub const PROTOCOL_OF_DAMPED_STANDBY: u16 = 8;
 
 /// How long a node must have been well before owners send it replicas again.
 const QUIET_MS: u64 = 5_000;
@@ -28,26 +32,35 @@ pub enum Impairment {
     Disk,
     /// Its process stalls so often that it hardly serves.
     Stalls,
+    /// It has dropped out of the view, and the delay of flap damping hasn't passed. No node gossips this about itself.
+    Flaps,
     /// It is well again, and catches up while it waits for the end of its probation.
     Probation,
 }
 
 impl Impairment {
-    const ALL: [Self; 3] = [Self::Disk, Self::Stalls, Self::Probation];
+    const GOSSIPED: [Self; 3] = [Self::Disk, Self::Stalls, Self::Probation];
 
     /// The name in gossip, the status and the diagnostic log.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Disk => "disk",
             Self::Stalls => "stalls",
+            Self::Flaps => "flaps",
             Self::Probation => "probation",
         }
+    }
+
+    /// The most urgent impairment of a member, if it has one.
+    pub(super) fn of(member: &LiveMember, damped: &[Incarnation]) -> Option<Self> {
+        let flaps = damped.contains(&member.id.incarnation).then_some(Self::Flaps);
+        member.metadata.impairment.into_iter().chain(flaps).min()
     }
 
     /// Parses a gossiped value, which is empty for a healthy node. An unknown cause comes from a newer version, and
     /// still means that the node should own no slots.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let known = Self::ALL.into_iter().find(|it| it.as_str() == text);
+        let known = Self::GOSSIPED.into_iter().find(|it| it.as_str() == text);
         (!text.is_empty()).then(|| known.unwrap_or(Self::Stalls))
     }
 }
@@ -100,13 +113,17 @@ impl ImpairmentTracker {
 
 /// The members of a view that go on standby: the impaired ones, but never more than there are healthy ones to take
 /// their slots. So if all are overloaded, no slot moves.
-pub(super) fn choose_standby(view: &View, members: &[Arc<LiveMember>]) -> Vec<Incarnation> {
+pub(super) fn choose_standby(
+    view: &View,
+    members: &[Arc<LiveMember>],
+    damped: &[Incarnation],
+) -> Vec<Incarnation> {
     if is_disabled(Rule::Standby) {
         return Vec::new();
     }
     let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
     let mut impaired: Vec<_> =
-        in_view.filter_map(|member| Some((member.metadata.impairment?, &member.id))).collect();
+        in_view.filter_map(|member| Some((Impairment::of(member, damped)?, &member.id))).collect();
     impaired.sort_unstable();
     if !is_disabled(Rule::StandbyLimit) {
         impaired.truncate(view.len() - impaired.len());

@@ -1,15 +1,16 @@
 //! Decides which eligible nodes are in the view, with flap damping. A node is *qualified* if it is linked with at least
 //! half of the others. The *eligible* nodes are the qualified ones, or all candidates if none qualifies. New nodes
-//! enter immediately, and ineligible ones leave immediately. A node that left must stay eligible for a while before it
-//! re-enters, so that the slots of a flapping node don't keep moving. Each node measures this delay by its own clock
-//! and gossips which nodes it still distrusts. The majority decides, so that all nodes have the same view. Pure.
+//! enter immediately, and ineligible ones leave immediately. A node that left is *damped*: it must stay eligible for a
+//! while before it is trusted with slots again, so that those of a flapping node don't keep moving. Each node measures
+//! this delay by its own clock and gossips which nodes it still distrusts. The majority decides, so that all nodes have
+//! the same view. Pure.
 use std::collections::BTreeMap;
 
 use orbweb_ownership::view::{Candidate, IncarnationHash, View};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::Millis;
 
-/// How long an incarnation that left must stay eligible before it re-enters.
+/// How long an incarnation that left must stay eligible before it is trusted again.
 pub const REENTRY_DELAY_MS: u64 = 2_000;
 /// The maximum delay. The delay doubles up to this value.
 pub const REENTRY_DELAY_MS_MAX: u64 = 60_000;
@@ -18,7 +19,7 @@ pub const FLAP_WINDOW_MS: u64 = 60_000;
 /// How long an incarnation outside the view is remembered; longer than any delay.
 const FORGET_AFTER_MS: u64 = 2 * REENTRY_DELAY_MS_MAX;
 
-/// Whether an incarnation is inside or outside the view.
+/// Whether an incarnation is inside or outside the set that this node trusts.
 #[derive(Clone, Debug)]
 enum ViewStatus {
     Inside {
@@ -35,6 +36,23 @@ enum ViewStatus {
         delay_ms: u64,
         eligible_since: Option<Millis>,
     },
+}
+
+/// The eligible nodes at one moment.
+#[derive(Clone, Debug)]
+pub struct Eligible {
+    /// With the damped ones.
+    pub all: View,
+    /// Without them.
+    pub trusted: View,
+}
+
+impl Eligible {
+    /// The nodes that wait for their slots, sorted by name.
+    pub fn damped(&self) -> Vec<Incarnation> {
+        let all = self.all.members().iter().map(|member| member.id.incarnation);
+        all.filter(|node| !self.trusted.contains(*node)).collect()
+    }
 }
 
 /// Tracks which nodes are eligible, which were, and when.
@@ -72,9 +90,8 @@ impl ViewTracker {
         distrusted
     }
 
-    /// Returns the current view. The candidates are the live `up` members, with their links and the nodes that they
-    /// distrust.
-    pub fn observe(&mut self, now: Millis, candidates: Vec<Candidate>) -> View {
+    /// The candidates are the live `up` members, with their links and the nodes that they distrust.
+    pub fn observe(&mut self, now: Millis, candidates: Vec<Candidate>) -> Eligible {
         let eligibility = match self.last.take() {
             Some(last) if last.candidates == candidates => last,
             _ => {
@@ -90,20 +107,19 @@ impl ViewTracker {
         for member in eligibility.eligible.members() {
             self.admit(now, member.id.incarnation, &eligibility.qualified);
         }
-        let distrusted = self.distrusted();
-        let view =
-            eligibility.eligible.without_distrusted(&eligibility.candidates, self.me, &distrusted);
-        let is_majority = 2 * view.len() > eligibility.eligible.len();
-        let view = if is_majority { view } else { eligibility.eligible.clone() };
+
+        let all = eligibility.eligible.clone();
+        let trusted = all.without_distrusted(&eligibility.candidates, self.me, &self.distrusted());
         self.last = Some(eligibility);
-        if !is_majority {
+        if 2 * trusted.len() <= all.len() {
             self.end_delays(now);
+            return Eligible { trusted: all.clone(), all };
         }
-        view
+        Eligible { all, trusted }
     }
 
-    /// Stops distrusting the eligible nodes, because the view has no majority without them. A minority may not serve,
-    /// which is worse than slots that move.
+    /// Stops distrusting the eligible nodes, because the others are no majority. All load on a minority is worse than
+    /// slots that move.
     pub fn end_delays(&mut self, now: Millis) {
         let Some(last) = self.last.take() else { return };
         for node in last.eligible.members().iter().map(|member| member.id.incarnation) {
@@ -169,7 +185,7 @@ mod tests {
     use orbweb_ownership::view::{Links, NameHash};
 
     /// The tracker of node `a`. Node names are single letters, and all nodes are linked with each other. All nodes in
-    /// the view observe the same as `a`.
+    /// the view observe the same as `a`. In these tests, the view has only the trusted nodes.
     struct Fixture {
         tracker: ViewTracker,
         now: Millis,
@@ -209,7 +225,7 @@ mod tests {
             let is_distrusted = |name: char| distrusted.contains(&IncarnationHash::of(node(name)));
             let gossiped = |name: char| if is_distrusted(name) { &[][..] } else { &distrusted };
             let candidates = nodes.chars().map(|name| candidate(name, links(name), gossiped(name)));
-            names(&self.tracker.observe(self.now, candidates.collect()))
+            names(&self.tracker.observe(self.now, candidates.collect()).trusted)
         }
 
         /// Observes the same nodes for `ms`, in small steps, and returns the last view.
@@ -255,7 +271,7 @@ mod tests {
                 for observer in side.chars() {
                     let others = side.chars().map(|name| candidate(name, side, &distrusted[&name]));
                     let tracker = self.trackers.get_mut(&observer).expect("a known node");
-                    views.push(names(&tracker.observe(self.now, others.collect())));
+                    views.push(names(&tracker.observe(self.now, others.collect()).trusted));
                 }
             }
             views
@@ -341,7 +357,7 @@ mod tests {
         let without_d =
             ["a", "b", "c"].map(|name| candidate(name.chars().next().unwrap(), "abc", &[]));
         let tracker = nodes.trackers.get_mut(&'a').expect("a known node");
-        assert_eq!(names(&tracker.observe(Millis(0), without_d.to_vec())), "abc");
+        assert_eq!(names(&tracker.observe(Millis(0), without_d.to_vec()).trusted), "abc");
         assert_eq!(nodes.converged_view(), "abcd");
     }
 
@@ -388,7 +404,7 @@ mod tests {
         fixture.observe("a");
         let mut candidates = vec![candidate('a', "ab", &[]), candidate('b', "ab", &[])];
         candidates[1].member.id.incarnation = Incarnation(999);
-        let view = fixture.tracker.observe(fixture.now, candidates);
+        let view = fixture.tracker.observe(fixture.now, candidates).trusted;
         assert!(view.contains(Incarnation(999)));
     }
 

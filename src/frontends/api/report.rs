@@ -23,7 +23,7 @@ object! {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     zone: Option<String> = optional(Text, "The node's zone.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    impairment: Option<String> = optional(Text, "Why it should own no slots: `stalls`, `disk` or `probation`.");
+    impairment: Option<String> = optional(Text, "Why it should own no slots: `stalls`, `disk`, `flaps` or `probation`.");
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     standby: bool = optional(Bool, "Whether it has given up its slots for that reason.");
     slots_owned: u32 = required(Unsigned, "Slots that it owns.");

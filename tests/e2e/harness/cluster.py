@@ -93,7 +93,7 @@ class Cluster:
         """Waits until the cluster is healthy: all nodes are running and ready, agree on ownership, and have all
         their slots fully replicated.
 
-        A node that was paused repeatedly is readmitted after a delay; `within` allows for the longest delay.
+        A node that was paused repeatedly gets its slots back after a delay; `within` allows for the longest delay.
         """
         assert self.running == self.nodes, f"only {self.running} run"
         await asyncio.gather(*(node.ready(within) for node in self.nodes))

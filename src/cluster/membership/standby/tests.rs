@@ -13,7 +13,7 @@ fn standby(impairments: &[Option<Impairment>]) -> Vec<u128> {
         Arc::new(member)
     };
     let snapshot = snapshot_of((0..).zip(impairments).map(member).collect());
-    choose_standby(&snapshot.view, &snapshot.members).into_iter().map(|node| node.0).collect()
+    choose_standby(&snapshot.view, &snapshot.members, &[]).into_iter().map(|node| node.0).collect()
 }
 
 #[test]

@@ -139,7 +139,7 @@ pub struct Candidate {
     pub member: Member,
     /// Which other nodes it reaches.
     pub links: Links,
-    /// The nodes that left the view and that this member doesn't readmit yet (flap damping), sorted.
+    /// The nodes that left the view and that this member doesn't trust with slots yet (flap damping), sorted.
     pub distrusted: Vec<IncarnationHash>,
 }
 
@@ -194,7 +194,7 @@ impl View {
 
     /// Returns this view without the members that more than half of the view's members still distrust
     /// ([`Candidate::distrusted`]). `own_list` is the list of this node, `me`, which is newer than its gossip. When a
-    /// partition heals, the nodes on both sides first adopt the larger side as the view. Later, they all admit the
+    /// partition heals, the nodes on both sides first give all slots to the larger side. Later, they all trust the
     /// other nodes at the same time.
     pub fn without_distrusted(
         &self,

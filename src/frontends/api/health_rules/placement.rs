@@ -10,6 +10,7 @@ const UNEVEN_FACTOR: usize = 2;
 pub(super) fn impaired(node: &NodeReport) -> Option<Problem> {
     let (cause, remedy) = match node.impairment.as_deref()? {
         "disk" => ("its writes to `data_dir` hang or fail", "repair or replace its disk"),
+        "flaps" => ("it was unreachable a moment ago", "wait; if it recurs, check its network"),
         "probation" => ("it has only just recovered", "wait: it gets its slots back by itself"),
         _ => ("its process stalls repeatedly", "check its host for swapping and CPU limits"),
     };
