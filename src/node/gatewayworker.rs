@@ -257,7 +257,7 @@ async fn sync_cluster(
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         // While this node's own view is stale, no node is considered dead.
-        if snapshot.healthy && !snapshot.stalled {
+        if !snapshot.is_stale {
             let current = cluster_of(&snapshot);
             let same_address = current.nodes_at(address);
             let now_unreachable = unreachable_gateways(&snapshot);

@@ -62,6 +62,7 @@ pub fn snapshot_of(members: Vec<Arc<LiveMember>>) -> Snapshot {
         has_link: members.len() > 1,
         dead: Vec::new(),
         stalled: false,
+        is_stale: false,
         gossip_interval_ms: 100,
         quorum: Verdict { serving: Serving::Full, ..Verdict::default() },
         membership_to_save: Membership::default(),

@@ -216,6 +216,10 @@ impl GossipTask {
                 Some(command) = self.context.commands.recv() => self.execute(command),
                 _ = tick.tick() => is_tick = true,
             }
+            if is_tick && self.member_tracker.is_resuming(self.now()) {
+                self.read_heartbeats(handle).await;
+            }
+
             let now = self.now();
             if !is_tick {
                 self.member_tracker.mark_changed(now);
@@ -230,6 +234,17 @@ impl GossipTask {
             self.announce_gateways(handle, &mut gateways).await;
             self.probe_unknown_addresses(handle);
         }
+    }
+
+    /// Gives the member tracker the heartbeats of the live nodes, and the metadata that has come with them.
+    async fn read_heartbeats(&mut self, handle: &ChitchatHandle) {
+        let live = handle.with_chitchat(|chitchat| live_node_states(chitchat)).await;
+        self.live_nodes.update(&live, &self.member_tracker);
+
+        let heartbeats = live
+            .iter()
+            .filter_map(|(id, state)| Some((id.node_id.parse().ok()?, state.heartbeat().into())));
+        self.member_tracker.record_heartbeats(self.now(), heartbeats.collect());
     }
 
     fn execute(&mut self, command: Command) {

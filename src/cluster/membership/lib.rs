@@ -8,7 +8,8 @@
 //! - [`metadata`]: the metadata that each member gossips about itself, and its encoding.
 //! - [`snapshot`]: the output of membership.
 //! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`orbweb_ownership::stall`] (detects stalls of
-//!   this process), [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
+//!   this process), [`fresh_gossip`] (when it serves again after one),
+//!   [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
 //!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others),
 //!   [`versions`] (the lowest protocol version), [`absent`] (members that have failed or left). It asks
@@ -39,6 +40,7 @@ pub mod config;
 pub mod confirmed_deaths;
 pub mod discovery;
 pub mod fixtures;
+pub mod fresh_gossip;
 mod gossip;
 pub mod links;
 mod live_nodes;

@@ -7,6 +7,7 @@ use super::Command;
 use super::absent::AbsentMembers;
 use super::config::{AddressLookup, MembershipConfig};
 use super::confirmed_deaths::ConfirmedDeaths;
+use super::fresh_gossip::{FreshGossip, Heartbeats};
 use super::links::LinkReport;
 use super::liveness::{Liveness, MemberObservation};
 use super::metadata::MemberState;
@@ -73,6 +74,7 @@ pub struct MemberTracker {
     generation: u64,
     gossip_interval_ms: u64,
     stall_detector: StallDetector,
+    fresh_gossip: FreshGossip,
     impairment: ImpairmentTracker,
     local_health: LocalHealth,
     liveness: Liveness,
@@ -110,6 +112,7 @@ impl MemberTracker {
             generation: config.generation,
             gossip_interval_ms,
             stall_detector: StallDetector::new(gossip_interval_ms),
+            fresh_gossip: FreshGossip::default(),
             impairment: ImpairmentTracker::default(),
             local_health: LocalHealth::default(),
             liveness: Liveness::new(millis(config.detector.suspicion_timeout)),
@@ -145,6 +148,24 @@ impl MemberTracker {
         self.versions.record_gossiped(&nodes, now);
     }
 
+    /// Whether this node waits for gossip after a stall. It then needs [`Self::record_heartbeats`] at each tick.
+    pub fn is_resuming(&self, now: Millis) -> bool {
+        self.stall_detector.is_resuming(now)
+    }
+
+    /// Records the heartbeats of the live nodes. The next [`Inputs::observations`] must be at least as new.
+    pub fn record_heartbeats(&mut self, now: Millis, heartbeats: Heartbeats) {
+        self.observe_stalls(now);
+        self.fresh_gossip.record(now, self.gossip_interval_ms, heartbeats);
+    }
+
+    /// Returns whether a tick was late recently.
+    fn observe_stalls(&mut self, now: Millis) -> bool {
+        let had_late_tick = self.stall_detector.observe(now);
+        self.fresh_gossip.set_resumed_at(self.stall_detector.resumed_at());
+        had_late_tick
+    }
+
     /// Executes a command. `live` are the members of the last snapshot.
     pub fn execute(&mut self, command: Command, live: &[Arc<LiveMember>]) {
         match command {
@@ -168,7 +189,7 @@ impl MemberTracker {
 
     /// Whether the next snapshot isn't due yet.
     pub fn is_throttled(&mut self, now: Millis) -> bool {
-        self.stall_detector.observe(now);
+        self.observe_stalls(now);
         let idle_ms = now.since(self.last_change_at.max(self.stall_detector.outage_grace_until()));
         let extra_members = self.liveness.live().count().saturating_sub(THROTTLE_THRESHOLD) as u64;
         let throttle_ms = (extra_members * THROTTLE_MS_PER_MEMBER).min(self.gossip_interval_ms / 2);
@@ -183,7 +204,7 @@ impl MemberTracker {
     /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`orbweb_ownership::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
         self.last_snapshot_at = now;
-        let had_late_tick = self.stall_detector.observe(now);
+        let had_late_tick = self.observe_stalls(now);
         let stalled = had_late_tick && now < self.stall_detector.outage_grace_until();
         for result in inputs.probe_results {
             self.confirmed_deaths.handle_probe_result(now, had_late_tick, result)
@@ -191,6 +212,13 @@ impl MemberTracker {
         self.confirmed_deaths.observe(now, inputs.linked);
 
         let members = self.members(now, inputs);
+        if self.fresh_gossip.has_majority(&self.me.id.name, &members)
+            && !is_disabled(Rule::ResumeOnGossip)
+        {
+            self.stall_detector.finish_resuming();
+        }
+        let is_stale = self.is_resuming(now) || !inputs.healthy;
+
         let lowest_version = self.versions.observe(&members, now);
         let eligible = self.eligible(now, &members);
         let damped = eligible.damped();
@@ -205,7 +233,7 @@ impl MemberTracker {
         let missing_seeds = self.missing_seeds(&view, &members, inputs.seeds);
         let observation = Observation {
             me: self.me.id.incarnation,
-            stalled: self.stall_detector.is_resuming(now) || !inputs.healthy,
+            stalled: is_stale,
             copies: replication_factor(&members),
             view: &view,
             live: &peers(&members),
@@ -242,6 +270,7 @@ impl MemberTracker {
             has_link: !inputs.linked.is_empty(),
             dead: self.confirmed_deaths.dead(),
             stalled,
+            is_stale,
             gossip_interval_ms: self.gossip_interval_ms,
             healthy: inputs.healthy,
             replaced_by: self.replaced_by(inputs.observations),
@@ -350,7 +379,17 @@ impl MemberTracker {
     /// The live members of this cluster, sorted by name. This node's own entry doesn't come from gossip.
     fn members(&mut self, now: Millis, inputs: Inputs<'_>) -> Vec<Arc<LiveMember>> {
         let extra_suspicion_ms = self.stall_detector.extra_suspicion_ms(now);
-        self.liveness.observe(now, extra_suspicion_ms, inputs.observations, &self.confirmed_deaths);
+        let time = match is_disabled(Rule::SuspectWhileRunning) {
+            true => now,
+            false => self.stall_detector.running_time(now),
+        };
+        self.liveness.observe(
+            time,
+            extra_suspicion_ms,
+            inputs.observations,
+            &self.confirmed_deaths,
+        );
+
         let others = self
             .liveness
             .live()

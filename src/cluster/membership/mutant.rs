@@ -9,4 +9,8 @@ orbweb_protocol::rules! {
     StandbyProbation = "standby-probation",
     /// A flapping member waits for its slots on standby, and so serves its clients.
     ServeWhileDamped = "serve-while-damped",
+    /// After a stall, a node serves as soon as it has new gossip from a majority.
+    ResumeOnGossip = "resume-on-gossip",
+    /// A node's own long stalls don't count towards the silence of its peers.
+    SuspectWhileRunning = "suspect-while-running",
 }

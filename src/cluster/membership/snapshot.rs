@@ -108,8 +108,10 @@ pub struct Snapshot {
     pub has_link: bool,
     /// Incarnations that are confirmed dead. For a while, gossip that reports them as live is ignored.
     pub dead: Vec<NodeId>,
-    /// Whether this node's own ticks were late. Its information may then be stale, so it declares no node dead.
+    /// Whether this node's own ticks were late. It then waits longer before it declares a node dead.
     pub stalled: bool,
+    /// Whether this node still waits for gossip after a stall, or gossip is down. It doesn't serve meanwhile.
+    pub is_stale: bool,
     /// The interval between gossip rounds. Information may be a few rounds old.
     pub gossip_interval_ms: u64,
     /// Whether gossip is running. If not, the snapshot shows the last known state, and the node isn't ready.

@@ -106,6 +106,44 @@ fn silent_nodes_are_declared_dead_after_the_grace_period() {
     assert_eq!(fixture.run_for(2 * TICK_MS).view.len(), 1);
 }
 
+impl Fixture {
+    /// Gossip reports this heartbeat of `b` at the next tick, and none of `c`.
+    fn hear_from_b(&mut self, heartbeat: u64) -> Snapshot {
+        let heartbeats = [("b".parse().unwrap(), heartbeat)].into();
+        self.member_tracker.record_heartbeats(self.now + TICK_MS, heartbeats);
+        self.observe_after(TICK_MS)
+    }
+}
+
+#[test]
+fn after_each_stall_a_node_serves_once_a_majority_has_sent_more_than_its_backlog() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    for first in [10, 20] {
+        assert!(fixture.observe_after(2_500).is_stale);
+        for heartbeat in [first, first + 1, first + 1, first + 1] {
+            assert_eq!(fixture.hear_from_b(heartbeat).quorum.serving, Serving::No);
+        }
+
+        let resumed = fixture.hear_from_b(first + 2);
+        assert_eq!((resumed.is_stale, resumed.quorum.serving), (false, Serving::Full));
+    }
+}
+
+#[test]
+fn a_node_that_stalls_again_and_again_declares_its_peers_dead_by_the_time_that_it_ran() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.observations.clear();
+    let snapshots = [(); 4].map(|()| {
+        fixture.observe_after(60_000);
+        fixture.run_for(1_500)
+    });
+
+    let states = snapshots.map(|snapshot| (snapshot.members.len(), snapshot.is_stale));
+    assert_eq!(states, [(3, true), (3, true), (1, false), (1, false)]);
+}
+
 /// A probe result for this member's port: connection refused.
 fn refused(observation: &MemberObservation) -> ProbeResult {
     ProbeResult {

@@ -30,6 +30,10 @@ pub struct StallDetector {
     stalled_until: Millis,
     outage_grace_until: Millis,
     resuming_until: Millis,
+    /// When the last stall or outage ended.
+    resumed_at: Millis,
+    /// The total length of the stalls after which the node had to wait for gossip.
+    stopped_ms: u64,
     /// When the last series of stalls began, and how many it has.
     series: (Millis, u32),
 }
@@ -43,6 +47,8 @@ impl StallDetector {
             stalled_until: Millis(0),
             outage_grace_until: Millis(0),
             resuming_until: Millis(0),
+            resumed_at: Millis(0),
+            stopped_ms: 0,
             series: (Millis(0), 0),
         }
     }
@@ -61,6 +67,7 @@ impl StallDetector {
             let may_be_replaced = delay_ms > GRACE_ROUNDS * self.gossip_interval_ms;
             if is_first && may_be_replaced || delay_ms > GRACE_MS_MAX {
                 self.resuming_until = self.outage_grace_until;
+                self.stopped_ms += delay_ms;
             }
         } else if delay_ms > STALL_THRESHOLD_MS {
             // The process didn't miss a whole round, so its peers don't seem silent to it.
@@ -91,15 +98,29 @@ impl StallDetector {
         now < self.resuming_until && !is_disabled(Rule::DetectOwnStall)
     }
 
-    /// How much longer than usual a peer may be silent, in milliseconds.
+    /// When the last stall or outage ended that was longer than a gossip round.
+    pub fn resumed_at(&self) -> Millis {
+        self.resumed_at
+    }
+
+    /// Ends the wait after a stall before its timeout, because gossip has arrived. Otherwise a node that runs for less
+    /// than the grace period between its stalls would never serve.
+    pub fn finish_resuming(&mut self) {
+        self.resuming_until = Millis(0);
+    }
+
+    /// The clock for the silence of peers. It omits sudden and long stalls, which may exceed any timeout.
+    pub fn running_time(&self, now: Millis) -> Millis {
+        Millis(now.0 - self.stopped_ms)
+    }
+
+    /// How much longer than usual a peer may be silent, in milliseconds of [`Self::running_time`].
     pub fn extra_suspicion_ms(&self, now: Millis) -> u64 {
         // After a series, a peer's last stall may be much longer than this node's.
         let decay_ms = if self.series.1 >= SERIES_STALLS_MIN { GRACE_MS_MAX } else { 0 };
-        if self.is_resuming(now) {
-            u64::MAX
-        } else if now < self.outage_grace_until + decay_ms && !is_disabled(Rule::DetectOwnStall) {
+        if now < self.outage_grace_until + decay_ms && !is_disabled(Rule::DetectOwnStall) {
             // A heartbeat may wait for a stall of its sender, and then for one of this node.
-            2 * GRACE_MS_MAX
+            GRACE_MS_MAX + GRACE_MS_MAX.max(GRACE_ROUNDS * self.gossip_interval_ms)
         } else {
             0
         }
@@ -118,6 +139,7 @@ impl StallDetector {
 
     fn start_grace_period(&mut self, now: Millis, outage_ms: u64) {
         let grace_ms = outage_ms.min(GRACE_MS_MAX) + GRACE_ROUNDS * self.gossip_interval_ms;
+        self.resumed_at = now;
         self.outage_grace_until = self.outage_grace_until.max(now + grace_ms);
         self.stalled_until = self.stalled_until.max(self.outage_grace_until);
     }
@@ -195,7 +217,7 @@ mod tests {
             (detector.is_resuming(now), detector.extra_suspicion_ms(now))
         });
 
-        let (stopped, patient) = ((true, u64::MAX), (false, 4_000));
+        let (stopped, patient) = ((true, 4_000), (false, 4_000));
         assert_eq!(states, [(false, 0), stopped, stopped, patient, patient, stopped]);
     }
 
