@@ -21,4 +21,6 @@ orbweb_protocol::rules! {
     SkipBeforeSubscription = "skip-before-subscription",
     /// A node whose publications wait asks the preferred owner whether it has missed a claim.
     ComparePromises = "compare-promises",
+    /// A node's earlier run that is listed again doesn't end the queue for its current run.
+    IgnoreEarlierRuns = "ignore-earlier-runs",
 }

@@ -1,8 +1,9 @@
 //! One reliable channel to each other node. A missing node's messages wait for it, within limits.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Context;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::DEPARTURE_TTL_MS;
 use orbweb_protocol::ids::{Incarnation, NodeName};
 use orbweb_protocol::peer::{FanoutMessage, Lane, PeerFrame};
@@ -28,6 +29,8 @@ struct Peer {
     standing: Standing,
     /// `None` until it is live.
     name: Option<NodeName>,
+    /// Whether another run of its name has followed it. Late gossip may list it as live again.
+    is_replaced: bool,
     /// Whether a packet has arrived. Otherwise the node has no publications to send again.
     has_sent: bool,
     /// Retransmissions since the last acknowledgement.
@@ -104,13 +107,21 @@ impl Peers {
             }
         }
 
+        // An earlier run must not make its successor count as restarted: the successor would lose its queue.
+        let is_current = |node: &Incarnation| {
+            self.peers.get(node).is_none_or(|peer| !peer.is_replaced)
+                || is_disabled(Rule::IgnoreEarlierRuns)
+        };
+        let current = cluster.names.iter().filter(|(node, _)| is_current(node));
+        let live_names: BTreeSet<&NodeName> = current.map(|(_, name)| name).collect();
+
         let mut given_up = Vec::new();
         for (node, peer) in self.peers.iter_mut().filter(|(node, _)| !cluster.is_live(**node)) {
-            let has_restarted =
-                || cluster.names.values().any(|name| Some(name) == peer.name.as_ref());
+            let has_restarted = peer.name.as_ref().is_some_and(|name| live_names.contains(name));
+            peer.is_replaced |= has_restarted;
             match peer.standing {
                 Standing::GivenUp(at) => given_up.push((at, *node)),
-                _ if has_restarted() => peer.standing = Standing::Missing(cx.now),
+                _ if has_restarted => peer.standing = Standing::Missing(cx.now),
                 // For this long, each new owner also relays to it.
                 Standing::Live => peer.standing = Standing::Missing(cx.now + DEPARTURE_TTL_MS),
                 Standing::Unlisted(_) | Standing::Missing(_) => {}
@@ -199,6 +210,7 @@ impl Peers {
                 channel: ReliableChannel::new(self.last_generation),
                 standing: Standing::Unlisted(now + DEPARTURE_TTL_MS),
                 name: None,
+                is_replaced: false,
                 has_sent: false,
                 retries: 0,
                 was_overdue: false,

@@ -110,6 +110,23 @@ fn a_node_that_was_declared_dead_gets_all_publications_in_the_order_of_the_other
 }
 
 #[test]
+fn an_earlier_run_that_is_listed_again_does_not_end_the_queue_of_its_successor() {
+    let (mut mesh, nodes @ [owner, successor, earlier_run]) = cluster();
+    let current_run = Incarnation(earlier_run.0 + RESTART_OFFSET);
+    mesh.kill(earlier_run);
+    resume(&mut mesh, StateMachine::new(current_run, SETTINGS, 0));
+    subscribe(&mut mesh, current_run);
+
+    let machine = stall(&mut mesh, current_run);
+    publish(&mut mesh, owner, "1");
+    mesh.set_view_on(&[owner, successor], &nodes, &[]);
+    mesh.run(1_000);
+
+    resume(&mut mesh, machine);
+    assert_eq!(received(&mesh, current_run), ["1"]);
+}
+
+#[test]
 fn an_owner_that_was_replaced_during_a_stall_reaches_new_subscribers() {
     let (mut mesh, [owner, _, third]) = cluster();
     let machine = stall(&mut mesh, owner);
