@@ -31,6 +31,26 @@ async def test_publisher_owner_and_subscriber_on_three_nodes(sdk, prefix):
             assert [event["offset"] for event in got] == offsets
 
 
+async def test_a_subscriber_whose_node_has_missed_publications_subscribes_again(sdk):
+    async with cluster(3, args=("--set", "memory_max=128MiB")) as c:
+        channel, key = await c.key(c[0], "room-"), await c.key(c[2])
+        async with await connect(sdk, c[2], token=token("bob")) as bob:
+            await bob.subscribe(channel)
+            c[2].pause()
+            try:
+                await c.gone(c[2], key)
+                # This is more than the owner queues for a missing node.
+                for _ in range(100):
+                    await c[0].call("publish", channel=channel, data="x" * 60_000)
+            finally:
+                c[2].resume()
+
+            await bob.events.count(2, "subscribed", channel=channel)
+            await c[0].wait_for_log("publications.dropped")
+            await c[0].call("publish", channel=channel, data="later")
+            await bob.events.next("publication", channel=channel, data="later")
+
+
 async def test_an_inbox_reaches_all_devices_wherever_they_are(sdk):
     async with cluster(3) as c:
         async with contextlib.AsyncExitStack() as stack:

@@ -9,14 +9,18 @@
 //!
 //! Both hops use a reliable channel (`fanout/peers.rs`). So each owner relays a publisher's sequence without gaps, from
 //! the first unconfirmed publication on. Acknowledgements and confirmations are batched, and no publisher waits for them.
+//!
+//! The queue for a node is bounded. If an owner drops it, it later tells that node the channels (`fanout/missed.rs`),
+//! and the node ends their subscriptions, so that its clients learn of the gap.
 mod duplicates;
+mod missed;
 mod peers;
 mod publisher;
 mod relay;
 
 use crate::channel_stats::PublicationCounter;
 use crate::event::{Action, Event, Reply, Request, RequestId, RequestKind};
-use crate::router::Router;
+use crate::router::{self, Router};
 use duplicates::Duplicates;
 use orbweb_ownership::DEPARTURE_TTL_MS;
 use orbweb_ownership::fanout::{FanoutRequest, KeyState};
@@ -121,7 +125,7 @@ impl Fanout {
     ) {
         let event = self.peers.receive(from, packet, cx.now);
         if event.peer_lost_state {
-            self.dropped += self.reset_channel(from);
+            self.reset_channel(from);
         } else if event.peer_reset {
             // The peer has dropped its queue, which may have had confirmations.
             self.publisher.mark_unsent(from);
@@ -151,6 +155,12 @@ impl Fanout {
             FanoutMessage::Accepted(number) => self.publisher.acknowledge(number, cx),
             FanoutMessage::Refused(number, code) => self.publisher.refuse(from, number, code, cx),
             FanoutMessage::Confirmed(numbers) => self.publisher.confirm(from, &numbers, cx),
+            FanoutMessage::Missed(channels) => {
+                let Context { ownership, router, now, out, actions, .. } = cx;
+                let slots = self.slots;
+                let mut context = router::Context { slots, ownership, now: *now, out, actions };
+                router.handle_missed(channels, &mut context);
+            }
         }
     }
 
@@ -208,8 +218,8 @@ impl Fanout {
 
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         while let Some(node) = self.peers.exceeding_limit(self.bytes_max, cx) {
-            let dropped = self.reset_channel(node);
-            self.peers.give_up(node, dropped);
+            self.reset_channel(node);
+            self.peers.give_up(node);
         }
         self.dropped += self.peers.tick(cx);
 
@@ -224,12 +234,11 @@ impl Fanout {
         }
     }
 
-    /// Drops the queue for a node. Returns the number of relayed publications in it.
-    fn reset_channel(&mut self, node: Incarnation) -> u64 {
-        let dropped = self.relay.remove_recipient(node, self.peers.acked(node));
+    /// Drops the queue for a node.
+    fn reset_channel(&mut self, node: Incarnation) {
+        self.relay.remove_recipient(node);
         self.peers.reset(node);
         self.publisher.mark_unsent(node);
-        dropped
     }
 
     /// Sets the node's memory limit for retained data. Each queue may use an eighth of it.

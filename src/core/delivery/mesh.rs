@@ -93,6 +93,8 @@ pub struct Mesh {
     pub executed: Vec<(Incarnation, ConnectionAction)>,
     /// Messages delivered to shards, such as status changes: the time, the node and the payload.
     pub delivered: Vec<(u64, Incarnation, String)>,
+    /// The channels whose subscribers had to subscribe again, with their nodes.
+    pub gaps: Vec<(Incarnation, Channel)>,
     /// The positions to which shards advanced without a delivery.
     pub advanced_positions: Vec<Position>,
     /// How many publications announced a new epoch.
@@ -142,6 +144,7 @@ impl Mesh {
             revoked: vec![],
             executed: vec![],
             delivered: vec![],
+            gaps: vec![],
             advanced_positions: vec![],
             new_epochs: 0,
             webhook_batches: vec![],
@@ -305,7 +308,7 @@ impl Mesh {
                 let text = String::from_utf8_lossy(&message.data).into_owned();
                 self.delivered.push((self.now, node, text));
             }
-            _ => {}
+            DeliveryBody::StreamLost => self.gaps.push((node, channel)),
         }
     }
 

@@ -29,7 +29,8 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Incarnation, Position, Slot};
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::{
-    ControlCommand, ControlResult, Lane, NumberedPublication, PeerFrame, Query, RangeTerm,
+    ControlCommand, ControlResult, Lane, MissedChannels, NumberedPublication, PeerFrame, Query,
+    RangeTerm,
 };
 use orbweb_protocol::time::{OWNER_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX};
 use queries::{Purpose, Queries};
@@ -260,6 +261,25 @@ impl Router {
         if !shards.is_empty() {
             let delivery = Delivery { channel, body: DeliveryBody::ephemeral(message) };
             actions.push(Action::Deliver { shards, delivery });
+        }
+    }
+
+    /// Ends the local subscriptions of channels without history that lack publications. Their clients subscribe again.
+    pub(super) fn handle_missed(&mut self, missed: MissedChannels, context: &mut Context<'_>) {
+        let channels = match missed {
+            MissedChannels::Listed(channels) => channels,
+            MissedChannels::Any => {
+                self.interests().iter_after(None).map(|(_, channel, _)| channel.clone()).collect()
+            }
+        };
+
+        for channel in channels {
+            let slot = context.slot(&channel);
+            let Some(interest) = self.interests().get(slot, &channel) else { continue };
+            // The router repairs streams and online statuses by itself.
+            if !interest.options.is_stream() && channel.status_user().is_none() {
+                self.subscriptions.drop_subscribers(slot, channel, &mut self.queries, context);
+            }
         }
     }
 

@@ -11,9 +11,9 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Position, Slot};
 use orbweb_protocol::peer::{
     Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot,
-    FanoutMessage, ForkEpoch, ForkPosition, ForkStart, ForksSnapshot, MergedEpoch, Operation,
-    OperationBody, PeerFrame, Query, RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot,
-    SnapshotExtensions, StreamSnapshot,
+    FanoutMessage, ForkEpoch, ForkPosition, ForkStart, ForksSnapshot, MISSED_CHANNELS_MAX,
+    MergedEpoch, MissedChannels, Operation, OperationBody, PeerFrame, Query, RangeTerm,
+    RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
 };
 use orbweb_protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 
@@ -135,7 +135,11 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
                     ensure(publication.number < COUNTER_MAX, InvalidFrame::OutOfRange)?;
                     check_slot(publication.slot, &publication.channel)
                 }
-                FanoutMessage::Accepted(_)
+                FanoutMessage::Missed(MissedChannels::Listed(channels)) => {
+                    ensure(channels.len() <= MISSED_CHANNELS_MAX, InvalidFrame::OutOfRange)
+                }
+                FanoutMessage::Missed(MissedChannels::Any)
+                | FanoutMessage::Accepted(_)
                 | FanoutMessage::Confirmed(_)
                 | FanoutMessage::Refused(..) => Ok(()),
             })

@@ -129,6 +129,7 @@ fn peer_frames_match_released_versions() {
         collections::frames(),
         sessions::frames(),
         fanout::frames(),
+        fanout::missed(),
         replicas::with_revocations(),
         sessions::frames_of_version_7(),
         collections::stream_frames(),

@@ -33,7 +33,10 @@ pub use control::{
     Subscription,
 };
 pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
-pub use fanout::{FanoutMessage, NumberedPublication};
+pub use fanout::{
+    FanoutMessage, MISSED_CHANNELS_MAX, MissedChannels, NumberedPublication,
+    PROTOCOL_OF_MISSED_CHANNELS,
+};
 pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};

@@ -137,6 +137,11 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
         self.acked + self.unacked.len() as u64 - 1
     }
 
+    /// The messages that the peer hasn't acknowledged, which a reset would drop.
+    pub fn unacked(&self) -> impl Iterator<Item = &W> {
+        self.unacked.iter()
+    }
+
     /// The size of the messages that the peer hasn't acknowledged.
     pub fn unacked_bytes(&self) -> usize {
         self.unacked_bytes

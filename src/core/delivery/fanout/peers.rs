@@ -3,10 +3,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Context;
+use super::missed::Missed;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_ownership::DEPARTURE_TTL_MS;
 use orbweb_protocol::ids::{Incarnation, NodeName};
-use orbweb_protocol::peer::{FanoutMessage, Lane, PeerFrame};
+use orbweb_protocol::peer::{FanoutMessage, Lane, PROTOCOL_OF_MISSED_CHANNELS, PeerFrame};
 use orbweb_protocol::reliable_channel::{
     ChannelEvent, Packet, RETRANSMIT_TIMEOUT, ReliableChannel,
 };
@@ -37,8 +38,7 @@ struct Peer {
     retries: u32,
     /// Whether a packet seemed lost at the last tick. After a stall, its acknowledgement may only be unread.
     was_overdue: bool,
-    /// The publications that were dropped for it. They count only when it returns: a dead node has no subscribers.
-    missed: u64,
+    missed: Missed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +48,7 @@ enum Standing {
     Unlisted(Millis),
     /// Its messages are only queued. It is given up at this time.
     Missing(Millis),
-    /// Its messages have been dropped since this time.
+    /// Its messages are dropped. From this time on, it is presumed dead; a full queue gives it up earlier.
     GivenUp(Millis),
 }
 
@@ -62,7 +62,7 @@ impl Peers {
     ) -> Option<u64> {
         let peer = self.get_or_insert(node, now);
         if let Standing::GivenUp(_) = peer.standing {
-            peer.missed += u64::from(matches!(message, FanoutMessage::Deliver { .. }));
+            peer.missed.record(&message);
             return None;
         }
         Some(peer.channel.push(message))
@@ -157,6 +157,10 @@ impl Peers {
     pub(super) fn reset(&mut self, node: Incarnation) {
         self.last_generation += 1;
         let peer = self.peers.get_mut(&node).expect("only a known node has a queue");
+        for message in peer.channel.unacked() {
+            peer.missed.record(message);
+        }
+
         peer.channel.reset(self.last_generation);
         if peer.has_sent {
             // The node learns of the reset from this message, and sends its unconfirmed publications again.
@@ -164,16 +168,15 @@ impl Peers {
         }
     }
 
-    /// Records that publications for a node were dropped. Unless it is live, further ones are, too.
-    pub(super) fn give_up(&mut self, node: Incarnation, dropped: u64) {
+    /// Drops the further messages for a node, unless it is live.
+    pub(super) fn give_up(&mut self, node: Incarnation) {
         let peer = self.peers.get_mut(&node).expect("only a known node has a queue");
-        peer.missed += dropped;
         if let Standing::Unlisted(until) | Standing::Missing(until) = peer.standing {
             peer.standing = Standing::GivenUp(until);
         }
     }
 
-    /// Sends acknowledgements and retransmissions. Returns how many more publications live nodes have missed.
+    /// Sends acknowledgements and retransmissions. Returns how many more dropped publications count.
     pub(super) fn tick(&mut self, cx: &mut Context<'_>) -> u64 {
         let mut missed = 0;
         for (node, peer) in &mut self.peers {
@@ -183,11 +186,10 @@ impl Peers {
                 peer.channel.retransmit();
                 peer.retries = DOUBLINGS_MAX.min(peer.retries + 1);
             }
-            peer.flush(*node, cx);
 
-            if peer.standing == Standing::Live {
-                missed += std::mem::take(&mut peer.missed);
-            }
+            missed += peer.count_missed(cx.now);
+            peer.report_missed(cx);
+            peer.flush(*node, cx);
         }
         missed
     }
@@ -214,13 +216,35 @@ impl Peers {
                 has_sent: false,
                 retries: 0,
                 was_overdue: false,
-                missed: 0,
+                missed: Missed::default(),
             }
         })
     }
 }
 
 impl Peer {
+    /// A dead node has no subscribers. So what is dropped for a node that is presumed dead counts only if it returns.
+    fn count_missed(&mut self, now: Millis) -> u64 {
+        let may_be_running = match self.standing {
+            Standing::Live => true,
+            Standing::Unlisted(until) | Standing::Missing(until) | Standing::GivenUp(until) => {
+                now < until && !self.is_replaced && !is_disabled(Rule::CountDropsAtOnce)
+            }
+        };
+        if may_be_running { std::mem::take(&mut self.missed.uncounted) } else { 0 }
+    }
+
+    /// Tells a live node which of its channels have a gap. The cluster's version includes its own only once it is live.
+    fn report_missed(&mut self, cx: &Context<'_>) {
+        if self.standing == Standing::Live
+            && let Some(channels) = self.missed.channels.take()
+            && cx.ownership.cluster_state().protocol_version >= PROTOCOL_OF_MISSED_CHANNELS
+            && !is_disabled(Rule::ReportMissedChannels)
+        {
+            self.channel.push(FanoutMessage::Missed(channels));
+        }
+    }
+
     fn flush(&mut self, node: Incarnation, cx: &mut Context<'_>) {
         let is_reachable = matches!(self.standing, Standing::Live | Standing::Unlisted(_));
         if !is_reachable {

@@ -214,16 +214,11 @@ impl Fanout {
 }
 
 impl Relay {
-    /// Stops waiting for a node that has acknowledged `acked` messages. Returns how many publications it lacks.
-    pub(super) fn remove_recipient(&mut self, node: Incarnation, acked: u64) -> u64 {
-        let mut missed = 0;
+    /// Stops waiting for a node's acknowledgements.
+    pub(super) fn remove_recipient(&mut self, node: Incarnation) {
         for Relayed { recipients, .. } in &mut self.relayed {
-            if let Some(index) = recipients.iter().position(|(recipient, _)| *recipient == node) {
-                let (_, sequence) = recipients.swap_remove(index);
-                missed += u64::from(sequence >= acked);
-            }
+            recipients.retain(|(recipient, _)| *recipient != node);
         }
-        missed
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {

@@ -34,3 +34,10 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         },
     ]
 }
+
+pub(super) fn missed() -> Vec<PeerFrame> {
+    let mut sender = ReliableChannel::new(2);
+    sender.push(FanoutMessage::Missed(MissedChannels::Listed([channel()].into())));
+    sender.push(FanoutMessage::Missed(MissedChannels::Any));
+    vec![PeerFrame::Reliable(sender.next_packet(Duration::ZERO).expect("a packet"))]
+}

@@ -1,5 +1,6 @@
 //! The messages that carry publications without history from their publisher's node, through the owner, to the nodes
 //! with subscribers. `src/core/delivery/fanout.rs` describes the protocol.
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,20 @@ use crate::codes::ErrorCode;
 use crate::ids::{Incarnation, Slot};
 use crate::message::{Message, PUBLICATION_OVERHEAD_BYTES};
 use crate::reliable_channel::ChannelMessage;
+
+/// The first version with [`FanoutMessage::Missed`].
+pub const PROTOCOL_OF_MISSED_CHANNELS: u16 = 8;
+/// The most channels that [`MissedChannels`] lists. It bounds the frame, and the memory for a node that never returns.
+pub const MISSED_CHANNELS_MAX: usize = 4_096;
+
+/// The channels of the publications that an owner has dropped for one node.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum MissedChannels {
+    /// At most [`MISSED_CHANNELS_MAX`].
+    Listed(BTreeSet<Channel>),
+    /// They are too many to list, so any channel may be among them.
+    Any,
+}
 
 /// A publication without history, with the numbers by which a receiver detects a duplicate.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -62,6 +77,8 @@ pub enum FanoutMessage {
     Confirmed(Vec<u64>),
     /// The owner has no capacity for the idempotency key of the publication with this number.
     Refused(u64, ErrorCode),
+    /// From version 8: the sender has dropped publications for the receiver, whose subscribers must learn of the gap.
+    Missed(MissedChannels),
 }
 
 impl ChannelMessage for FanoutMessage {
@@ -70,7 +87,12 @@ impl ChannelMessage for FanoutMessage {
             Self::Publish { publication, .. } | Self::Deliver { publication, .. } => {
                 publication.size_bytes()
             }
-            Self::Accepted(_) | Self::Refused(..) => size_of::<Self>(),
+            Self::Accepted(_) | Self::Refused(..) | Self::Missed(MissedChannels::Any) => {
+                size_of::<Self>()
+            }
+            Self::Missed(MissedChannels::Listed(channels)) => {
+                size_of::<Self>() + channels.iter().map(|it| it.as_str().len()).sum::<usize>()
+            }
             Self::Confirmed(numbers) => size_of::<Self>() + size_of_val(&numbers[..]),
         }
     }

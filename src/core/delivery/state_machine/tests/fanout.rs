@@ -2,6 +2,7 @@
 use super::*;
 use crate::fanout::PUBLICATION_TTL_MS;
 use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_protocol::peer::{MISSED_CHANNELS_MAX, PROTOCOL_OF_MISSED_CHANNELS};
 
 const ACKNOWLEDGED: Reply = Reply::Published { position: None, copies: 0 };
 
@@ -37,6 +38,12 @@ fn flood(mesh: &mut Mesh, node: Incarnation) -> usize {
         mesh.run(20);
     }
     mesh.replies.values().filter(|reply| **reply == ACKNOWLEDGED).count()
+}
+
+/// Other channels in the slot of `news`.
+fn channels_beside_news() -> impl Iterator<Item = Channel> {
+    let all = (0..).map(|number| Channel::parse(&format!("other{number}")).expect("a channel"));
+    all.filter(|channel| channel.slot(SLOTS) == news().slot(SLOTS))
 }
 
 fn received(mesh: &Mesh, node: Incarnation) -> Vec<&str> {
@@ -196,8 +203,73 @@ fn publications_for_a_node_that_stays_away_are_counted_when_it_returns() {
     assert_eq!(dropped(&mesh), 0, "it may be dead");
 
     resume(&mut mesh, machine);
+    assert_eq!((&mesh.gaps[..], dropped(&mesh)), (&[(third, news())][..], 2));
+
+    subscribe(&mut mesh, third);
     publish(&mut mesh, successor, "later");
-    assert_eq!((received(&mesh, third), dropped(&mesh)), (vec!["later"], 2));
+    assert_eq!(received(&mesh, third), ["later"]);
+}
+
+#[test]
+fn a_full_queue_for_a_missing_node_is_counted_at_once() {
+    let (mut mesh, [_, successor, third]) = cluster();
+    subscribe(&mut mesh, third);
+    let machine = stall(&mut mesh, third);
+    assert_eq!(flood(&mut mesh, successor), 125);
+    mesh.run(100);
+    assert_eq!(dropped(&mesh), 125);
+
+    resume(&mut mesh, machine);
+    assert_eq!(dropped(&mesh), 125, "none counts twice");
+}
+
+#[test]
+fn only_the_subscribers_that_have_missed_a_publication_learn_of_a_gap() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    subscribe(&mut mesh, successor);
+    subscribe(&mut mesh, third);
+    mesh.request_on(third, channels_beside_news().next().expect("a channel"), subscription());
+    let machine = stall(&mut mesh, third);
+    flood(&mut mesh, successor);
+
+    // The first report is lost, too.
+    mesh.set_view_on(&[owner], &[owner, successor, third], &[]);
+    mesh.run(100);
+    mesh.kill(third);
+    mesh.idle(DEPARTURE_TTL_MS + 1_000);
+
+    resume(&mut mesh, machine);
+    assert_eq!(mesh.gaps, [(third, news())]);
+}
+
+#[test]
+fn if_too_many_channels_have_lost_publications_all_subscribers_of_the_node_learn_of_a_gap() {
+    let (mut mesh, [owner, _, third]) = cluster();
+    subscribe(&mut mesh, third);
+    let machine = stall(&mut mesh, third);
+    for channel in channels_beside_news().take(MISSED_CHANNELS_MAX + 1) {
+        mesh.start_request(owner, channel, publication("1"));
+    }
+    mesh.idle(DEPARTURE_TTL_MS + 1_000);
+
+    resume(&mut mesh, machine);
+    assert_eq!(mesh.gaps, [(third, news())]);
+}
+
+#[test]
+fn beside_release_0_6_no_gap_is_reported() {
+    let (mut mesh, nodes @ [_, successor, third]) = cluster();
+    subscribe(&mut mesh, third);
+    let machine = stall(&mut mesh, third);
+    flood(&mut mesh, successor);
+
+    mesh.machines.insert(third, machine);
+    let protocol_version = PROTOCOL_OF_MISSED_CHANNELS - 1;
+    let mixed = ClusterState { protocol_version, ..mesh.cluster_state(&nodes, &[]) };
+    mesh.set_cluster_state(&nodes, &mixed);
+    mesh.run(1_000);
+    publish(&mut mesh, successor, "later");
+    assert_eq!((received(&mesh, third), mesh.gaps.len()), (vec!["later"], 0));
 }
 
 #[test]
