@@ -101,6 +101,7 @@ mod tests {
         configured: 2,
         under_replicated: 0,
         repairable: 0,
+        unregistered: 0,
         uncommitted: 0,
         pending_handoff: 0,
         only_replicas: 0,
