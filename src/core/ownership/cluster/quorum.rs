@@ -353,8 +353,12 @@ impl Quorum {
     ) -> Serving {
         let degraded_at = self.degraded_at.take();
         match decision {
-            // To a process that has just resumed, all peers seem silent.
-            _ if observation.stalled => Serving::No,
+            // To a process that has just resumed, all peers seem silent. A timer that has started before runs on: it would
+            // never expire on a host that freezes again and again.
+            _ if observation.stalled => {
+                self.degraded_at = degraded_at;
+                Serving::No
+            }
             Decision::Wait(_) => Serving::No,
             Decision::Serve => Serving::Full,
             Decision::Degraded if present.is_standalone() => Serving::Standalone,

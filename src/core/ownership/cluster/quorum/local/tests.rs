@@ -369,6 +369,18 @@ fn a_stalled_node_stops_serving_and_restarts_its_timers() {
 }
 
 #[test]
+fn a_node_that_stalls_again_and_again_still_continues_without_a_dead_member() {
+    let mut harness = new_harness(2, DegradedPolicy::Half);
+    harness.stabilizes_with("ab");
+    assert_eq!(harness.sees("a"), Serving::No);
+
+    harness.stalled = true;
+    assert_eq!(harness.after(DEGRADED_AFTER_MS), Serving::No);
+    harness.stalled = false;
+    assert_eq!(harness.after(1), Serving::Degraded);
+}
+
+#[test]
 fn a_higher_replication_factor_needs_more_nodes_from_then_on() {
     let mut harness = new_harness(2, DegradedPolicy::Half);
     harness.stabilizes_with("abc");
