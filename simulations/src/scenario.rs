@@ -57,6 +57,8 @@ pub(crate) enum Scenario {
     Aftermath,
     /// Whole nodes: after a partition, all clients reconnect while one link is down.
     LateResume,
+    /// Whole nodes: all replicas of a stream are away for so long that the others start a new one.
+    LostStream,
     /// Whole nodes: a partition with two sides, and one node that reaches both.
     Bridge,
     /// Whole nodes: a lossy network.
@@ -143,6 +145,7 @@ impl Scenario {
         Self::Overflow,
         Self::Aftermath,
         Self::LateResume,
+        Self::LostStream,
         Self::Bridge,
         Self::Loss,
         Self::HeavyLoss,
@@ -209,6 +212,7 @@ impl Scenario {
                 | Self::Overflow
                 | Self::Aftermath
                 | Self::LateResume
+                | Self::LostStream
                 | Self::HeavyLoss
                 | Self::Standstill
                 | Self::Pause

@@ -33,7 +33,9 @@ pub(crate) struct Subscriber {
     pub(crate) subscribed: bool,
     /// The payloads received since the last subscription without recovery, in order.
     pub(crate) received: Vec<u64>,
-    /// When that subscription started; `None` before it.
+    /// The payloads received since the client last reconnected, even before an announced gap.
+    pub(crate) received_on_connection: BTreeSet<u64>,
+    /// When its last subscription without recovery started; `None` before it.
     pub(crate) subscribed_at: Option<u64>,
     /// While its last subscribe request is pending: the payload that it published right after that request, and the
     /// slot's epoch at that time.
@@ -54,10 +56,29 @@ impl Subscriber {
             maybe_unsynced,
             subscribed,
             received,
+            received_on_connection: BTreeSet::new(),
             subscribed_at,
             pending_publish,
             own_payloads,
         }
+    }
+
+    /// Starts a new connection to a node.
+    pub(crate) fn reconnect(&mut self, node: Incarnation) {
+        self.node = node;
+        self.received_on_connection.clear();
+    }
+
+    /// Records a publication. I9: whatever the faults, a connection receives it once.
+    pub(crate) fn receive(&mut self, client: ClientId, payload: u64) -> anyhow::Result<()> {
+        self.received.push(payload);
+        anyhow::ensure!(
+            self.received_on_connection.insert(payload),
+            "I9: {client:?} stayed on {:?}, and saw {payload} of {} twice",
+            self.node,
+            self.channel
+        );
+        Ok(())
     }
 
     /// Sets the position, and returns the previous one.

@@ -37,6 +37,7 @@ impl RunSpec {
             Scenario::SlowClients => generated.with_large_publications(),
             Scenario::NarrowLinks => generated.with_large_histories(),
             Scenario::Overflow => generated.with_small_histories(),
+            Scenario::LostStream => Setup { copies: 2, publish_interval_ms: 500, ..generated },
             Scenario::Aftermath => generated.with_short_history_ttl(),
             Scenario::Records => generated.with_attributes(),
             // A node that restarts with its disk has data that the others may have dropped in the meantime.

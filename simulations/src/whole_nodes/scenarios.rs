@@ -25,6 +25,7 @@ mod late_resume;
 pub(super) mod logins;
 mod lookalikes;
 mod loss;
+mod lost_stream;
 mod misfits;
 mod moving_keys;
 mod narrow_links;
@@ -114,6 +115,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Overflow => overflow::run(cluster).await,
         Scenario::Aftermath => aftermath::run(cluster).await,
         Scenario::LateResume => late_resume::run(cluster).await,
+        Scenario::LostStream => lost_stream::run(cluster).await,
         Scenario::Bridge => bridge::run(cluster).await,
         Scenario::Loss => loss::run(cluster).await,
         Scenario::HeavyLoss => heavy_loss::run(cluster).await,

@@ -320,7 +320,7 @@ impl World {
         for publication in publications {
             let payload = durability::parse_payload(&publication.message.data)?;
             self.positions.check(&subscriber.channel, publication.position(), payload)?;
-            subscriber.received.push(payload);
+            subscriber.receive(client, payload)?;
         }
         let maybe_unsynced = subscriber.maybe_unsynced;
         let before = subscriber.set_position(position, self.now);
@@ -373,13 +373,13 @@ impl World {
             match &delivery.body {
                 DeliveryBody::Publication { message, position, .. } => {
                     let payload = durability::parse_payload(&message.data)?;
-                    subscriber.received.push(payload);
+                    subscriber.receive(*client, payload)?;
                     let before = subscriber.set_position(*position, self.now);
                     let Some(position) = *position else { continue };
                     self.positions.check(&subscriber.channel, position, payload)?;
                     let continues = before.is_none_or(|before| {
-                        // After a partition, a publication may be duplicated, but never late. A client may skip what it
-                        // saw on another branch, and what was published there before it subscribed.
+                        // After a partition, a client may skip what it saw on another branch, and what was published
+                        // there before it subscribed.
                         before.epoch != position.epoch
                             || (before.offset + 1..position.offset).all(|offset| {
                                 let at = Position { offset, ..position };

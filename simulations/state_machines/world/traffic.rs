@@ -237,7 +237,7 @@ impl World {
         }
         subscriber.subscribed = false;
         let (from, channel) = (subscriber.node, subscriber.channel.clone());
-        subscriber.node = to;
+        subscriber.reconnect(to);
         if self.rng.random_range(0..NEW_CLIENT_EVERY) == 0 {
             subscriber.position = None;
             subscriber.reset();
@@ -273,7 +273,9 @@ impl World {
         let Some(subscriber) = self.clients.channels.subscribers.get_mut(&client) else {
             return Ok(());
         };
-        subscriber.node = node;
+        if node != subscriber.node {
+            subscriber.reconnect(node);
+        }
         let channel = subscriber.channel.clone();
         let recover = subscriber.position.map_or(Recover::No, Recover::From);
         let (conn_info, chan_info) = (Bytes::new(), Bytes::new());

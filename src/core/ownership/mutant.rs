@@ -92,6 +92,14 @@ orbweb_protocol::rules! {
     RememberForks = "remember-forks",
     /// If a diverged branch has evicted publications, clients that follow the other branch are notified of the gap.
     ReportGap = "report-gap",
+    /// A stream records the position that the connected clients of a node have lost.
+    RecordLostCatchUp = "record-lost-catch-up",
+    /// A stream that has replaced a missing one records the position that a reconnecting client has lost.
+    RecordLostResume = "record-lost-resume",
+    /// Publications up to a lost position aren't delivered when the owner appends them again.
+    SkipReappendedRepeats = "skip-reappended-repeats",
+    /// Nor are they delivered when a merge puts them on the branch.
+    SkipMergedRepeats = "skip-merged-repeats",
     /// A node whose own ticks are late doesn't declare other nodes dead.
     DetectOwnStall = "detect-own-stall",
     /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.

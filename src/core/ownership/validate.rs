@@ -18,7 +18,7 @@ use orbweb_protocol::peer::{
 use orbweb_protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 
 /// Terms, offsets and indices stay below this, so that adding to them never overflows.
-const COUNTER_MAX: u64 = u64::MAX / 4;
+pub(crate) const COUNTER_MAX: u64 = u64::MAX / 4;
 /// The maximum TTL: ten years, in milliseconds.
 const TTL_MS_MAX: u64 = 10 * 366 * 24 * 3_600_000;
 

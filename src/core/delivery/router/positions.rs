@@ -2,7 +2,7 @@
 //! a gap, the router queries the owner for the missed publications, and closes the subscriptions if that fails. It
 //! never reorders publications.
 use super::Context;
-use super::queries::{Purpose, Queries};
+use super::queries::{Purpose, QUERY_TIMEOUT_MS, Queries};
 use super::subscriptions::Subscriptions;
 use crate::event::{Action, Delivery, DeliveryBody};
 use crate::interest::Interest;
@@ -12,6 +12,10 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Position, Slot};
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{Query, Response};
+
+/// A catch-up outlasts the time for which an owner waits for missing replicas. So the owner decides that a position is
+/// lost, and records it: otherwise the clients would get its publications again when the replicas return.
+const CATCH_UP_TIMEOUT_MS: u64 = 2 * QUERY_TIMEOUT_MS;
 
 impl Subscriptions {
     /// Handles a publication of a stream. `previous` is the position of its predecessor.
@@ -78,7 +82,8 @@ impl Subscriptions {
         let to = Destination { slot, channel: channel.clone(), options: interest.options };
         let query_id = queries.submit(to, Query::Resume(position), Purpose::CatchUp, context);
         interest.catch_up_query = query_id;
-        if query_id.is_some() {
+        if let Some(query_id) = query_id {
+            queries.set_timeout(query_id, CATCH_UP_TIMEOUT_MS);
             self.anti_entropy.mark_reported(slot);
         }
     }

@@ -307,6 +307,14 @@ impl SlotData {
         }
     }
 
+    /// Records that a client of a stream has lost this position.
+    pub fn record_lost_position(&mut self, channel: &Channel, position: Position) {
+        self.invalidate_digest();
+        if let Some(mut stream) = self.streams.get_mut(channel) {
+            stream.record_lost(position);
+        }
+    }
+
     /// Records that there is still interest in a stream.
     pub fn touch_stream(&mut self, channel: &Channel, now: Millis) {
         if let Some(mut stream) = self.streams.get_mut(channel) {

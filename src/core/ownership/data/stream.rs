@@ -278,11 +278,11 @@ impl Stream {
         }
     }
 
-    /// Returns the previous position to send to requesters. This is the given position, unless a gap comes right after
+    /// Returns the previous position to send to requesters. This is the given position, unless a gap ends after
     /// it. In that case it is a position that matches no requester's own, so each requester detects the gap and queries the
     /// owner.
     pub fn previous_for_clients(&self, previous: Position) -> Position {
-        match self.gaps().any(|gap_end| gap_end == previous.offset + 1) {
+        match self.gaps().any(|gap_end| gap_end > previous.offset) {
             true => Position { epoch: StreamEpoch::NONE, ..previous },
             false => previous,
         }

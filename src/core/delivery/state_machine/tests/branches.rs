@@ -45,3 +45,75 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         assert_eq!((take_delivered(&mut mesh), mesh.new_epochs), (vec!["6".to_owned()], 1));
     }
 }
+
+/// What happens while the only replica of a stream is away for so long that its positions are lost.
+#[derive(Clone, Copy, Debug)]
+struct Absence {
+    /// Whether the client's node asks for its position. Otherwise the client reconnects with it.
+    stays_connected: bool,
+    /// Whether the new stream gets a publication, and so wins the merge.
+    has_publication: bool,
+}
+
+/// Subscribes a client to alice's inbox from a position.
+fn resume(mesh: &mut Mesh, node: Incarnation, recover: Recover) -> Subscribed {
+    match mesh.request(node, RequestKind::Subscribe { client: ClientId(1), info: None, recover }) {
+        Reply::Subscribed(subscribed) => subscribed,
+        other => panic!("not subscribed: {other:?}"),
+    }
+}
+
+fn check_no_repeats(absence: Absence) {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, other, requester] = mesh.roles();
+    for data in ["1", "2", "3"] {
+        mesh.publish(owner, data);
+    }
+    let old = resume(&mut mesh, requester, Recover::No).position.expect("a position");
+    if !absence.stays_connected {
+        mesh.disconnect(requester, 1);
+    }
+
+    mesh.partitioned = vec![owner];
+    mesh.set_view(&[other, requester]);
+    mesh.run(12_000);
+    // A connected client needn't present its position again: Pusher's have none.
+    let recover = if absence.stays_connected { Recover::No } else { Recover::From(old) };
+    let restarted = resume(&mut mesh, requester, recover);
+    assert!(!restarted.recovered && restarted.position != Some(old), "{restarted:?}");
+    if absence.has_publication {
+        mesh.publish(other, "4");
+    }
+    let Subscribed { position, .. } = resume(&mut mesh, requester, Recover::No);
+    mesh.take_publications();
+
+    mesh.partitioned.clear();
+    mesh.set_view(&[owner, other, requester]);
+    mesh.run(8_000);
+    assert_eq!(mesh.take_publications(), [], "{absence:?}");
+    assert_eq!(mesh.history_len(owner), Ok(3 + usize::from(absence.has_publication)));
+
+    let resumed = resume(&mut mesh, requester, Recover::From(position.expect("a position")));
+    assert_eq!((resumed.recovered, resumed.publications.len()), (false, 0), "{absence:?}");
+    mesh.publish(owner, "5");
+    assert_eq!(mesh.take_publications(), [(requester, "5".to_owned())]);
+
+    // A client of the other side has lost nothing.
+    let unaffected = resume(&mut mesh, owner, Recover::From(old));
+    let missed = 1 + usize::from(absence.has_publication);
+    assert_eq!((unaffected.recovered, unaffected.publications.len()), (true, missed));
+}
+
+#[test]
+fn a_connected_client_gets_no_publication_of_a_returning_stream_again() {
+    for has_publication in [true, false] {
+        check_no_repeats(Absence { stays_connected: true, has_publication });
+    }
+}
+
+#[test]
+fn a_client_that_has_reconnected_gets_no_publication_of_a_returning_stream_again() {
+    for has_publication in [true, false] {
+        check_no_repeats(Absence { stays_connected: false, has_publication });
+    }
+}

@@ -126,7 +126,7 @@ impl SlotData {
         }
     }
 
-    /// Takes out the detached publications for the owner to append again, as (channel, configuration, entry).
+    /// Takes out the detached publications, as (channel, configuration, entry). The owner must append them all again.
     pub fn take_detached(&mut self, now: Millis) -> Vec<(Channel, ChannelOptions, Entry)> {
         for channel in self.detached.keys().cloned().collect::<Vec<_>>() {
             self.reattach(&channel, Appended::Any, now);
@@ -143,15 +143,21 @@ impl SlotData {
                     .report_gaps_before(detached.iter().map(|it| it.entry.publication.position()));
             }
 
+            let mut appended = Vec::new();
             for DetachedEntry { options, entry, .. } in detached {
                 let operation = entry.operation;
                 // A message may be here twice: at two positions, or from two operations with the same key.
                 let is_duplicate = positions.contains_key(&operation)
                     || self.keys.has_other(&channel, operation, &positions, now);
-                if !is_duplicate {
+                if !is_duplicate && entry.expires_at > now {
                     positions.insert(operation, entry.publication.position());
+                    appended.push(entry.publication.position());
                     taken.push((channel.clone(), options, entry));
                 }
+            }
+
+            if let Some(mut stream) = self.streams.get_mut(&channel) {
+                stream.skip_repeats(&appended);
             }
         }
         taken

@@ -2,6 +2,8 @@
 //! and which operation was at each of its positions. So a client with a position on a fork can resume without receiving
 //! duplicates. The publications themselves are on the stream's branch, or will be appended to it. If a fork dropped
 //! publications before the two branches were merged, that is a gap for every client that may not have seen them.
+mod lost;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -49,7 +51,7 @@ impl HasEmpty for ForkTable {
 
 /// The key is the last position that a fork had dropped before its publications were known here. The value is this
 /// branch's next offset at the time it learned of that, or 0 if clients needn't be notified. A client before that
-/// offset can resume only if it is already past the dropped publications.
+/// offset can resume only if it is already past the dropped publications. [`lost`] positions are keys, too.
 type Gaps = BTreeMap<Position, u64>;
 
 /// The part of `ForkTable` that is specific to one branch.

@@ -117,6 +117,8 @@ impl Stream {
         let their_state = theirs.take_branch_state();
         let min_resume_offset = snapshot.gap;
         let last_offset = self.last_offset;
+        let our_end = self.position();
+        let their_end = position_in(&snapshot.epoch_history, snapshot.last_offset);
 
         // The same rule as in `merge_branch`, so that the gaps follow the branch that it keeps.
         let theirs_wins = match (last_offset, snapshot.last_offset) {
@@ -147,6 +149,11 @@ impl Stream {
         } else {
             self.min_resume_offset = self.min_resume_offset.max(min_resume_offset);
             self.merge_gaps(&our_state, last_offset, &their_state, from_owner);
+        }
+
+        self.skip_merged_repeats(&our_state, our_end, &their_state);
+        if let Some(their_end) = their_end {
+            self.skip_merged_repeats(&their_state, their_end, &our_state);
         }
 
         self.forks.add_merged(&our_state);

@@ -15,7 +15,7 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::peer::PROTOCOL_OF_ARCHIVE;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -168,22 +168,29 @@ impl OwnedSlot<'_> {
         self.handle_merged_data(cx);
     }
 
+    /// Records in a stream that a client has lost this position. Followers get that with a snapshot, too.
+    pub(in crate::slot) fn record_lost_position(
+        &mut self,
+        channel: &Channel,
+        position: Position,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let usage = &mut cx.node.memory.usage;
+        self.replica.update(usage, |data| data.record_lost_position(channel, position));
+        cx.node.journal.mark_for_rewrite(self.id);
+        self.handle_merged_data(cx);
+    }
+
     /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
     pub(in crate::slot) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
         let mut detached = Vec::new();
         self.replica.drop_detached(self.id, cx.node, |data| detached = data.take_detached(cx.now));
         for (channel, options, entry) in detached {
-            if entry.expires_at > cx.now {
-                cx.node.counters.publications_reappended += 1;
-                let key = self.open_data(cx.node).idempotency_keys().find(entry.operation).cloned();
-                let new = NewPublication::new(
-                    channel,
-                    options,
-                    entry.operation,
-                    entry.publication.message,
-                );
-                self.propose_publication(NewPublication { key, ..new }, cx);
-            }
+            cx.node.counters.publications_reappended += 1;
+            let key = self.open_data(cx.node).idempotency_keys().find(entry.operation).cloned();
+            let new =
+                NewPublication::new(channel, options, entry.operation, entry.publication.message);
+            self.propose_publication(NewPublication { key, ..new }, cx);
         }
     }
 }

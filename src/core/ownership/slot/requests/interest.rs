@@ -109,8 +109,10 @@ impl OwnedSlot<'_> {
                 .is_none_or(|stream| stream.lags_behind(position) || !stream.knows_epoch(position));
             let resume = stream.map(|stream| stream.resume(position, CATCH_UP_LEN_MAX));
             let last_committed = stream.map_or(position, Stream::committed);
-            if is_behind && self.state.peers_or_sender_may_be_ahead(requester, cx) {
-                // Another node may have the publications that this requester has seen.
+            if is_behind {
+                // Another node may have the publications that this requester has seen. If not, the response to its
+                // query gives up the position.
+                must_query |= !self.state.peers_or_sender_may_be_ahead(requester, cx);
                 continue;
             }
             match resume.unwrap_or(Resume::UnknownEpoch) {

@@ -5,13 +5,17 @@ use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::users::empty_user_state;
+use crate::validate::COUNTER_MAX;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position};
 use orbweb_protocol::message::{HistoryQuery, Recover};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
+use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserState;
 
+/// A stream with more gaps records no lost position that a client presents: each one costs a snapshot.
+const CLIENT_POSITIONS_MAX: usize = 16;
 const LAST_PUBLICATION: HistoryQuery =
     HistoryQuery { limit: 1, since: None, reverse: true, bytes: u32::MAX };
 
@@ -63,6 +67,13 @@ impl OwnedSlot<'_> {
         if may_be_elsewhere && self.state.peers_or_sender_may_be_ahead(requester, cx) {
             return ErrorCode::Internal.into();
         }
+        if let (Resume::UnknownEpoch, Recover::From(lost) | Recover::Unread(Some(lost))) =
+            (&resume, recover)
+            && self.must_record_lost(channel, lost, subscriber, cx.now)
+        {
+            self.record_lost_position(channel, lost, cx);
+        }
+
         match resume {
             Resume::Ahead(position) | Resume::AwaitingCommit(position) => {
                 return QueryResult::AfterCommit(position);
@@ -85,6 +96,34 @@ impl OwnedSlot<'_> {
         self.respond_with_position(channel, options, cx, |position| {
             Response::Subscribed(Subscribed { position: Some(position), ..subscribed })
         })
+    }
+
+    /// Whether the stream must record a position that it doesn't know, because its publications may return. Without a
+    /// stream, the query is served again once that is created.
+    fn must_record_lost(
+        &self,
+        channel: &Channel,
+        position: Position,
+        subscriber: Subscriber,
+        now: Millis,
+    ) -> bool {
+        let Some(stream) = self.stream(channel).filter(|it| it.is_newly_lost(position)) else {
+            return false;
+        };
+        if subscriber == Subscriber::CatchingUp {
+            return !is_disabled(Rule::RecordLostCatchUp);
+        }
+
+        // A client's position is usually just outdated, and may be invented. Or the client has moved here from another
+        // side of a partition, which mustn't cost all other clients a gap. So it counts only if this stream may have
+        // replaced one whose replicas are missing.
+        let won_at = self.state.won_at;
+        self.state.may_miss_data(won_at)
+            && now.since(won_at) < stream.options().history_ttl_ms
+            && stream.began_after(position)
+            && position.offset < COUNTER_MAX
+            && stream.gaps().count() <= CLIENT_POSITIONS_MAX
+            && !is_disabled(Rule::RecordLostResume)
     }
 
     /// The offset after which a client gets the retained publications if it doesn't recover from its own position.
