@@ -99,6 +99,8 @@ pub(crate) enum Scenario {
     Clocks,
     /// Whole nodes: clients connect and sign in while the replicas of their records are away.
     Logins,
+    /// Whole nodes: all replicas of some revocations are lost for good.
+    LostRecords,
     /// Whole nodes: a foreign cluster runs on the same network.
     Strangers,
     /// Whole nodes: nodes with an incompatible configuration try to join.
@@ -123,7 +125,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 50] = [
+    pub(crate) const WHOLE_NODE: [Self; 52] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -166,6 +168,7 @@ impl Scenario {
         Self::FullTarget,
         Self::Clocks,
         Self::Logins,
+        Self::LostRecords,
         Self::Strangers,
         Self::Misfits,
         Self::Lookalikes,
@@ -220,6 +223,7 @@ impl Scenario {
                 | Self::Overload
                 | Self::SlowNode
                 | Self::Logins
+                | Self::LostRecords
                 | Self::Databases
                 | Self::Conversion
                 | Self::Orchestrator

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import pathlib
+import time
 from typing import Any
 
 import pytest
@@ -97,9 +98,9 @@ async def test_users_without_replicas_are_kept_out_only_if_the_cluster_has_revok
     users = [f"user{number}" for number in range(80)]
     async with redis_cluster(5, peers=True, args=("--set", "values.replica_wait=5s")) as c:
 
-        async def outcome(user: str) -> int | None:
+        async def outcome(user: str, **claims: int) -> int | None:
             async with websockets.connect(c[0].ws, proxy=None) as socket:
-                await socket.send(json.dumps({"id": 1, "connect": {"token": token(user)}}))
+                await socket.send(json.dumps({"id": 1, "connect": {"token": token(user, **claims)}}))
                 try:
                     return json.loads((await socket.recv()).splitlines()[0]).get("error", {}).get("code")
                 except websockets.ConnectionClosed:
@@ -119,7 +120,12 @@ async def test_users_without_replicas_are_kept_out_only_if_the_cluster_has_revok
 
         while not any([await node.counter("orbweb_slot_values_abandoned") for node in c.nodes[:3]]):
             assert None not in await asyncio.gather(*map(outcome, users))
-        await eventually(lambda: outcomes_are({509, 3500}), what="the nodes name the reason")
+        await eventually(lambda: outcomes_are({109, 3500}), what="SDKs are asked for new tokens")
+
+        async def all_get_in_with_new_tokens() -> bool:
+            return set(await asyncio.gather(*(outcome(user, iat=int(time.time())) for user in users))) == {None}
+
+        await eventually(all_get_in_with_new_tokens)
         await run(c[0], "give-up-values")
         await eventually(lambda: outcomes_are({None, 3500}), what="the lost revocations no longer count")
 

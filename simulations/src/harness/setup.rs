@@ -234,7 +234,12 @@ impl Setup {
 
     /// The connection token of a user.
     pub(crate) fn token(user: &str) -> String {
-        orbweb_testing::jwt::hs256(TOKEN_KEY.as_bytes(), &serde_json::json!({ "sub": user }))
+        Self::sign(&serde_json::json!({ "sub": user }))
+    }
+
+    /// A connect token with these claims.
+    pub(crate) fn sign(claims: &serde_json::Value) -> String {
+        orbweb_testing::jwt::hs256(TOKEN_KEY.as_bytes(), claims)
     }
 
     /// How long a client may be offline, in milliseconds, so that one recovery reply holds all that it missed. Assumes

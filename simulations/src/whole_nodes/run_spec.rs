@@ -82,6 +82,14 @@ impl RunSpec {
             }
             .with_clock_skew()
             .resized(None, Some(6)),
+            Scenario::LostRecords => Setup {
+                copies: 2,
+                publish_interval_ms: 1_000,
+                replica_wait: Some(super::scenarios::lost_records::REPLICA_WAIT),
+                ..if self.seed.is_multiple_of(2) { generated.with_disks() } else { generated }
+            }
+            .with_clock_skew()
+            .resized(None, Some(6)),
             Scenario::Lookalikes => generated.with_disks(),
             Scenario::Strangers => generated.with_foreign_cluster(),
             Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {

@@ -25,6 +25,7 @@ mod late_resume;
 pub(super) mod logins;
 mod lookalikes;
 mod loss;
+pub(super) mod lost_records;
 mod lost_stream;
 mod misfits;
 mod moving_keys;
@@ -136,6 +137,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::FullTarget => full_target::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,
         Scenario::Logins => logins::run(cluster).await,
+        Scenario::LostRecords => lost_records::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,
         Scenario::Lookalikes => lookalikes::run(cluster).await,
         Scenario::Misfits => misfits::run(cluster).await,

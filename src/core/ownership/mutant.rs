@@ -272,6 +272,16 @@ ChannelsOvertakeValues = "channels-overtake-values",
     RememberMissingRequesters = "remember-missing-requesters",
     /// In a cluster with revocations, a slot without its latest values admits no user.
     UsersWaitForRevocations = "users-wait-for-revocations",
+    /// It does so only while a revocation of the cluster hasn't expired.
+    RevocationsExpire = "revocations-expire",
+    /// A slot that has lost its revocations admits the tokens that were issued since.
+    AdmitFreshTokens = "admit-fresh-tokens",
+    /// The next owner of such a slot knows of the loss.
+    InheritLoss = "inherit-loss",
+    /// So does a node that restarts with its disk.
+    StoreLoss = "store-loss",
+    /// The loss ends when a replica returns with its data.
+    ReturnEndsLoss = "return-ends-loss",
     /// Only the registered replicas commit the revocation of a token.
     OnlyReplicasRevoke = "only-replicas-revoke",
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::cluster::departures::REJOIN_WINDOW_MS;
 use super::cluster::state::ClusterState;
 use super::data::slot_data::SlotData;
 use super::procedures::claim::Claims;
@@ -108,12 +107,7 @@ impl Ownership {
         self.node.has_half_since = has_half.then(|| self.node.has_half_since.unwrap_or(now));
         self.node.cluster = cluster;
         let NodeState { cluster, abandoned, .. } = &mut self.node;
-        for (slot, _) in abandoned.extract_if(.., |_, missing| !are_still_missing(missing, cluster))
-        {
-            if let Some(owned) = self.slots.owned(slot) {
-                owned.state.values.merge_deadline = now + REJOIN_WINDOW_MS;
-            }
-        }
+        abandoned.retain(|_, missing| are_still_missing(missing, cluster));
         self.update_registrations(&before);
         self.slots.invalidate_roles();
         self.update_claims(now, out);

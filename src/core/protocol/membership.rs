@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::{Epoch, Incarnation, NodeName};
-use crate::peer::{KnownReplicaSet, SlotRange};
+use crate::peer::{KnownReplicaSet, RevocationLoss, SlotRange};
 
 /// A hash of a node's name, for the lists that members gossip. It is short because every node stores all lists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -101,4 +101,26 @@ pub struct Votes {
     /// Whether the cluster has revoked a token. On a disk, that is a record of its own, which release 0.5 skips.
     #[serde(skip)]
     pub has_revocations: bool,
+    /// What else the node knows of them. That is a record of its own, too; release 0.6 wrote none.
+    #[serde(skip)]
+    pub revocations: Option<StoredRevocations>,
+}
+
+/// What a disk has about revocations of tokens. The durations count from the time at which it was written, so a
+/// restored node errs towards refusing tokens.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredRevocations {
+    /// Milliseconds until all revocations of the cluster have expired.
+    pub ttl_ms: u64,
+    /// The slots whose replica sets may lack some of them.
+    pub losses: Vec<SlotsWithLoss>,
+}
+
+/// Slots that have lost their revocations together.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotsWithLoss {
+    /// The slots, in order.
+    pub slots: Vec<SlotRange>,
+    /// When they resumed, and without which replicas.
+    pub loss: RevocationLoss,
 }

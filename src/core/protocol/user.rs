@@ -13,7 +13,9 @@ use super::channel::Channel;
 use super::ids::{ClientId, Epoch, Position};
 use super::peer::Attribute;
 pub use position::PositionField;
-pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
+pub use revocation::{
+    PROTOCOL_OF_LOST_REVOCATIONS, REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved,
+};
 
 /// Maximum size of an attribute's key in bytes. A key is a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;
@@ -136,13 +138,20 @@ pub struct RecordState {
     pub starts: Vec<(Channel, Position)>,
     /// All attributes; `None` unless they are pushed to connections.
     pub attributes: Option<Vec<Attribute>>,
+    /// Set if revocations of the user may have been lost: any token that is older than this many milliseconds may be
+    /// revoked (version 8).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_age_ms: Option<u64>,
 }
 
 impl From<RecordState> for UserState {
     /// Chooses the oldest variant that can carry the state.
     fn from(state: RecordState) -> Self {
         match state {
-            _ if !state.starts.is_empty() || state.attributes.is_some() => {
+            _ if !state.starts.is_empty()
+                || state.attributes.is_some()
+                || state.loss_age_ms.is_some() =>
+            {
                 Self::Record(Box::new(state))
             }
             RecordState { channels, revoked, .. } if revoked.is_empty() => {
@@ -172,6 +181,30 @@ impl UserState {
             Self::Record(record) => &record.revoked,
             Self::None | Self::Subscriptions(_) | Self::Status(_) => &[],
         }
+    }
+
+    /// How many milliseconds ago revocations of the user may have been lost, if at all.
+    pub fn loss_age_ms(&self) -> Option<u64> {
+        let Self::Record(record) = self else { return None };
+        record.loss_age_ms
+    }
+
+    /// Adds that revocations were lost this many milliseconds ago. Only the state of an inbox changes.
+    pub fn with_loss(self, age_ms: u64) -> Self {
+        let plain = |channels, revoked| RecordState {
+            channels,
+            revoked,
+            starts: Vec::new(),
+            attributes: None,
+            loss_age_ms: None,
+        };
+        let record = match self {
+            Self::None | Self::Status(_) => return self,
+            Self::Subscriptions(channels) => plain(channels, Vec::new()),
+            Self::WithRevocations { channels, revoked } => plain(channels, revoked),
+            Self::Record(record) => *record,
+        };
+        RecordState { loss_age_ms: Some(age_ms), ..record }.into()
     }
 
     /// Where the user's subscription to a channel began, if that is known.

@@ -384,6 +384,7 @@ fn slot_of(record: &Record) -> Option<(Slot, Written)> {
         | Record::WallClock { .. }
         | Record::Identity(_)
         | Record::HasRevocations
+        | Record::Revocations(_)
         | Record::CleanShutdown => None,
     }
 }

@@ -13,4 +13,6 @@ orbweb_protocol::rules! {
     ConnectNeedsOwners = "connect-needs-owners",
     /// A sign-in is confirmed only with the user's record.
     SignInNeedsRecord = "sign-in-needs-record",
+    /// A token is refused if it may be older than the loss of its user's revocations.
+    RefuseOlderTokens = "refuse-older-tokens",
 }

@@ -2,7 +2,7 @@
 //!
 //! I29: a revoked user never gets in, and a client that gets in receives the next message to its user. Before the first
 //! revocation, missing replicas keep nobody out for long.
-mod visitor;
+pub(super) mod visitor;
 
 use std::time::Duration;
 
@@ -20,10 +20,11 @@ use crate::harness::{clock, http};
 use crate::whole_nodes::{Cluster, STABLE_AFTER};
 use visitor::Visitor;
 
-/// Values resume without their replicas after this time.
-pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(6);
-/// Longer than that, and than all timers of a failover.
+/// Users wait for missing replicas for this long. It outlasts each fault: `lost_records` covers the time after it.
+pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(40);
+/// Longer than all timers of a failover.
 const LONG_FAULT: Duration = Duration::from_secs(14);
+const SHORT_FAULT: Duration = Duration::from_secs(6);
 /// The interval between new visitors, in milliseconds.
 const VISIT_INTERVAL_MS: std::ops::RangeInclusive<u64> = 50..=500;
 /// A Pusher client has no token: its connection's time counts. So a revocation must cover the skew of two clocks.
@@ -56,7 +57,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.partition(&both, Direction::Both);
     visit(cluster, &others, LONG_FAULT, false).await?;
     cluster.heal();
-    visit(cluster, &others, REPLICA_WAIT, false).await?;
+    visit(cluster, &others, SHORT_FAULT, false).await?;
     recover(cluster).await?;
 
     cluster.pause(owner);
@@ -68,11 +69,11 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
 
     // With one node away, no message may be lost.
     cluster.pause(owner);
-    visit(cluster, &others, REPLICA_WAIT, true).await?;
+    visit(cluster, &others, SHORT_FAULT, true).await?;
     recover(cluster).await?;
 
     cluster.kill(owner)?;
-    visit(cluster, &others, REPLICA_WAIT, true).await?;
+    visit(cluster, &others, SHORT_FAULT, true).await?;
     cluster.quiesce().await
 }
 

@@ -320,7 +320,7 @@ impl UserRecord {
         });
         let (revoked, starts) = (revoked.collect(), starts.collect());
         let attributes = parts.attributes.then(|| self.attributes(None));
-        RecordState { channels, revoked, starts, attributes }.into()
+        RecordState { channels, revoked, starts, attributes, loss_age_ms: None }.into()
     }
 
     /// Whether the user is connected.

@@ -67,7 +67,7 @@ impl DiskState<'_> {
         batch.large_slots = large.map(|(slot, data)| (slot, data.bytes() as u64)).collect();
         let is_last = self.node.votes.is_closed && !batch.has_more;
         if self.node.votes.start_batch(batch.number) || is_last {
-            batch.votes = Some(self.votes(is_last || self.node.journal.unsynced.is_enabled()));
+            batch.votes = Some(self.votes(is_last || self.node.journal.unsynced.is_enabled(), now));
         }
         batch.has_waiters |= self.node.votes.has_waiters();
         batch

@@ -165,7 +165,7 @@ impl Ownership {
         }
         let number = registry.last_closed;
         for (registered, nodes) in behind {
-            let frame = PeerFrame::Register { number, sets: self.sets_after(registered) };
+            let frame = PeerFrame::Register { number, sets: self.sets_after(registered, now) };
             out.send_all(&nodes, Lane::Data, frame);
         }
     }
@@ -214,19 +214,21 @@ impl Ownership {
     }
 
     /// The sets of owned slots in the batches after this one.
-    fn sets_after(&self, batch: u64) -> Vec<Registration> {
-        let registry = &self.node.registry;
+    fn sets_after(&self, batch: u64, now: Millis) -> Vec<Registration> {
+        let NodeState { cluster, registry, .. } = &self.node;
         let later = registry
             .batches
             .iter()
             .filter(|(slot, batch_number)| **batch_number > batch && self.slots.owns(**slot));
-        let sets =
-            later.filter_map(|(slot, _)| Some((*slot, registry.get(*slot)?.set.clone(), ())));
+        let sets = later.filter_map(|(slot, _)| {
+            registry.get(*slot).map(|known| (*slot, known.set.clone(), known.loss.as_deref()))
+        });
         let with_term = |slot: Slot| (slot, self.slots.promised(slot).term);
-        let registration = |(set, (), slots): (_, _, Vec<Slot>)| Registration {
+        let registration = |(set, loss, slots): (_, _, Vec<Slot>)| Registration {
             set,
             slots: ranges_by_term(slots.into_iter().map(with_term)),
-            has_revocations: self.node.registry.has_revocations(),
+            has_revocations: registry.has_revocations(),
+            revocations: registry.known_revocations(loss, cluster, now),
         };
         group_by_set(sets).map(registration).collect()
     }
@@ -286,16 +288,20 @@ impl Ownership {
         out: &mut Output,
     ) {
         let mut rejected = Vec::new();
-        for Registration { set, slots, has_revocations } in sets {
-            if *has_revocations {
-                self.node.registry.record_revocations();
-            }
+        for Registration { set, slots, has_revocations, revocations } in sets {
+            let loss = match has_revocations {
+                true => self.node.registry.learn_revocations(set, revocations.as_ref(), now),
+                false => None,
+            };
+
             for RangeTerm { slots, term } in slots.iter().copied() {
                 let epoch = Epoch { term, owner };
                 for slot in slots.iter() {
                     match self.promise_to(slot, epoch, now) {
                         Some(higher) => rejected.push(SlotEpoch { slot, epoch: higher }),
-                        None => self.node.registry.learn(slot, set, set.epoch == epoch),
+                        None => {
+                            self.node.registry.learn(slot, set, loss.clone(), set.epoch == epoch)
+                        }
                     }
                 }
             }
@@ -305,15 +311,16 @@ impl Ownership {
 
     /// The sets that this node knows for the slots of a claim.
     pub(crate) fn known_sets(&self, claimed: &[RangeTerm], now: Millis) -> Vec<KnownReplicaSet> {
-        let registry = &self.node.registry;
+        let NodeState { cluster, registry, .. } = &self.node;
         if registry.is_empty() {
             return Vec::new();
         }
         let slots = claimed.iter().flat_map(|range| range.slots.iter());
         let sets = slots.filter_map(|slot| {
-            registry.get(slot).map(|known| (slot, known.set.clone(), known.is_from_owner))
+            let known = registry.get(slot)?;
+            Some((slot, known.set.clone(), (known.is_from_owner, known.loss.as_deref())))
         });
-        let known = |(set, is_from_owner, mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
+        let known = |(set, (is_from_owner, loss), mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
             slots.sort_unstable();
             let leased_ms = self.remaining_grant_ms(set.epoch.owner, now);
             KnownReplicaSet {
@@ -321,7 +328,8 @@ impl Ownership {
                 slots: ranges(slots),
                 is_from_owner,
                 lease_remaining_ms: leased_ms,
-                has_revocations: self.node.registry.has_revocations(),
+                has_revocations: registry.has_revocations(),
+                revocations: registry.known_revocations(loss, cluster, now),
             }
         };
         group_by_set(sets).map(known).collect()

@@ -9,7 +9,7 @@ use crate::procedures::restore::StoredSlot;
 use crate::slot::follower::FollowerState;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::membership::{Membership, Votes};
+use orbweb_protocol::membership::{Membership, StoredRevocations, Votes};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -227,15 +227,15 @@ impl RecoveredState {
             }
             Record::Votes(mut votes) => {
                 // A power loss may have cut off the record that repeats this.
-                Arc::make_mut(&mut votes).has_revocations |=
-                    self.votes.as_ref().is_some_and(|it| it.has_revocations);
+                if let Some(before) = self.votes.as_ref().filter(|it| it.has_revocations) {
+                    let votes = Arc::make_mut(&mut votes);
+                    votes.has_revocations = true;
+                    votes.revocations = votes.revocations.take().or(before.revocations.clone());
+                }
                 (self.votes, self.awaits_votes) = (Some(votes), false);
             }
-            Record::HasRevocations => {
-                if let Some(votes) = &mut self.votes {
-                    Arc::make_mut(votes).has_revocations = true;
-                }
-            }
+            Record::HasRevocations => self.set_revocations(None),
+            Record::Revocations(stored) => self.set_revocations(Some(stored)),
             Record::Members { names } => {
                 let before = std::mem::replace(&mut self.members.last_known, names);
                 self.members.stable = if previous_was_members { before } else { Vec::new() };
@@ -266,6 +266,14 @@ impl RecoveredState {
             }
             Record::Identity(identity) => self.members.identity = identity,
             Record::CleanShutdown => {}
+        }
+    }
+
+    /// Records that the cluster has revocations, with the details that release 0.6 doesn't store.
+    fn set_revocations(&mut self, stored: Option<StoredRevocations>) {
+        if let Some(votes) = self.votes.as_mut().map(Arc::make_mut) {
+            votes.has_revocations = true;
+            votes.revocations = stored;
         }
     }
 

@@ -4,8 +4,12 @@ use std::sync::Arc;
 
 use super::disk::DiskState;
 use crate::cluster::ranges::ranges;
+use crate::mutant::{Rule, is_disabled};
+use crate::slot::registry::Loss;
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::membership::{Predecessor, PromisedSlots, Votes};
+use orbweb_protocol::membership::{
+    Predecessor, PromisedSlots, SlotsWithLoss, StoredRevocations, Votes,
+};
 use orbweb_protocol::peer::KnownReplicaSet;
 use orbweb_protocol::time::Millis;
 
@@ -14,7 +18,7 @@ const RECENT_RUNS: usize = 4;
 
 impl DiskState<'_> {
     /// All votes of this node. `is_complete`: the disk has every change that this run ever acknowledges.
-    pub(super) fn votes(&self, is_complete: bool) -> Votes {
+    pub(super) fn votes(&self, is_complete: bool, now: Millis) -> Votes {
         let mut promises: BTreeMap<Epoch, Vec<Slot>> = BTreeMap::new();
         // Many slots share a set, so sets are told apart by address. Their order is that of their first slots.
         let (mut sets, mut indexes) = (Vec::new(), BTreeMap::new());
@@ -38,6 +42,7 @@ impl DiskState<'_> {
             is_from_owner: known.is_from_owner,
             lease_remaining_ms: 0,
             has_revocations: false,
+            revocations: None,
         });
         Votes {
             runs: [&self.node.votes.predecessors[..], &[this_run]].concat(),
@@ -46,6 +51,25 @@ impl DiskState<'_> {
                 .collect(),
             replica_sets: replica_sets.collect(),
             has_revocations: self.node.registry.has_revocations(),
+            revocations: self.node.registry.has_revocations().then(|| self.revocations(now)),
+        }
+    }
+
+    fn revocations(&self, now: Millis) -> StoredRevocations {
+        let registry = &self.node.registry;
+        let mut losses: BTreeMap<&Loss, Vec<Slot>> = BTreeMap::new();
+        for slot in self.slots.iter() {
+            if let Some(loss) = registry.get(slot.id).and_then(|known| known.loss.as_deref()) {
+                losses.entry(loss).or_default().push(slot.id);
+            }
+        }
+
+        let losses = losses
+            .into_iter()
+            .map(|(loss, slots)| SlotsWithLoss { slots: ranges(slots), loss: loss.to_frame(now) });
+        StoredRevocations {
+            ttl_ms: registry.revocations_expire_at().since(now),
+            losses: losses.collect(),
         }
     }
 
@@ -59,13 +83,25 @@ impl DiskState<'_> {
             }
         }
         for KnownReplicaSet { set, slots, is_from_owner, .. } in &votes.replica_sets {
+            let loss = match votes.has_revocations && votes.revocations.is_none() {
+                true => self.node.registry.learn_revocations(set, None, now),
+                false => None,
+            };
             let slots = slots.iter().flat_map(|range| range.iter());
             for slot in slots.filter(|slot| self.slots.get(*slot).is_some()) {
-                self.node.registry.learn(slot, set, *is_from_owner);
+                self.node.registry.learn(slot, set, loss.clone(), *is_from_owner);
             }
         }
         if votes.has_revocations {
-            self.node.registry.record_revocations();
+            let ttl_ms = votes.revocations.as_ref().map(|stored| stored.ttl_ms);
+            self.node.registry.record_revocations(ttl_ms, now);
+        }
+        let stored = votes.revocations.iter().filter(|_| !is_disabled(Rule::StoreLoss));
+        for SlotsWithLoss { slots, loss } in stored.flat_map(|stored| &stored.losses) {
+            let loss = Arc::new(Loss::from_frame(loss, now));
+            for slot in slots.iter().flat_map(|range| range.iter()) {
+                self.node.registry.restore_loss(slot, &loss);
+            }
         }
 
         let is_listed = |run: &Predecessor| {

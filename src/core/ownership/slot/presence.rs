@@ -140,16 +140,13 @@ impl PresenceTracker<'_, '_> {
     /// Deletes the subscriptions and attributes of users whose session has expired, and expired revocations and
     /// positions.
     pub(super) fn expire_sessions(&mut self, cx: &mut SlotContext<'_>) {
-        // A disk of release 0.5 has revocations without the flag.
-        let has_revocation =
-            |record: &UserRecord| record.changes().any(|last| last.change.is_revocation());
-        if !cx.node.registry.has_revocations()
-            && self
-                .slot
-                .data()
-                .is_some_and(|data| data.users().any(|(_, record)| has_revocation(record)))
+        // Releases up to 0.6 have stored revocations without announcing when they expire.
+        let records = self.slot.data().into_iter().flat_map(|data| data.users());
+        let last_expiry = records.filter_map(|(_, record)| record.revocations_expire_at()).max();
+        if let Some(expires_at) = last_expiry
+            && expires_at > cx.node.registry.revocations_expire_at().max(cx.now)
         {
-            self.slot.register_revocations(cx);
+            self.slot.register_revocation(expires_at.since(cx.now), cx);
         }
 
         let ttl_ms = cx.node.sessions.ttl_ms;

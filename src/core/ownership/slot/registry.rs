@@ -1,12 +1,17 @@
 //! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
 //! `procedures/registration.rs` exchanges them with other nodes. Until the first request for values, a cluster has no sets,
 //! or only empty ones with `partition = "majority"`.
+mod revocations;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::cluster::state::ClusterState;
 use orbweb_protocol::ids::{Epoch, NodeId, Slot};
 use orbweb_protocol::peer::ReplicaSet;
+use orbweb_protocol::time::Millis;
+use revocations::Announcement;
+pub(crate) use revocations::Loss;
 
 /// A replica set as this node has learned it.
 #[derive(Clone, Debug)]
@@ -14,6 +19,8 @@ pub(crate) struct LearnedSet {
     pub(crate) set: Arc<ReplicaSet>,
     /// Whether this set or an earlier one came directly from the owner that chose it.
     pub(crate) is_from_owner: bool,
+    /// Set if its replicas may lack revocations of tokens.
+    pub(crate) loss: Option<Arc<Loss>>,
 }
 
 /// The replica sets that one node knows.
@@ -23,8 +30,10 @@ pub(crate) struct ReplicaSetRegistry {
     sets: Vec<Option<LearnedSet>>,
     /// Whether this node chooses replicas for the slots that it owns.
     is_active: bool,
-    /// If the cluster has revoked a token: the first batch in which this node says so.
-    revocations_batch: Option<u64>,
+    /// If the cluster has revoked a token: a time by which all its revocations have expired.
+    revocations_expire_at: Option<Millis>,
+    /// The latest such time that this node's own revocations have needed.
+    announced: Option<Announcement>,
     /// For each owned slot, the number of the batch that carries its set to other nodes.
     pub(crate) batches: BTreeMap<Slot, u64>,
     /// The number of the last closed batch.
@@ -55,29 +64,28 @@ impl ReplicaSetRegistry {
         self.is_active = true;
     }
 
-    /// Whether the cluster has ever revoked a token.
-    pub(crate) fn has_revocations(&self) -> bool {
-        self.revocations_batch.is_some()
-    }
-
-    /// Records that the cluster has revoked a token. Returns the first batch that announces it.
-    pub(crate) fn record_revocations(&mut self) -> u64 {
-        self.activate();
-        *self.revocations_batch.get_or_insert(self.last_closed + 1)
-    }
-
     /// Stores a set, unless a later one is known.
-    pub(crate) fn learn(&mut self, slot: Slot, set: &Arc<ReplicaSet>, is_from_owner: bool) {
+    pub(crate) fn learn(
+        &mut self,
+        slot: Slot,
+        set: &Arc<ReplicaSet>,
+        loss: Option<Arc<Loss>>,
+        is_from_owner: bool,
+    ) {
         self.is_active |= !set.replicas.is_empty();
         self.sets.resize(self.sets.len().max(slot.index() + 1), None);
         match &mut self.sets[slot.index()] {
             Some(known) if !set.supersedes(&known.set) => {
-                known.is_from_owner |= is_from_owner && known.set == *set;
+                if known.set == *set {
+                    known.is_from_owner |= is_from_owner;
+                    // The set may have come without its loss, during an upgrade.
+                    known.loss = known.loss.take().or(loss);
+                }
             }
             known => {
                 let is_from_owner =
                     is_from_owner || known.as_ref().is_some_and(|it| it.is_from_owner);
-                *known = Some(LearnedSet { set: set.clone(), is_from_owner });
+                *known = Some(LearnedSet { set: set.clone(), is_from_owner, loss });
             }
         }
     }
@@ -89,6 +97,7 @@ impl ReplicaSetRegistry {
         epoch: Epoch,
         replicas: Vec<NodeId>,
         missing: Vec<NodeId>,
+        loss: Option<Arc<Loss>>,
     ) -> Arc<ReplicaSet> {
         let set = ReplicaSet { epoch, number: self.last_closed + 1, replicas, missing };
         let shared = self.chosen.iter().find(|chosen| ***chosen == set).cloned();
@@ -101,7 +110,7 @@ impl ReplicaSetRegistry {
         if let Some(known) = self.sets.get_mut(slot.index()) {
             *known = None;
         }
-        self.learn(slot, &set, true);
+        self.learn(slot, &set, loss, true);
         self.enqueue(slot);
         set
     }

@@ -87,10 +87,6 @@ impl OwnedSlot<'_> {
                         || !OwnedValues(self).accepts_writes(&values.request, cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }
-                PeerFrame::Operation(operation) if operation.body.is_revocation() => {
-                    !self.state.accepts_operations(self.id, cx)
-                        || !OwnedValues(self).accepts_revocations(cx)
-                }
                 PeerFrame::Query { query: Query::Subscribe { .. }, channel, .. }
                     if channel.inbox_user().is_some() =>
                 {
@@ -99,9 +95,12 @@ impl OwnedSlot<'_> {
                 PeerFrame::Query { .. } => {
                     !self.state.ensure_lease(self.id, request.received_at, cx)
                 }
-                PeerFrame::Operation(_) => {
+                PeerFrame::Operation(operation) => {
                     !self.state.accepts_operations(self.id, cx)
-                        || OwnedValues(self).lacks_spare_indexes(cx)
+                        || match operation.body.revocation_ttl_ms() {
+                            Some(ttl_ms) => !OwnedValues(self).accepts_revocation(ttl_ms, cx),
+                            None => OwnedValues(self).lacks_spare_indexes(cx),
+                        }
                 }
                 _ => false,
             };

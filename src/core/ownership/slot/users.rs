@@ -185,12 +185,12 @@ impl OwnedSlot<'_> {
 
         let (parts, now) = (state_parts(cx.node), cx.now);
         match self.data().and_then(|data| known_user_state(data, channel, parts, now)) {
-            Some(state) => Ok(state),
+            Some(state) => Ok(self.with_loss(state, cx)),
             None if channel.user().is_some() && self.state.may_miss_replica(now) => {
                 Err(ErrorCode::Internal)
             }
             None if channel.status_user().is_some() => Ok(UserState::Status(Status::Unknown)),
-            None if channel.inbox_user().is_some() => Ok(empty_user_state(cx)),
+            None if channel.inbox_user().is_some() => Ok(self.with_loss(empty_user_state(cx), cx)),
             None => Ok(UserState::None),
         }
     }

@@ -13,6 +13,8 @@ const HEADER_START: &[u8] = b"\x81\xa4Head";
 /// Older releases ignore the bytes after a record, so a node can be rolled back with its data. Release 0.5 removes one
 /// such prefix, so the records that it must skip have two.
 const SKIPPED_BY_OLD_RELEASES: &[u8] = b"\x81\xa5Lived\x91\x00";
+/// The encoding of `HasRevocations`. It precedes `Revocations` in the same frame, so release 0.6 reads only this.
+const HAS_REVOCATIONS: &[u8] = b"\xaeHasRevocations";
 /// How many bytes of a file [`has_signature`] needs.
 pub const SIGNATURE_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES + HEADER_START.len();
 
@@ -27,11 +29,17 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     bytes.extend_from_slice(&[0; LENGTH_BYTES + CHECKSUM_BYTES]);
     let prefixes = match record {
         Record::Membership { .. } | Record::Votes(_) => 1,
-        Record::WallClock { .. } | Record::Identity(_) | Record::HasRevocations => 2,
+        Record::WallClock { .. }
+        | Record::Identity(_)
+        | Record::HasRevocations
+        | Record::Revocations(_) => 2,
         _ => 0,
     };
     for _ in 0..prefixes {
         bytes.extend_from_slice(SKIPPED_BY_OLD_RELEASES);
+    }
+    if let Record::Revocations(_) = record {
+        bytes.extend_from_slice(HAS_REVOCATIONS);
     }
     if let Err(error) = encode(bytes, record) {
         bytes.truncate(start);
@@ -44,7 +52,10 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     bytes[start + LENGTH_BYTES..body].copy_from_slice(&checksum.to_le_bytes());
 
     match record {
-        Record::Votes(votes) if votes.has_revocations => append(bytes, &Record::HasRevocations),
+        Record::Votes(votes) if votes.has_revocations => {
+            let revocations = votes.revocations.clone();
+            append(bytes, &revocations.map_or(Record::HasRevocations, Record::Revocations))
+        }
         _ => Ok(()),
     }
 }
@@ -138,6 +149,9 @@ fn read_record(bytes: &[u8], position: usize) -> Result<(Record, usize), Segment
     while let Some(newer @ [_, ..]) = encoded.strip_prefix(SKIPPED_BY_OLD_RELEASES) {
         encoded = newer;
     }
+    if let Some(newer @ [_, ..]) = encoded.strip_prefix(HAS_REVOCATIONS) {
+        encoded = newer;
+    }
     let record =
         decode(encoded).map_err(|error| SegmentError::UnknownRecord(offset, error.to_string()))?;
     Ok((record, position + LENGTH_BYTES + CHECKSUM_BYTES + length))
@@ -186,5 +200,16 @@ mod tests {
         assert_eq!(read_record(&bytes, 0), Ok((record, bytes.len())));
         let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES..];
         assert_eq!(msgpack::decode::<Record>(body).unwrap(), Record::ClusterTime { ms: 0 });
+    }
+
+    #[test]
+    fn release_0_6_reads_the_revocations_of_a_disk_as_its_flag() {
+        let stored = crate::membership::StoredRevocations { ttl_ms: 5, losses: Vec::new() };
+        let (record, mut bytes) = (Record::Revocations(stored), Vec::new());
+        append(&mut bytes, &record).expect("a record");
+        assert_eq!(read_record(&bytes, 0), Ok((record, bytes.len())));
+
+        let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES + 2 * SKIPPED_BY_OLD_RELEASES.len()..];
+        assert_eq!(msgpack::decode(body).ok(), Some(Record::HasRevocations));
     }
 }

@@ -120,6 +120,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         is_from_owner: true,
         lease_remaining_ms: 400,
         has_revocations: false,
+        revocations: None,
     };
     let follow_request = FollowRequest {
         slot,
@@ -134,6 +135,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         set: set(),
         slots: vec![RangeTerm { slots, term: 7 }],
         has_revocations: false,
+        revocations: None,
     };
     let frames = vec![
         table(TablePart::More, RecordsPart::More),
@@ -190,5 +192,23 @@ pub(super) fn with_revocations() -> Vec<PeerFrame> {
         *flag = true;
         true
     });
+    frames
+}
+
+/// The frames that say when revocations expire, and that some were lost (version 8).
+pub(super) fn with_lost_revocations() -> Vec<PeerFrame> {
+    let loss = RevocationLoss { age_ms: 7_000, ttl_ms: 50_000, replicas: vec![Incarnation(4)] };
+    let known = Some(KnownRevocations { ttl_ms: 60_000, loss: Some(loss) });
+    let mut frames = with_revocations();
+    for frame in &mut frames {
+        match frame {
+            PeerFrame::Register { sets, .. } => sets[0].revocations.clone_from(&known),
+            PeerFrame::Promise(promise) => promise.replica_sets[0].revocations.clone_from(&known),
+            _ => unreachable!("only these have the flag"),
+        }
+    }
+
+    let user = UserState::Subscriptions(vec![channel()]).with_loss(7_000);
+    frames.push(PeerFrame::Response { number: 5, response: Response::User(user) });
     frames
 }

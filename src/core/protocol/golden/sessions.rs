@@ -16,6 +16,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         revoked: vec![],
         starts: vec![(channel(), POSITION)],
         attributes: Some(vec![Attribute { key: "theme".into(), value: Bytes::from_static(b"1") }]),
+        loss_age_ms: None,
     };
     let subscribed = Subscribed {
         position: Some(POSITION),

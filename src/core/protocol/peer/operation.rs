@@ -87,15 +87,17 @@ impl OperationBody {
         }
     }
 
-    /// Whether it revokes tokens, also from a backup.
-    pub fn is_revocation(&self) -> bool {
-        match self {
-            Self::User(change) => change.is_revocation(),
-            Self::Restore(restore) => {
-                matches!(&**restore, Restore::User(change) if change.is_revocation())
-            }
-            _ => false,
-        }
+    /// For how many milliseconds it revokes tokens, also from a backup; `None` if it is no revocation.
+    pub fn revocation_ttl_ms(&self) -> Option<u64> {
+        let change = match self {
+            Self::User(change) => change,
+            Self::Restore(restore) => match &**restore {
+                Restore::User(change) => change,
+                _ => return None,
+            },
+            _ => return None,
+        };
+        crate::user::TokenRevocation::from_change(change).map(|(_, ttl_ms)| ttl_ms)
     }
 
     /// Whether the size is zero.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{RangeTerm, SlotRange};
-use crate::ids::{Epoch, NodeId};
+use crate::ids::{Epoch, Incarnation, NodeId};
 
 /// The nodes that store every change of a slot's values that is committed while this set is the latest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,6 +37,9 @@ pub struct Registration {
     /// Whether the sender knows that the cluster has revoked a token (version 7).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_revocations: bool,
+    /// What else it knows of them (version 8). Set only with `has_revocations`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations: Option<KnownRevocations>,
 }
 
 /// The latest replica set that a node knows for some slots of a claim.
@@ -54,4 +57,27 @@ pub struct KnownReplicaSet {
     /// Whether the sender knows that the cluster has revoked a token (version 7). Never set on a disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_revocations: bool,
+    /// What else it knows of them (version 8). Set only with `has_revocations`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations: Option<KnownRevocations>,
+}
+
+/// What a node knows about revocations of tokens, for the slots of one replica set.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KnownRevocations {
+    /// Milliseconds until all revocations of the cluster have expired.
+    pub ttl_ms: u64,
+    /// Set if the replica set may lack some of them.
+    pub loss: Option<RevocationLoss>,
+}
+
+/// A slot has resumed without the replicas that had its revocations.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RevocationLoss {
+    /// Milliseconds since it resumed. Each transfer makes this too small, never too large.
+    pub age_ms: u64,
+    /// Milliseconds until all lost revocations have expired.
+    pub ttl_ms: u64,
+    /// The loss ends if one of these returns with its data.
+    pub replicas: Vec<Incarnation>,
 }

@@ -8,10 +8,11 @@ use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::user::TokenRevocation;
+use orbweb_protocol::user::{TokenRevocation, UserState};
 use orbweb_runtime::rate_limit::{Rate, TokenBucket};
 
 use super::{CommandRefusal, Context, RefusalCode};
+use crate::mutant::{Rule, is_disabled};
 use crate::refusals::Cause;
 use crate::rules::Rules;
 use crate::token::{
@@ -21,6 +22,9 @@ use crate::token::{
 
 /// The reason given for a revoked token.
 pub(super) const REVOKED: &str = "it was revoked";
+/// The reason given for a token that is older than the loss of its user's revocations.
+pub(super) const MAY_BE_REVOKED: &str =
+    "the cluster has lost revocations that may concern it: get a new token, with `iat`";
 
 /// The credentials and the lifetime of one connection.
 #[derive(Debug, Default)]
@@ -40,6 +44,8 @@ struct RareFields {
     query_user: Option<Box<str>>,
     /// The user's token revocations that this connection has received.
     revoked: Box<[TokenRevocation]>,
+    /// If others may have been lost: when that was, in seconds since the Unix epoch.
+    revocations_lost_at: Option<u64>,
 }
 
 /// The `data` of a connect command in development mode, which names the user without a token.
@@ -128,6 +134,13 @@ impl AuthState {
                 Cause::TokenRevoked,
             ));
         }
+        if self.may_be_revoked(&claims.credentials) {
+            return Err(CommandRefusal::with_cause(
+                DisconnectCode::Expired,
+                MAY_BE_REVOKED,
+                Cause::TokenRevoked,
+            ));
+        }
         let mut claims = claims.tracked(&ctx.rules.memory);
         self.lifetime = claims.lifetime;
         let credentials = std::mem::take(&mut claims.credentials);
@@ -176,6 +189,12 @@ impl AuthState {
                 REVOKED,
                 Cause::TokenRevoked,
             ));
+        } else if claims.grant.credentials.as_deref().is_some_and(|it| self.may_be_revoked(it)) {
+            return Err(CommandRefusal::with_cause(
+                ErrorCode::TokenExpired,
+                MAY_BE_REVOKED,
+                Cause::TokenRevoked,
+            ));
         } else {
             ctx.check_memory(claims.grant.bytes())?;
             return Ok(Some(claims.grant.tracked(&ctx.rules.memory)));
@@ -206,6 +225,22 @@ impl AuthState {
     /// Whether a token of this user is revoked.
     pub(super) fn is_revoked(&self, token: &Credentials) -> bool {
         self.revoked().iter().any(|it| it.matches(token.id.as_deref(), token.issued_at))
+    }
+
+    /// Stores whether the user's revocations are complete.
+    pub(super) fn record_loss(&mut self, user: &UserState, ctx: Context<'_>) {
+        let lost_at = user.loss_age_ms().map(|age_ms| ctx.unix_ms.saturating_sub(age_ms) / 1_000);
+        if lost_at.is_some() || self.rare.is_some() {
+            self.rare.get_or_insert_default().revocations_lost_at = lost_at;
+        }
+    }
+
+    /// Whether a lost revocation may concern a token of this user. This applies only when the client presents a token:
+    /// one that is in use was checked against all revocations of its time.
+    pub(super) fn may_be_revoked(&self, token: &Credentials) -> bool {
+        let lost_at = self.rare.as_ref().and_then(|rare| rare.revocations_lost_at);
+        lost_at.is_some_and(|at| TokenRevocation::IssuedBefore(at).matches(None, token.issued_at))
+            && !is_disabled(Rule::RefuseOlderTokens)
     }
 
     fn revoked(&self) -> &[TokenRevocation] {

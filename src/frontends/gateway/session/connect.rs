@@ -148,18 +148,34 @@ impl Session {
 
     /// Fails the connect or sign-in that is still waiting, if there is one. The client's SDK tries again.
     pub(crate) fn handle_connect_timeout(&mut self, ctx: Context<'_>, effects: &mut Effects) {
-        let (id, code) = match &self.phase {
+        let error = match &self.phase {
             Phase::Connecting(_) if is_disabled(Rule::ConnectNeedsOwners) => {
                 return self.finish_connect(ctx, effects);
             }
-            Phase::Connecting(connecting) => (connecting.id, RefusalCode::Error(connecting.error)),
-            // These clients sign in again only after a reconnect.
-            Phase::SigningIn(_) => (0, DisconnectCode::ServerError.into()),
+            Phase::Connecting(connecting) => connecting.error,
+            Phase::SigningIn(_) => ErrorCode::Internal,
             Phase::New | Phase::Connected | Phase::Failed => return,
         };
 
         let reason = "the user's session, or one of its channels, isn't available yet";
-        let refusal = CommandRefusal::with_cause(code, reason, Cause::Session);
+        self.fail_login(error, reason, Cause::Session, ctx, effects);
+    }
+
+    /// Fails the connect that is waiting with this error, or the sign-in.
+    pub(super) fn fail_login(
+        &mut self,
+        error: ErrorCode,
+        reason: &'static str,
+        cause: Cause,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) {
+        let (id, code) = match &self.phase {
+            Phase::Connecting(connecting) => (connecting.id, RefusalCode::Error(error)),
+            // These clients sign in again only after a reconnect.
+            _ => (0, DisconnectCode::ServerError.into()),
+        };
+        let refusal = CommandRefusal::with_cause(code, reason, cause);
         refusal.record(&ctx.rules.refusals, &self.info);
         effects.refuse(id, refusal);
 

@@ -97,7 +97,11 @@ impl From<DisconnectCode> for RefusalCode {
 /// Maps an error to a close code, for a one-way client, which can't receive error replies.
 pub(super) fn close_code_for(error: ErrorCode, cause: Option<Cause>) -> DisconnectCode {
     match error {
-        ErrorCode::TokenExpired if cause == Some(Cause::TokenTime) => DisconnectCode::Expired,
+        ErrorCode::TokenExpired
+            if matches!(cause, Some(Cause::TokenTime | Cause::TokenRevoked)) =>
+        {
+            DisconnectCode::Expired
+        }
         // No SDK fetches a new token with backoff here, so the application must decide.
         ErrorCode::TokenExpired => DisconnectCode::InvalidToken,
         ErrorCode::TooManyRequests => DisconnectCode::TooManyRequests,

@@ -188,6 +188,11 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
+        let is_own_inbox = self.is_own_inbox(&channel);
+        if is_own_inbox && !self.admit_despite_loss(&subscribed.user, ctx, effects) {
+            return;
+        }
+
         let subscription =
             self.subscriptions.all.get_mut(&channel).expect("the caller has the subscription");
         let namespace = ctx.rules.namespace(&channel);
@@ -206,7 +211,6 @@ impl Session {
         subscription.state = SubscriptionState::Active;
         let data = subscription.data(&user);
 
-        let is_own_inbox = self.is_own_inbox(&channel);
         if is_own_inbox {
             self.apply_subscriptions(&user, ctx, effects);
             if effects.close.is_some() {

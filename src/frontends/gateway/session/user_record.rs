@@ -1,8 +1,11 @@
 //! Applies a user's record to a connection: revoked tokens, stored subscriptions and attributes.
 use crate::mutant::{Rule, is_disabled};
+use crate::refusals::Cause;
 use orbweb_delivery::event::Recover;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::user::UserState;
 
+use super::auth::MAY_BE_REVOKED;
 use super::one_way::start_position;
 use super::{Context, Effects, Phase, Session, Start};
 
@@ -14,11 +17,39 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
+        self.auth.record_loss(user, ctx);
         self.apply_subscriptions(user, ctx, effects);
         if effects.close.is_none() {
             self.apply_attributes(user, ctx, effects);
             self.continue_connect(ctx, effects);
         }
+    }
+
+    /// Applies a loss of revocations that the first state of the record reports. Returns whether the connect or
+    /// sign-in may continue.
+    pub(super) fn admit_despite_loss(
+        &mut self,
+        user: &UserState,
+        ctx: Context<'_>,
+        effects: &mut Effects,
+    ) -> bool {
+        self.auth.record_loss(user, ctx);
+        let is_logging_in = matches!(self.phase, Phase::Connecting(_) | Phase::SigningIn(_));
+        if !is_logging_in || user.loss_age_ms().is_none() {
+            return true;
+        }
+
+        // A one-way client presents its subscription tokens with the connect command.
+        let grants = self.subscriptions.all.iter().filter_map(|(_, it)| it.grant.as_ref());
+        let mut tokens = grants.filter_map(|grant| grant.credentials.as_deref());
+        if !self.auth.may_be_revoked(&self.auth.credentials)
+            && !tokens.any(|token| self.auth.may_be_revoked(token))
+        {
+            return true;
+        }
+
+        self.fail_login(ErrorCode::TokenExpired, MAY_BE_REVOKED, Cause::TokenRevoked, ctx, effects);
+        false
     }
 
     /// Applies the record's revocations, and starts and ends server-side subscriptions to match it. Subscriptions from the

@@ -57,6 +57,36 @@ async fn a_revoked_token_closes_its_connection_and_cannot_be_reused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_loss_of_revocations_sdks_must_fetch_new_tokens() {
+    run(config(), async |harness| {
+        let old = json!({"sub": "u", "iat": 1_000});
+        let (mut connected, reply) = connect(&harness, old.clone()).await;
+        let now = reply["time"].as_u64().expect("the node's time") / 1_000;
+        harness.core.lose_revocations(60_000);
+        harness.core.revoke("u", vec![]);
+
+        for claims in [old.clone(), json!({"sub": "u"})] {
+            let mut client = harness.open("").await;
+            let connect = json!({"id": 1, "connect": {"token": token(&claims)}});
+            assert_eq!(client.request(connect).await["error"]["code"], 109, "{claims}");
+        }
+        assert!(connect(&harness, json!({"sub": "u", "iat": now})).await.1["client"].is_string());
+
+        // A client that was connected stays, until it presents an old token.
+        let subscribe = |issued_at: Option<u64>| {
+            let claims = json!({"sub": "u", "channel": "quiet:x", "iat": issued_at});
+            json!({"id": 2, "subscribe": {"channel": "quiet:x", "token": token(&claims)}})
+        };
+        assert_eq!(connected.request(subscribe(Some(1_000))).await["error"]["code"], 109);
+        assert_eq!(connected.request(subscribe(None)).await["error"]["code"], 109);
+        assert!(connected.request(subscribe(Some(now))).await["subscribe"].is_object());
+        connected.send(json!({"id": 3, "refresh": {"token": token(&old)}})).await;
+        assert!(matches!(connected.read().await, Received::Close(3005, _)));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_revoked_subscription_token_unsubscribes_and_cannot_be_reused() {
     run(config(), async |harness| {
         let (mut client, _) =

@@ -44,6 +44,8 @@ struct State {
     pushes_attributes: bool,
     /// Each user's revoked tokens, by inbox.
     revoked: HashMap<Channel, Vec<TokenRevocation>>,
+    /// How long ago the revocations of all users were lost, if they were.
+    loss_age_ms: Option<u64>,
     /// Receives the shards' responses to a control command.
     control_tx: Option<mpsc::UnboundedSender<Vec<Bytes>>>,
     attributes: BTreeMap<Arc<str>, Bytes>,
@@ -94,6 +96,7 @@ impl FakeCore {
             received: HashMap::new(),
             pushes_attributes: false,
             revoked: HashMap::new(),
+            loss_age_ms: None,
             control_tx: None,
             attributes: BTreeMap::new(),
         };
@@ -195,6 +198,11 @@ impl FakeCore {
         let mut state = self.state();
         state.subscriptions.insert(inbox.clone(), channels);
         state.deliver_record(&inbox);
+    }
+
+    /// Reports from now on that revocations were lost this long ago.
+    pub(crate) fn lose_revocations(&self, age_ms: u64) {
+        self.state().loss_age_ms = Some(age_ms);
     }
 
     /// Sets a user's revoked tokens.
@@ -464,6 +472,7 @@ impl State {
             revoked: self.revoked.get(channel).cloned().unwrap_or_default(),
             starts: self.starts.clone().into_iter().collect(),
             attributes: self.pushes_attributes.then(|| attributes.collect()),
+            loss_age_ms: self.loss_age_ms,
         })
     }
 

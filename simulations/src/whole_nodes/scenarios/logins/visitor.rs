@@ -10,9 +10,9 @@ use tokio::time::{sleep, timeout};
 use crate::checkers::ephemeral::Protocol;
 use crate::harness::endpoints::{Endpoints, MemoryEndpoints};
 use crate::harness::ephemeral::pusher_signature;
-use crate::harness::http;
 use crate::harness::setup::Setup;
 use crate::harness::websocket::{Frame, WebSocketClient};
+use crate::harness::{clock, http};
 use crate::whole_nodes::Cluster;
 
 const ADDRESS: ([u8; 4], u16) = ([10, 2, 0, 3], 10_000);
@@ -23,19 +23,33 @@ const GREETING: &str = "welcome";
 
 type Connection = WebSocketClient<MemorySocket>;
 
-pub(super) struct Visitor {
+/// The token of a Centrifuge client.
+pub(crate) enum Token {
+    /// The same one at each attempt, with these claims.
+    Stored(Value),
+    /// The backend issues one for each attempt, by the clock of the visited node.
+    Fresh,
+}
+
+pub(crate) struct Visitor {
     endpoints: MemoryEndpoints,
     node: usize,
     protocol: Protocol,
     user: String,
+    token: Token,
 }
 
 impl Visitor {
-    pub(super) fn new(cluster: &Cluster, node: usize, protocol: Protocol, user: String) -> Self {
-        Self { endpoints: cluster.endpoints.clone(), node, protocol, user }
+    pub(crate) fn new(cluster: &Cluster, node: usize, protocol: Protocol, user: String) -> Self {
+        let token = Token::Stored(json!({ "sub": user }));
+        Self { endpoints: cluster.endpoints.clone(), node, protocol, user, token }
     }
 
-    pub(super) async fn expect_refusal(self) -> anyhow::Result<()> {
+    pub(crate) fn with_token(self, token: Token) -> Self {
+        Self { token, ..self }
+    }
+
+    pub(crate) async fn expect_refusal(self) -> anyhow::Result<()> {
         ensure!(
             self.log_in().await.is_none(),
             "I29: a revoked user got in with {:?} on node {}",
@@ -46,7 +60,7 @@ impl Visitor {
     }
 
     /// Logs in. The backend then publishes a message that isn't stored, so that no replay can make up for it.
-    pub(super) async fn expect_message(self, backend_node: usize) -> anyhow::Result<()> {
+    pub(crate) async fn expect_message(self, backend_node: usize) -> anyhow::Result<()> {
         let visit = async {
             let mut connection = loop {
                 if let Some(connection) = self.log_in().await {
@@ -71,7 +85,7 @@ impl Visitor {
     }
 
     /// Returns the connection if the node confirms the user.
-    pub(super) async fn log_in(&self) -> Option<Connection> {
+    pub(crate) async fn log_in(&self) -> Option<Connection> {
         let (socket, _severed) =
             self.endpoints.dial(self.node, SocketAddr::from(ADDRESS)).await.ok()?;
         if self.protocol == Protocol::Pusher {
@@ -79,7 +93,13 @@ impl Visitor {
         }
 
         let mut connection = WebSocketClient::handshake(socket).await.ok()?;
-        let connect = json!({ "id": 1, "connect": { "token": Setup::token(&self.user) } });
+        let claims = match &self.token {
+            Token::Stored(claims) => claims.clone(),
+            Token::Fresh => {
+                json!({ "sub": self.user, "iat": (clock::clocks(self.node).wall)().as_secs() })
+            }
+        };
+        let connect = json!({ "id": 1, "connect": { "token": Setup::sign(&claims) } });
         connection.send(connect.to_string()).await.ok()?;
         read_text(&mut connection).await?.contains("\"connect\"").then_some(connection)
     }

@@ -57,7 +57,7 @@ fn resume_without(mesh: &mut Mesh, partitioned: &[Incarnation]) {
 }
 
 /// Replaces a node with a new process that has the same name and no state.
-fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
+pub(super) fn restart(mesh: &mut Mesh, node: Incarnation) -> Incarnation {
     let restarted = Incarnation(node.0 + RESTART_OFFSET);
     mesh.machines.remove(&node);
     mesh.machines.insert(restarted, StateMachine::new(restarted, SETTINGS, 9));

@@ -1,8 +1,10 @@
 //! No owner admits a user without the user's revocations, in a cluster of five.
 use super::journal::Disks;
-use super::replicas::{five_nodes_without_values, heal, run_without};
+use super::replicas::{five_nodes_without_values, heal, restart, run_without};
 use super::*;
 use orbweb_protocol::value::ValueSettings;
+
+const REVOCATION_TTL_MS: u64 = 3_600_000;
 
 /// Also returns the nodes, with the replicas of alice's slot first.
 fn five_nodes(is_majority: bool) -> (Mesh, [Incarnation; 5]) {
@@ -19,7 +21,7 @@ fn five_nodes(is_majority: bool) -> (Mesh, [Incarnation; 5]) {
 
 fn revocation() -> RequestKind {
     RequestKind::Operation(OperationBody::User(
-        TokenRevocation::IssuedBefore(5).into_change(3_600_000),
+        TokenRevocation::IssuedBefore(5).into_change(REVOCATION_TTL_MS),
     ))
 }
 
@@ -27,37 +29,116 @@ fn revoke(mesh: &mut Mesh, node: Incarnation) {
     assert_eq!(mesh.request(node, revocation()), Reply::Changed { copies: 2 });
 }
 
-/// Connects alice, and returns how many revocations her connection learns.
-fn connect(mesh: &mut Mesh, node: Incarnation) -> Result<usize, ErrorCode> {
+/// Connects alice, and returns the state that her connection learns.
+fn record(mesh: &mut Mesh, node: Incarnation) -> Result<UserState, ErrorCode> {
     let reply = mesh.request(
         node,
         RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No },
     );
     mesh.disconnect(node, 1);
     match reply {
-        Reply::Subscribed(Subscribed { user, .. }) if user.channels().is_some() => {
-            Ok(user.revoked().len())
-        }
+        Reply::Subscribed(Subscribed { user, .. }) if user.channels().is_some() => Ok(user),
         Reply::Failed(code) => Err(code),
         other => panic!("no record: {other:?}"),
     }
 }
 
+/// Connects alice, and returns how many revocations she has. None may be lost.
+fn connect(mesh: &mut Mesh, node: Incarnation) -> Result<usize, ErrorCode> {
+    let user = record(mesh, node)?;
+    assert_eq!(user.loss_age_ms(), None);
+    Ok(user.revoked().len())
+}
+
+/// Connects alice, whose revocations were lost. Returns the age above which her tokens are refused.
+fn loss_age_ms(mesh: &mut Mesh, node: Incarnation) -> u64 {
+    record(mesh, node).expect("a record").loss_age_ms().expect("a loss")
+}
+
+/// Cuts off both replicas for longer than `values.replica_wait`.
+fn lose_replicas(mesh: &mut Mesh, replicas: [Incarnation; 2], node: Incarnation) {
+    run_without(mesh, &replicas, 6_000);
+    assert_eq!(connect(mesh, node), Err(ErrorCode::NoReplica));
+    mesh.now += ValueSettings::default().replica_wait_ms;
+    mesh.run(8_000);
+}
+
 #[test]
-fn a_user_waits_for_missing_replicas_longer_than_values_do() {
+fn later_tokens_are_admitted_after_the_wait_and_all_when_a_replica_returns() {
     for is_majority in [false, true] {
         let (mut mesh, [owner, follower, third, ..]) = five_nodes(is_majority);
         revoke(&mut mesh, third);
+        let revoked_at = mesh.now;
 
-        run_without(&mut mesh, &[owner, follower], 6_000);
-        assert_eq!(connect(&mut mesh, third), Err(ErrorCode::NoReplica));
-        mesh.now += ValueSettings::default().replica_wait_ms;
-        mesh.run(8_000);
-        assert_eq!(connect(&mut mesh, third), Err(ErrorCode::NoReplica));
+        lose_replicas(&mut mesh, [owner, follower], third);
+        assert!(loss_age_ms(&mut mesh, third) < mesh.now - revoked_at);
 
         run_without(&mut mesh, &[owner], 8_000);
         assert_eq!(connect(&mut mesh, third), Ok(1));
     }
+}
+
+#[test]
+fn a_loss_keeps_its_time_with_the_next_owner_and_ends_when_its_revocations_expire() {
+    let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes(false);
+    revoke(&mut mesh, third);
+
+    // Replicas that restart without their disks end the wait.
+    let restarted = [owner, follower].map(|node| restart(&mut mesh, node));
+    heal(&mut mesh);
+    mesh.run(6_000);
+    mesh.now += 60_000;
+    mesh.run(4_000);
+    let age_ms = loss_age_ms(&mut mesh, third);
+    assert!(age_ms >= 60_000, "{age_ms}");
+
+    run_without(&mut mesh, &restarted[..1], 6_000);
+    assert!(loss_age_ms(&mut mesh, fourth) >= age_ms);
+    revoke(&mut mesh, fourth);
+    assert_eq!(record(&mut mesh, fourth).map(|user| user.revoked().len()), Ok(1));
+
+    mesh.now += REVOCATION_TTL_MS + REVOCATION_TTL_MS / 10;
+    mesh.run(8_000);
+    assert_eq!(connect(&mut mesh, fourth), Ok(0));
+}
+
+#[test]
+fn a_revocation_that_has_expired_makes_no_user_wait() {
+    let (mut mesh, [owner, follower, third, ..]) = five_nodes(false);
+    revoke(&mut mesh, third);
+    mesh.now += 2 * REVOCATION_TTL_MS;
+    mesh.run(8_000);
+
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    assert_eq!(connect(&mut mesh, third), Ok(0));
+}
+
+#[test]
+fn users_keep_waiting_while_a_gateway_cannot_refuse_tokens_by_their_age() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(false);
+    revoke(&mut mesh, owner);
+    lose_replicas(&mut mesh, [owner, follower], rest[0]);
+
+    let mixed = ClusterState { protocol_version: 7, ..mesh.cluster_state(&rest, &[]) };
+    mesh.set_cluster_state(&rest, &mixed);
+    assert_eq!(connect(&mut mesh, rest[0]), Err(ErrorCode::NoReplica));
+}
+
+#[test]
+fn an_operator_can_give_up_a_loss_for_good() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(false);
+    revoke(&mut mesh, owner);
+    lose_replicas(&mut mesh, [owner, follower], rest[0]);
+
+    for node in rest {
+        mesh.inject(node, Event::AbandonValues);
+    }
+    assert_eq!(connect(&mut mesh, rest[0]), Ok(0));
+    mesh.run(1_000);
+    mesh.partitioned.push(rest[0]);
+    let away = mesh.partitioned.clone();
+    run_without(&mut mesh, &away, 8_000);
+    assert_eq!(connect(&mut mesh, rest[1]), Ok(0));
 }
 
 #[test]

@@ -73,6 +73,15 @@ impl UserRecord {
         self.fields.retain(|state| keep(&state.last));
     }
 
+    /// When the last of the record's revocations expires.
+    pub(crate) fn revocations_expire_at(&self) -> Option<Millis> {
+        let expiries = self.fields.iter().filter_map(|state| {
+            let (_, ttl_ms) = TokenRevocation::from_change(&state.last.change)?;
+            Some(state.updated_at + ttl_ms)
+        });
+        expiries.max()
+    }
+
     /// The changes that delete expired revocations. The revoked tokens have expired by then, too.
     pub fn expired_revocations(&self, now: Millis) -> Vec<UserChange> {
         let expired = self.fields.iter().filter(|state| {

@@ -6,6 +6,8 @@
 //! This lasts until a replica returns, all replicas have restarted, or an operator accepts the loss of the missing
 //! values. With `partition = "serve"`, a side with half of the members also ends it after `values.replica_wait`, by an
 //! *unclean failover*: it serves the values that it has.
+mod revocations;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
@@ -57,16 +59,19 @@ impl ValueRecovery {
         registry: &mut ReplicaSetRegistry,
         now: Millis,
     ) {
-        if sets.iter().any(|known| known.has_revocations) {
-            registry.record_revocations();
-        }
+        for known in sets {
+            let KnownReplicaSet {
+                set, slots, is_from_owner, lease_remaining_ms: leased_ms, ..
+            } = known;
+            let loss = match known.has_revocations {
+                true => registry.learn_revocations(set, known.revocations.as_ref(), now),
+                false => None,
+            };
 
-        for KnownReplicaSet { set, slots, is_from_owner, lease_remaining_ms: leased_ms, .. } in sets
-        {
             let leased = self.lease_deadlines.entry(set.epoch.owner).or_default();
             *leased = (now + u64::from(*leased_ms)).max(*leased);
             for slot in slots.iter().flat_map(|range| range.iter()) {
-                registry.learn(slot, set, false);
+                registry.learn(slot, set, loss.clone(), false);
                 let informed = self.informed.entry(slot).or_default();
                 if *is_from_owner && !informed.contains(&from) {
                     informed.push(from);
@@ -298,12 +303,11 @@ impl Ownership {
             owned.state.values.is_unclean = !is_complete || !has_all_commits && misses_node;
             abandoned.remove(&slot);
             let mut missing = values.replicas_with_missing_values(set, is_complete, cluster);
-            if !must_serve && !missing.is_empty() {
-                if are_still_missing(&mut missing, cluster) {
-                    abandoned.insert(slot, missing);
-                } else {
-                    owned.state.values.merge_deadline = now + REJOIN_WINDOW_MS;
-                }
+            if !must_serve && are_still_missing(&mut missing, cluster) {
+                abandoned.insert(slot, missing);
+            }
+            if !force {
+                owned.state.values.loss = values.revocation_loss(slot, is_complete, registry, now);
             }
 
             // A set that has served only caches isn't registered.
@@ -325,6 +329,9 @@ impl Ownership {
         }
         let NodeState { abandoned, pending, .. } = &mut self.node;
         pending.to_reconcile.extend(std::mem::take(abandoned).into_keys());
+        for mut owned in self.slots.all_owned() {
+            owned.give_up_revocations(&mut self.node);
+        }
     }
 
     /// The slots whose latest values are on missing nodes.

@@ -46,7 +46,7 @@ impl OwnedSlot<'_> {
             Err(_) if subscriber == Subscriber::CatchingUp => UserState::None,
             Err(code) if self.may_miss_records(cx) => return code.into(),
             // No node has acknowledged a record.
-            Err(_) => empty_user_state(cx),
+            Err(_) => self.with_loss(empty_user_state(cx), cx),
         };
         let mut subscribed = Subscribed { user, ..Subscribed::default() };
         if !options.is_stream() || channel.status_user().is_some() {

@@ -18,6 +18,7 @@ use crate::mutant::{Rule, is_disabled};
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
+use crate::slot::registry::Loss;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, ReplicaSet, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
@@ -75,8 +76,8 @@ pub(crate) struct OwnerValueState {
     pub(crate) takeover_index: u64,
     /// The index of this owner's last revocation of tokens; 0 = none.
     pub(crate) revocation_index: u64,
-    /// Until this time, a replica that has returned after an unclean failover may not have handed over its data.
-    pub(crate) merge_deadline: Millis,
+    /// Set if the slot has resumed without its revocations. It is registered with the next set.
+    pub(crate) loss: Option<Arc<Loss>>,
     /// The set that this owner has chosen last.
     pub(crate) set: Option<Arc<ReplicaSet>>,
     /// When the last confirmed read lease request that counts for this set was sent.
@@ -200,7 +201,7 @@ impl OwnedValues<'_, '_> {
         let NodeState { cluster, registry, .. } = &mut *cx.node;
         let is_registered = registry.get(self.0.id).is_some_and(|it| it.set.epoch == self.0.epoch);
         if cluster.memberships.is_some() && !is_registered {
-            registry.choose(self.0.id, self.0.epoch, Vec::new(), Vec::new());
+            registry.choose(self.0.id, self.0.epoch, Vec::new(), Vec::new(), None);
         }
     }
 
@@ -334,7 +335,13 @@ impl OwnedValues<'_, '_> {
             ValueSource::CachesOnly => {
                 registry.choose_unregistered(self.0.id, self.0.epoch, replicas)
             }
-            _ => registry.choose(self.0.id, self.0.epoch, replicas, missing.to_vec()),
+            _ => registry.choose(
+                self.0.id,
+                self.0.epoch,
+                replicas,
+                missing.to_vec(),
+                state.loss.clone(),
+            ),
         });
         true
     }

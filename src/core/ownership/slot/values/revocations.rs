@@ -1,32 +1,85 @@
 //! Revocations of tokens are fields of user records, but need the guarantee of values: an owner must know whether it has
-//! all of them. So only a slot's registered replicas commit one, and a slot without its latest values admits no user.
+//! all of them. So only a slot's registered replicas commit one, and a slot that waits for its values admits no user.
 //!
-//! The latter applies only to a cluster that has revoked a token. Registrations and promises carry that flag, and a
-//! majority has it before the first revocation is committed.
+//! That wait ends after `values.replica_wait`. What the slot lacks then is a *loss*. It can only concern tokens that are
+//! older, so gateways refuse those, and admit later ones. The loss ends when a replica returns with its data, or when
+//! the lost revocations would have expired.
+//!
+//! All this applies only while the cluster has a revocation that hasn't expired. A majority knows that time before the
+//! revocation is committed (`slot/registry/revocations.rs`).
 use super::{OwnedValues, ValuePhase};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::user::{PROTOCOL_OF_LOST_REVOCATIONS, UserState};
+
+/// Which revocations of its users an owner knows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Knowledge {
+    All,
+    /// Missing nodes may have others, and may still return.
+    Waiting,
+    /// Those of tokens that are younger than this many milliseconds.
+    YoungerThan(u64),
+}
 
 impl OwnedSlot<'_> {
-    /// Whether missing nodes may have a revocation that this owner lacks. Unlike values, users don't resume after
-    /// `values.replica_wait`: only an operator can make revoked tokens valid again.
+    /// Whether users must wait, because missing nodes may have a revocation that this owner lacks.
     pub(crate) fn may_miss_revocations(&self, cx: &SlotContext<'_>) -> bool {
-        cx.node.registry.has_revocations()
-            && (self.state.may_miss_values(cx.now) || self.is_unmerged(cx))
-            && !is_disabled(Rule::UsersWaitForRevocations)
+        let must_wait = match self.revocation_knowledge(cx) {
+            Knowledge::All => false,
+            Knowledge::Waiting => true,
+            // An older gateway can't refuse tokens by their age.
+            Knowledge::YoungerThan(_) => {
+                cx.node.cluster.protocol_version < PROTOCOL_OF_LOST_REVOCATIONS
+                    || is_disabled(Rule::AdmitFreshTokens)
+            }
+        };
+        must_wait && !is_disabled(Rule::UsersWaitForRevocations)
     }
 
-    /// Whether the slot has resumed without replicas whose data it still lacks.
-    fn is_unmerged(&self, cx: &SlotContext<'_>) -> bool {
-        cx.node.abandoned.contains_key(&self.id) || cx.now < self.state.values.merge_deadline
+    /// Adds the slot's loss, if it has one, to the state that a user's connections get.
+    pub(crate) fn with_loss(&self, state: UserState, cx: &SlotContext<'_>) -> UserState {
+        match self.revocation_knowledge(cx) {
+            Knowledge::YoungerThan(age_ms) => state.with_loss(age_ms),
+            Knowledge::All | Knowledge::Waiting => state,
+        }
     }
 
-    /// Sets the flag, and starts to register it. Returns whether a revocation may be committed.
-    pub(crate) fn register_revocations(&self, cx: &mut SlotContext<'_>) -> bool {
+    fn revocation_knowledge(&self, cx: &SlotContext<'_>) -> Knowledge {
+        let NodeState { cluster, registry, memory, .. } = &*cx.node;
+        if !self.state.may_miss_values(cx.now) {
+            let loss = self.state.values.loss.as_ref().filter(|loss| cx.now < loss.expires_at);
+            return loss.map_or(Knowledge::All, |loss| Knowledge::YoungerThan(loss.age_ms(cx.now)));
+        }
+        if registry.revocations_expire_at() <= cx.now && !is_disabled(Rule::RevocationsExpire)
+            || !registry.has_revocations()
+        {
+            return Knowledge::All;
+        }
+
+        // With `majority`, values may wait for an operator. Users needn't: the missing replicas can't have committed a
+        // revocation since this claim. Otherwise they may still serve, so users wait as long as values do.
+        let waits_until = self.state.won_at + memory.value_settings.replica_wait_ms;
+        match cluster.memberships.is_some() && waits_until <= cx.now {
+            true => Knowledge::YoungerThan(cx.now.since(waits_until)),
+            false => Knowledge::Waiting,
+        }
+    }
+
+    /// Accepts all tokens again that only lost revocations can have concerned. The next replica set says so.
+    pub(crate) fn give_up_revocations(&mut self, node: &mut NodeState) {
+        if self.state.values.loss.take().is_some() {
+            self.state.values.set = None;
+            node.pending.to_reconcile.insert(self.id);
+        }
+    }
+
+    /// Starts to register that the cluster has a revocation with this TTL. Returns whether it may be committed.
+    pub(crate) fn register_revocation(&self, ttl_ms: u64, cx: &mut SlotContext<'_>) -> bool {
         let NodeState { registry, pending, .. } = &mut *cx.node;
-        let batch = registry.record_revocations();
+        let batch = registry.announce_revocation(ttl_ms, cx.now);
         if registry.batches.get(&self.id).is_none_or(|own| *own < batch) {
             registry.enqueue(self.id);
             pending.to_reconcile.insert(self.id);
@@ -49,14 +102,18 @@ impl OwnedSlot<'_> {
 }
 
 impl OwnedValues<'_, '_> {
-    /// Whether a revocation can be applied or refused at once.
-    pub(in crate::slot) fn accepts_revocations(&mut self, cx: &mut SlotContext<'_>) -> bool {
+    /// Whether a revocation with this TTL can be applied or refused at once.
+    pub(in crate::slot) fn accepts_revocation(
+        &mut self,
+        ttl_ms: u64,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
         if self.0.state.may_miss_values(cx.now) {
             return self.is_refusing(cx);
         }
 
         self.take_over(cx);
-        let is_registered = self.0.register_revocations(cx);
+        let is_registered = self.0.register_revocation(ttl_ms, cx);
         self.phase_for_request(cx) == ValuePhase::Serving && is_registered
     }
 }
