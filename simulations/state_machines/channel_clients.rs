@@ -34,7 +34,9 @@ pub(crate) struct Subscriber {
     /// The payloads received since the last subscription without recovery, in order.
     pub(crate) received: Vec<u64>,
     /// The payloads received since the client last reconnected, even before an announced gap.
-    pub(crate) received_on_connection: BTreeSet<u64>,
+    received_on_connection: BTreeSet<u64>,
+    /// The payloads received since the last announced gap, in any kind of channel.
+    pub(crate) received_since_gap: BTreeSet<u64>,
     /// When its last subscription without recovery started; `None` before it.
     pub(crate) subscribed_at: Option<u64>,
     /// While its last subscribe request is pending: the payload that it published right after that request, and the
@@ -57,6 +59,7 @@ impl Subscriber {
             subscribed,
             received,
             received_on_connection: BTreeSet::new(),
+            received_since_gap: BTreeSet::new(),
             subscribed_at,
             pending_publish,
             own_payloads,
@@ -69,11 +72,20 @@ impl Subscriber {
         self.received_on_connection.clear();
     }
 
-    /// Records a publication. I9: whatever the faults, a connection receives it once.
-    pub(crate) fn receive(&mut self, client: ClientId, payload: u64) -> anyhow::Result<()> {
+    /// Records a publication. I9: whatever the faults, a connection receives it once. But if its publisher has sent it
+    /// again, that is a new publication for a side that has lost the first one with its idempotency key.
+    pub(crate) fn receive(
+        &mut self,
+        client: ClientId,
+        payload: u64,
+        may_be_resent: bool,
+    ) -> anyhow::Result<()> {
+        let is_first = self.received_on_connection.insert(payload);
+        let is_new = is_first || may_be_resent && !self.received_since_gap.contains(&payload);
+        self.received_since_gap.insert(payload);
         self.received.push(payload);
         anyhow::ensure!(
-            self.received_on_connection.insert(payload),
+            is_new,
             "I9: {client:?} stayed on {:?}, and saw {payload} of {} twice",
             self.node,
             self.channel

@@ -297,6 +297,9 @@ impl World {
         let Some(subscriber) = self.clients.channels.subscribers.get_mut(&client) else {
             return Ok(());
         };
+        if !recovered {
+            subscriber.received_since_gap.clear();
+        }
         let retained = is_retained(&subscriber.channel);
         match (subscriber.position, recovered) {
             (Some(_), false) if is_capped(&subscriber.channel) => {
@@ -320,7 +323,8 @@ impl World {
         for publication in publications {
             let payload = durability::parse_payload(&publication.message.data)?;
             self.positions.check(&subscriber.channel, publication.position(), payload)?;
-            subscriber.receive(client, payload)?;
+            let may_be_resent = self.clients.channels.sent_by[payload as usize].is_none();
+            subscriber.receive(client, payload, may_be_resent)?;
         }
         let maybe_unsynced = subscriber.maybe_unsynced;
         let before = subscriber.set_position(position, self.now);
@@ -373,7 +377,8 @@ impl World {
             match &delivery.body {
                 DeliveryBody::Publication { message, position, .. } => {
                     let payload = durability::parse_payload(&message.data)?;
-                    subscriber.receive(*client, payload)?;
+                    let may_be_resent = self.clients.channels.sent_by[payload as usize].is_none();
+                    subscriber.receive(*client, payload, may_be_resent)?;
                     let before = subscriber.set_position(*position, self.now);
                     let Some(position) = *position else { continue };
                     self.positions.check(&subscriber.channel, position, payload)?;

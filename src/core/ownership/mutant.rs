@@ -100,6 +100,10 @@ orbweb_protocol::rules! {
     SkipReappendedRepeats = "skip-reappended-repeats",
     /// Nor are they delivered when a merge puts them on the branch.
     SkipMergedRepeats = "skip-merged-repeats",
+    /// A client that has seen a publication on a fork doesn't get the one with the same idempotency key.
+    SeenKeyIsSeen = "seen-key-is-seen",
+    /// A client can't resume if the stream has forgotten which publications it saw on a fork.
+    ForgottenForkIsGap = "forgotten-fork-is-gap",
     /// A node whose own ticks are late doesn't declare other nodes dead.
     DetectOwnStall = "detect-own-stall",
     /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.

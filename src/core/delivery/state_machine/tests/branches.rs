@@ -117,3 +117,29 @@ fn a_client_that_has_reconnected_gets_no_publication_of_a_returning_stream_again
         check_no_repeats(Absence { stays_connected: false, has_publication });
     }
 }
+
+#[test]
+fn a_key_that_both_sides_have_accepted_is_delivered_once() {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, other, third] = mesh.roles();
+    mesh.connect(owner, 1);
+
+    mesh.partitioned = vec![owner];
+    let (alone, others) =
+        (mesh.cluster_state(&[owner], &[]), mesh.cluster_state(&[other, third], &[]));
+    mesh.set_cluster_state(&[owner], &alone);
+    mesh.set_cluster_state(&[other, third], &others);
+    mesh.run(6_000);
+    for node in [owner, other] {
+        let message = Arc::new(Message { data: "1".into(), ..Message::default() });
+        let body = OperationBody::Publish { message, key: Some("order".into()) };
+        let reply = mesh.request(node, RequestKind::Operation(body));
+        assert!(matches!(reply, Reply::Published { .. }), "{reply:?}");
+    }
+
+    mesh.partitioned.clear();
+    mesh.set_view(&[owner, other, third]);
+    mesh.run(8_000);
+    mesh.publish(other, "2");
+    assert_eq!(mesh.take_publications(), [(owner, "1".to_owned()), (owner, "2".to_owned())]);
+}

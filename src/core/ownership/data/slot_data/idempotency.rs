@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use super::SlotData;
 use crate::data::lazy_box::{HasEmpty, LazyBox};
 use crate::data::memory_size::ALLOC_OVERHEAD;
+use crate::data::stream::Resume;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};
@@ -246,6 +247,17 @@ impl IdempotencyKeys {
         operations.iter().find(|key_use| key_use.operation == operation)?.position
     }
 
+    /// The operations that have used the same key as this one.
+    fn equivalents(
+        &self,
+        channel: &Channel,
+        operation: OperationId,
+    ) -> impl Iterator<Item = OperationId> + use<'_> {
+        let key = self.find(operation).filter(|_| !is_disabled(Rule::SeenKeyIsSeen));
+        let uses = key.and_then(|key| self.uses.get(&ChannelKey::new(channel, key.clone())));
+        uses.into_iter().flatten().map(|key_use| key_use.operation)
+    }
+
     /// The key of an operation.
     pub fn find(&self, operation: OperationId) -> Option<&Arc<str>> {
         self.by_operation.get(&operation)
@@ -307,6 +319,13 @@ impl IdempotencyKeys {
 }
 
 impl SlotData {
+    /// Returns the publications of a channel after a position; `None` without a stream. If both sides of a partition
+    /// have accepted a key, a client that saw it on one branch doesn't get it from the other.
+    pub(crate) fn resume(&self, channel: &Channel, from: Position, max: usize) -> Option<Resume> {
+        let equivalents = |operation| self.keys.equivalents(channel, operation);
+        Some(self.stream(channel)?.resume_with(from, max, equivalents))
+    }
+
     /// Prunes superseded versions whose publications were dropped. The others are needed to detect outdated
     /// publications when diverged branches are merged.
     pub(super) fn prune_superseded_versions(&mut self) {

@@ -4,7 +4,7 @@
 //! publications before the two branches were merged, that is a gap for every client that may not have seen them.
 mod lost;
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use super::{Entry, Stream, position_in};
@@ -19,7 +19,7 @@ use orbweb_protocol::peer::{
 /// Maximum number of fork epochs that a stream tracks. The oldest are evicted first.
 pub const FORKS_MAX: usize = 256;
 /// Maximum number of fork positions that a stream tracks. The oldest are evicted first, and clients that saw those
-/// publications receive them twice.
+/// publications can't resume: they would receive them twice.
 pub const FORK_POSITIONS_MAX: usize = 4_096;
 
 /// Size of an entry in one of the maps. B-tree nodes are one third empty.
@@ -72,7 +72,7 @@ pub(super) struct Seen {
     /// Everything on this branch up to this offset.
     pub(super) up_to: u64,
     /// Also the publications of these operations, wherever they are on this branch.
-    pub(super) operations: HashSet<OperationId>,
+    pub(super) operations: Vec<OperationId>,
     /// Whether the client may have missed publications that were dropped.
     pub(super) has_gap: bool,
 }
@@ -174,6 +174,13 @@ impl Forks {
         self.positions.contains_key(&position)
     }
 
+    /// Whether a fork position may be unknown because of [`FORK_POSITIONS_MAX`].
+    fn may_have_evicted(&self, position: Position) -> bool {
+        self.positions.len() >= FORK_POSITIONS_MAX
+            && self.positions.first_key_value().is_some_and(|(first, _)| position < *first)
+            && !is_disabled(Rule::ForgottenForkIsGap)
+    }
+
     /// Whether this fork epoch is known.
     pub(super) fn has_epoch(&self, epoch: StreamEpoch) -> bool {
         self.epochs.contains_key(&epoch)
@@ -251,8 +258,11 @@ impl Forks {
 impl Stream {
     /// Returns the publications that a client at a position has seen, or `None` if the position's epoch is unknown.
     pub(super) fn seen(&self, position: Position) -> Option<Seen> {
-        let (mut operations, mut passed) = (HashSet::new(), Vec::new());
+        let (mut operations, mut passed) = (Vec::new(), Vec::new());
+        let mut has_forgotten = false;
         let up_to = self.trace_back(position, |epoch, offsets| {
+            let first = Position { epoch, offset: *offsets.start() };
+            has_forgotten |= !offsets.is_empty() && self.forks.may_have_evicted(first);
             if !self.forks.gaps.is_empty() {
                 passed.push(Position { epoch, offset: *offsets.end() });
             }
@@ -262,7 +272,8 @@ impl Stream {
             passed.iter().any(|reached| reached.epoch == gap.epoch && reached.offset >= gap.offset)
         };
         let mut gap = self.forks.gaps.iter().filter(|(_, gap_end)| up_to < **gap_end);
-        let has_gap = up_to < self.min_resume_offset || gap.any(|(gap, _)| !has_passed(gap));
+        let has_gap =
+            has_forgotten || up_to < self.min_resume_offset || gap.any(|(gap, _)| !has_passed(gap));
         Some(Seen { up_to, operations, has_gap })
     }
 

@@ -1,12 +1,15 @@
 //! Reads from a stream: recovery from a position, and history queries, each limited to the size of one response. Only
 //! committed publications are visible.
+use std::collections::HashSet;
 use std::ops::Range;
 
 use super::forks::Seen;
 use super::{Entry, Stream};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message::{HistoryQuery, Publication, READ_BYTES_MAX, READ_LEN_MAX};
+use orbweb_protocol::message::{
+    HistoryQuery, OperationId, Publication, READ_BYTES_MAX, READ_LEN_MAX,
+};
 
 /// Maximum number of publications in the response to a requester that is catching up. Its clients would have received
 /// them one by one, and a busy channel must survive an owner change.
@@ -39,9 +42,23 @@ pub enum Resume {
 impl Stream {
     /// Returns the publications after a position, if all of them are retained and there are at most `max`.
     pub fn resume(&self, from: Position, max: usize) -> Resume {
-        let Some(Seen { up_to: from, operations: seen, has_gap: gap }) = self.seen(from) else {
+        self.resume_with(from, max, |_| None)
+    }
+
+    /// Like [`Self::resume`]. `equivalents` returns the operations that have published the same message as one that the
+    /// client has seen on a fork.
+    pub(crate) fn resume_with<I: IntoIterator<Item = OperationId>>(
+        &self,
+        from: Position,
+        max: usize,
+        equivalents: impl Fn(OperationId) -> I,
+    ) -> Resume {
+        let Some(Seen { up_to: from, operations, has_gap: gap }) = self.seen(from) else {
             return Resume::UnknownEpoch;
         };
+        let seen: HashSet<OperationId> =
+            operations.into_iter().flat_map(|it| equivalents(it).into_iter().chain([it])).collect();
+
         if gap || from < self.dropped_up_to {
             return Resume::Unrecoverable;
         }

@@ -107,7 +107,7 @@ impl OwnedSlot<'_> {
             let stream = self.data().and_then(|data| data.stream(channel));
             let is_behind = stream
                 .is_none_or(|stream| stream.lags_behind(position) || !stream.knows_epoch(position));
-            let resume = stream.map(|stream| stream.resume(position, CATCH_UP_LEN_MAX));
+            let resume = self.data().and_then(|it| it.resume(channel, position, CATCH_UP_LEN_MAX));
             let last_committed = stream.map_or(position, Stream::committed);
             if is_behind {
                 // Another node may have the publications that this requester has seen. If not, the response to its

@@ -1,6 +1,7 @@
 //! Decides where a subscription starts, and which earlier publications its client gets.
 use super::queries::QueryResult;
-use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume, Stream};
+use crate::data::slot_data::SlotData;
+use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
@@ -63,7 +64,7 @@ impl OwnedSlot<'_> {
             Subscriber::New => READ_LEN_MAX,
             Subscriber::CatchingUp => CATCH_UP_LEN_MAX,
         };
-        let (resume, may_be_elsewhere) = resume(self.stream(channel), recover, limit);
+        let (resume, may_be_elsewhere) = resume(self.data(), channel, recover, limit);
         if may_be_elsewhere && self.state.peers_or_sender_may_be_ahead(requester, cx) {
             return ErrorCode::Internal.into();
         }
@@ -140,7 +141,13 @@ impl OwnedSlot<'_> {
 
 /// Recovers from a client's own position. Also returns whether that position is unknown here, so that another node
 /// may know it.
-fn resume(stream: Option<&Stream>, recover: Recover, limit: usize) -> (Resume, bool) {
+fn resume(
+    data: Option<&SlotData>,
+    channel: &Channel,
+    recover: Recover,
+    limit: usize,
+) -> (Resume, bool) {
+    let stream = data.and_then(|data| data.stream(channel));
     let position = match (recover, stream) {
         (Recover::From(position) | Recover::Unread(Some(position)), _) => position,
         (Recover::Offset(offset), Some(stream)) if offset <= stream.position().offset => {
@@ -164,9 +171,13 @@ fn resume(stream: Option<&Stream>, recover: Recover, limit: usize) -> (Resume, b
             return (Resume::Unrecoverable, false);
         }
     };
-    let resume = stream
-        .filter(|stream| !stream.is_missing(position) || is_disabled(Rule::ReportLoss))
-        .map_or(Resume::UnknownEpoch, |stream| stream.resume(position, limit));
+    let is_missing =
+        stream.is_some_and(|stream| stream.is_missing(position)) && !is_disabled(Rule::ReportLoss);
+    let resume = match data {
+        Some(data) if !is_missing => data.resume(channel, position, limit),
+        _ => None,
+    };
+    let resume = resume.unwrap_or(Resume::UnknownEpoch);
     let is_behind = stream.is_some_and(|stream| stream.lags_behind(position));
     let is_unknown = resume == Resume::UnknownEpoch || is_behind;
     (resume, is_unknown)

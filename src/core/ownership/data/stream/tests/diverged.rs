@@ -44,6 +44,28 @@ fn a_position_on_a_diverged_branch_resumes_exactly() {
 }
 
 #[test]
+fn a_client_on_a_fork_that_is_too_long_to_track_gets_a_gap_instead_of_repeats() {
+    let mut ours = stream(10_000, 1..=3);
+    let mut theirs = ours.clone();
+    let append = |stream: &mut Stream, term, number| {
+        let message = Arc::new(Message { time_ms: number, ..Message::default() });
+        stream.publish(stamp(term, number), options(10_000), operation(number), message, NOW);
+        stream.commit(u64::MAX);
+    };
+    let fork = 10..=10 + FORK_POSITIONS_MAX as u64;
+    for number in fork.clone() {
+        append(&mut theirs, 2, number);
+    }
+    append(&mut ours, 3, 4);
+
+    assert!(matches!(ours.merge(snapshot(&theirs, 0), NOW), MergeOutcome::Diverged(_)));
+    for number in fork {
+        append(&mut ours, 4, number);
+    }
+    assert_eq!(ours.resume(theirs.position(), READ_LEN_MAX), Resume::Unrecoverable);
+}
+
+#[test]
 fn a_client_on_a_fork_waits_until_the_shared_prefix_is_committed() {
     let mut ours = stream(10, 1..=3);
     let append = |stream: &mut Stream, term, number| {
