@@ -1,6 +1,6 @@
 //! I9: a client receives no duplicates, and nothing that was not sent to the channel. That also holds across a partition
-//! and its healing, and across an announced gap. Only a client that has moved to another node may then receive again
-//! what it saw on the other side.
+//! and its healing, and across an announced gap. Only a client that has reconnected may then receive again what it saw
+//! on an earlier connection.
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
@@ -21,7 +21,7 @@ pub(crate) fn check(history: &History, partitioned: bool) -> anyhow::Result<()> 
             };
 
             let may_repeat =
-                |earlier| partitioned && history.may_have_moved(subscription, earlier, index);
+                |earlier| partitioned && history.may_have_reconnected(subscription, earlier, index);
             ensure!(
                 received.insert(number, index).is_none_or(may_repeat),
                 "I9: client {client} saw {number} of {channel} twice"

@@ -108,10 +108,10 @@ pub(crate) struct History {
     pub(crate) expected: Vec<(ClientId, Channel)>,
     pub(crate) sent: Vec<SentPublication>,
     pub(crate) observations: BTreeMap<(ClientId, Channel), Vec<Observation>>,
-    /// The node of each client's latest connection.
-    nodes: BTreeMap<ClientId, usize>,
-    /// For each subscription, how many observations it had whenever its client moved to another node.
-    moves: BTreeMap<(ClientId, Channel), Vec<usize>>,
+    /// The clients that report their connects. SDK clients don't.
+    connected: BTreeSet<ClientId>,
+    /// For each subscription, how many observations it had whenever its client reconnected.
+    reconnects: BTreeMap<(ClientId, Channel), Vec<usize>>,
     /// Subscriptions whose real position may be ahead of the recorded one: they have received no publication since the
     /// checkpoint after a partition.
     pub(crate) possibly_ahead: BTreeSet<(ClientId, Channel)>,
@@ -138,30 +138,29 @@ pub(crate) struct History {
 pub(crate) type SharedHistory = Rc<RefCell<History>>;
 
 impl History {
-    /// Records a client's connection to a node.
-    pub(crate) fn record_connect(&mut self, client: ClientId, node: usize) {
+    /// Records a new connection of a client.
+    pub(crate) fn record_connect(&mut self, client: ClientId) {
         self.connections += 1;
         self.current_bucket().connections += 1;
 
-        if self.nodes.insert(client, node) != Some(node) {
-            for (subscription, observed) in &self.observations {
-                if subscription.0 == client {
-                    self.moves.entry(subscription.clone()).or_default().push(observed.len());
-                }
+        self.connected.insert(client);
+        for (subscription, observed) in &self.observations {
+            if subscription.0 == client {
+                self.reconnects.entry(subscription.clone()).or_default().push(observed.len());
             }
         }
     }
 
-    /// Whether a client may have moved to another node between two observations of a subscription, given by their
-    /// indexes. The nodes of SDK clients are unknown.
-    pub(crate) fn may_have_moved(
+    /// Whether a client may have reconnected between two observations of a subscription, given by their indexes.
+    pub(crate) fn may_have_reconnected(
         &self,
         subscription: &(ClientId, Channel),
         earlier: usize,
         later: usize,
     ) -> bool {
-        let mut moves = self.moves.get(subscription).into_iter().flatten();
-        !self.nodes.contains_key(&subscription.0) || moves.any(|at| earlier < *at && *at <= later)
+        let mut reconnects = self.reconnects.get(subscription).into_iter().flatten();
+        !self.connected.contains(&subscription.0)
+            || reconnects.any(|at| earlier < *at && *at <= later)
     }
 
     /// Records a publication that is being sent. Returns its number.
@@ -259,7 +258,7 @@ impl History {
     pub(crate) fn checkpoint(&mut self, partitioned: bool) {
         (self.received_before, self.gaps_before) = (self.received(), self.gaps());
         self.checkpoint_len = self.sent.len();
-        self.moves.clear();
+        self.reconnects.clear();
         let at_ms = now_ms();
         for (subscription, observed) in &mut self.observations {
             let Some(last) = observed.last() else { continue };

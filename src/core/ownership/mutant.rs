@@ -104,6 +104,8 @@ orbweb_protocol::rules! {
     SeenKeyIsSeen = "seen-key-is-seen",
     /// A client can't resume if the stream has forgotten which publications it saw on a fork.
     ForgottenForkIsGap = "forgotten-fork-is-gap",
+    /// A client gets no pages of a stream that contain what it has seen on a fork.
+    NoPagesWithRepeats = "no-pages-with-repeats",
     /// A node whose own ticks are late doesn't declare other nodes dead.
     DetectOwnStall = "detect-own-stall",
     /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.

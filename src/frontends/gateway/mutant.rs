@@ -3,6 +3,8 @@
 orbweb_protocol::rules! {
     /// A client learns of a new epoch no later than with the first publication of that epoch.
     ReportEpoch = "report-epoch",
+    /// A client that resubscribes doesn't get the publications that its last reply has omitted as already seen.
+    RememberSkip = "remember-skip",
     /// A requester notifies the owner when a client unsubscribes.
     ReportUnsubscribe = "report-unsubscribe",
     /// A message in an inbox counts as received only when the client has answered a later ping.

@@ -276,7 +276,7 @@ impl<'a, D: Endpoints> Connection<'a, D> {
         let Some((_, pending)) = self.pending.remove(&reply.id) else { return Ok(()) };
         match (pending, reply.error) {
             (PendingCommand::Connect, None) => {
-                self.client.history.borrow_mut().record_connect(self.client.number, self.node);
+                self.client.history.borrow_mut().record_connect(self.client.number);
                 self.client
                     .trace
                     .log_verbose(format_args!("client {} connected", self.client.number));

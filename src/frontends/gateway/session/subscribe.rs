@@ -20,7 +20,7 @@ use orbweb_protocol::peer::Subscribed;
 use super::effects::PendingSubscribe;
 use super::refusal::error_code;
 use super::subscription::{can_recover, has_expiry};
-use super::subscriptions::WaitingCommands;
+use super::subscriptions::{Skip, WaitingCommands};
 use super::{
     ClientSubscription, CommandRefusal, Context, DeliveryOptions, Effects, ExpectedReply,
     NewSubscription, OutboundRequest, Session, Start, SubscribeParams, SubscriptionKind,
@@ -88,6 +88,7 @@ impl Session {
             true => (recovery_position(request), Start::default_in(&namespace)),
             false => (Recover::No, Start::Client),
         };
+        let from = self.subscriptions.after_skip(&channel, from);
         let params = Box::new(SubscribeParams { from, delivery_options, start });
         let recover = params.recover();
         let max = ctx.rules.client_limits.requests();
@@ -167,6 +168,10 @@ impl Session {
         let waiting = self.subscriptions.resolve_attempt(&pending, effects);
         let Some(WaitingCommands { ids, cancelled }) = waiting else { return };
         let channel = &pending.channel;
+        if let Reply::Subscribed(response) = &reply {
+            self.subscriptions.set_skip(channel, Skip::of(response));
+        }
+
         let error = match (reply, self.subscriptions.all.get_mut(channel)) {
             (Reply::Subscribed(response), Some(subscription)) => {
                 subscription.activate(&ids, &pending, response, &self.info.user, ctx, effects).err()

@@ -8,8 +8,9 @@ use orbweb_centrifuge::Push;
 use orbweb_delivery::event::{Recover, RequestKind};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode, UnsubscribeCode};
-use orbweb_protocol::ids::ClientId;
+use orbweb_protocol::ids::{ClientId, Position};
 use orbweb_protocol::message::ClientInfo;
+use orbweb_protocol::peer::Subscribed;
 use orbweb_protocol::small_map::SmallMap;
 
 use super::effects::PendingSubscribe;
@@ -33,7 +34,26 @@ pub(crate) struct ClientSubscriptions {
     racing: Option<Box<RacingAttempts>>,
 }
 
-/// Attempts that raced with other client commands or with control commands. Few connections have any.
+/// After a merge, a stream may end with publications that a client has seen on its own branch. The reply omits them, so
+/// the client's SDK stays at the position before them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Skip {
+    /// The position that the SDK has after the reply.
+    from: Position,
+    /// The position that the client has really reached.
+    to: Position,
+}
+
+impl Skip {
+    /// The publications that a response omits at its end, if any.
+    pub(super) fn of(response: &Subscribed) -> Option<Self> {
+        let (to, last) = response.position.zip(response.publications.last())?;
+        let from = Position { offset: last.offset, ..to };
+        (from != to).then_some(Self { from, to })
+    }
+}
+
+/// Attempts that raced with other client commands, with control commands or with a merge. Few connections have any.
 #[derive(Debug, Default)]
 struct RacingAttempts {
     /// Duplicate subscribe commands that share the reply to an attempt. Some SDK versions treat the first reply for a
@@ -41,6 +61,8 @@ struct RacingAttempts {
     duplicates: Vec<(u64, u32)>,
     /// Client attempts that the server aborted before their reply arrived.
     aborted: BTreeSet<u64>,
+    /// What the last reply for a subscription has omitted at its end.
+    skips: BTreeMap<Channel, Skip>,
 }
 
 /// The commands that get the reply to an attempt.
@@ -60,6 +82,7 @@ impl ClientSubscriptions {
         effects: &mut Effects,
     ) -> Option<ClientSubscription> {
         let subscription = self.all.remove(channel)?;
+        self.set_skip(channel, None);
         if subscription.state.is_known_to_owner() {
             effects.stop_deliveries(channel.clone(), client, ctx);
         }
@@ -237,6 +260,29 @@ impl ClientSubscriptions {
             .duplicates
             .extend(ids.into_iter().map(|id| (attempt, id)));
         None
+    }
+
+    /// Records what the reply for a subscription has omitted at its end.
+    pub(super) fn set_skip(&mut self, channel: &Channel, skip: Option<Skip>) {
+        match (skip, &mut self.racing) {
+            (Some(skip), racing) => {
+                racing.get_or_insert_default().skips.insert(channel.clone(), skip);
+            }
+            (None, Some(racing)) => {
+                racing.skips.remove(channel);
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// Where a client really is that subscribes again from this position.
+    pub(super) fn after_skip(&self, channel: &Channel, from: Recover) -> Recover {
+        match self.racing.as_ref().and_then(|racing| racing.skips.get(channel)) {
+            Some(skip) if from == Recover::From(skip.from) && !is_disabled(Rule::RememberSkip) => {
+                Recover::From(skip.to)
+            }
+            _ => from,
+        }
     }
 
     /// Records that the server aborted a client's attempt.

@@ -24,7 +24,7 @@ const _: () = assert!(CATCH_UP_BYTES_MAX <= READ_BYTES_MAX);
 pub enum Resume {
     /// All publications after the position that the client hasn't seen.
     Recovered(Vec<Publication>),
-    /// Some publications after the position were dropped.
+    /// Some publications after the position were dropped, or can't be told from those that the client has seen.
     Unrecoverable,
     /// The client has seen this branch up to this offset. All later publications are retained, but they don't fit into
     /// one response.
@@ -71,21 +71,28 @@ impl Stream {
         {
             return Resume::AwaitingCommit(last.publication.position());
         }
+
+        // Pages are read by offset, so they would repeat what the client has seen on a fork.
+        let too_many = || match !seen.is_empty() && self.entries_after(from).any(|it| is_seen(&it))
+        {
+            true if !is_disabled(Rule::NoPagesWithRepeats) => Resume::Unrecoverable,
+            _ => Resume::TooMany(from),
+        };
         if self.committed - from > (max + seen.len()) as u64 {
             // Too many for one response, even without those that the client has seen.
-            return Resume::TooMany(from);
+            return too_many();
         }
         let after = self.entries_after(from).filter(|entry| !seen.contains(&entry.operation));
         let after = after.map(|entry| &entry.publication);
         let missed = after.take_while(|publication| publication.offset <= self.committed);
         let missed: Vec<Publication> = missed.cloned().collect();
         if missed.len() > max {
-            return Resume::TooMany(from);
+            return too_many();
         }
         let bytes: usize = missed.iter().map(Publication::size_bytes).sum();
         let is_catch_up = missed.len() > READ_LEN_MAX;
         if bytes > (if is_catch_up { CATCH_UP_BYTES_MAX } else { READ_BYTES_MAX }) {
-            return Resume::TooMany(from);
+            return too_many();
         }
         Resume::Recovered(missed)
     }

@@ -37,6 +37,9 @@ fn a_position_on_a_diverged_branch_resumes_exactly() {
     assert_eq!(numbers(&ours, common), [6, 7, 4, 5]);
     assert_eq!(numbers(&ours, four), [6, 7, 5]);
     assert_eq!(numbers(&ours, five), [6, 7]);
+    // Pages would include 4 and 5.
+    assert_eq!(ours.resume(five, 1), Resume::Unrecoverable);
+    assert_eq!(ours.resume(common, 1), Resume::TooMany(3));
     // A position beyond the known part of that branch resumes from the last known one.
     let beyond = Position { offset: 9, ..five };
     assert_eq!(numbers(&ours, beyond), [6, 7]);
