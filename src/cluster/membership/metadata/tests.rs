@@ -113,7 +113,7 @@ fn the_membership_is_gossiped_with_versions() {
     let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
     assert_eq!(
         pairs[MEMBERSHIP],
-        "a;unsaved;00000007;a:000000010000000200000003,b:00000002;00000004;00000005"
+        "a;unsaved;00000007;a:000000010000000200000003,b:00000002;00000004;00000005;12"
     );
     assert_eq!(parse_pairs(&pairs), Ok(metadata));
 
