@@ -10,7 +10,7 @@
 //! Both hops use a reliable channel (`fanout/peers.rs`). So each owner relays a publisher's sequence without gaps, from
 //! the first unconfirmed publication on. Acknowledgements and confirmations are batched, and no publisher waits for them.
 //!
-//! The queue for a node is bounded. If an owner drops it, it later tells that node the channels (`fanout/missed.rs`),
+//! The queue for a node is bounded. If an owner drops it, it later sends that node the channels (`fanout/missed.rs`),
 //! and the node ends their subscriptions, so that its clients learn of the gap.
 mod duplicates;
 mod missed;

@@ -101,12 +101,12 @@ pub struct Votes {
     /// Whether the cluster has revoked a token. On a disk, that is a record of its own, which release 0.5 skips.
     #[serde(skip)]
     pub has_revocations: bool,
-    /// What else the node knows of them. That is a record of its own, too; release 0.6 wrote none.
+    /// Their expiry and losses. That is a record of its own, too; release 0.6 wrote none.
     #[serde(skip)]
     pub revocations: Option<StoredRevocations>,
 }
 
-/// What a disk has about revocations of tokens. The durations count from the time at which it was written, so a
+/// The record of token revocations on a disk. The durations count from the time at which it was written, so a
 /// restored node errs towards refusing tokens.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoredRevocations {

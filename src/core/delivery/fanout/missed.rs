@@ -1,4 +1,4 @@
-//! What an owner remembers of the publications that it has dropped for one node: their number for the operator, and
+//! An owner's record of the publications that it has dropped for one node: their number for the operator, and
 //! their channels for that node's subscribers.
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use orbweb_protocol::peer::{FanoutMessage, MISSED_CHANNELS_MAX, MissedChannels};
 pub(super) struct Missed {
     /// The publications that the metric doesn't have yet.
     pub(super) uncounted: u64,
-    /// `None` if the node has been told of all.
+    /// `None` if the node has been notified of all.
     pub(super) channels: Option<MissedChannels>,
 }
 

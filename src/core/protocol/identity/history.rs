@@ -18,7 +18,7 @@ const IDENTITIES_MAX: usize = 16;
 /// sender may be gone, and the node must be free to join another cluster.
 const BINDING_MS: u64 = 5_000;
 
-/// What a node has seen itself, or has read in hellos. Times are the node's uptime.
+/// The addresses that a node has seen itself, or has read in hellos. Times are the node's uptime.
 #[derive(Debug, Default)]
 pub struct AddressHistory {
     /// The last member that a cluster had at an address.

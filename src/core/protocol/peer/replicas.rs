@@ -37,7 +37,7 @@ pub struct Registration {
     /// Whether the sender knows that the cluster has revoked a token (version 7).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_revocations: bool,
-    /// What else it knows of them (version 8). Set only with `has_revocations`.
+    /// Their expiry and losses (version 8). Set only with `has_revocations`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revocations: Option<KnownRevocations>,
 }
@@ -57,12 +57,12 @@ pub struct KnownReplicaSet {
     /// Whether the sender knows that the cluster has revoked a token (version 7). Never set on a disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_revocations: bool,
-    /// What else it knows of them (version 8). Set only with `has_revocations`.
+    /// Their expiry and losses (version 8). Set only with `has_revocations`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revocations: Option<KnownRevocations>,
 }
 
-/// What a node knows about revocations of tokens, for the slots of one replica set.
+/// A node's record of token revocations, for the slots of one replica set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KnownRevocations {
     /// Milliseconds until all revocations of the cluster have expired.

@@ -61,7 +61,7 @@ struct RacingAttempts {
     duplicates: Vec<(u64, u32)>,
     /// Client attempts that the server aborted before their reply arrived.
     aborted: BTreeSet<u64>,
-    /// What the last reply for a subscription has omitted at its end.
+    /// The publications that the last reply for a subscription has omitted at its end.
     skips: BTreeMap<Channel, Skip>,
 }
 

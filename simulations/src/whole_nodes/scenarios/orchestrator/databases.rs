@@ -19,7 +19,7 @@ const WRITTEN_DATABASES: u8 = 12;
 const SERVE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What the application has been told.
+/// The state of the databases according to the acknowledged writes.
 pub(super) struct Databases {
     /// Whether each key must exist.
     keys: BTreeMap<ValueKey, bool>,

@@ -46,7 +46,7 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
     }
 }
 
-/// What happens while the only replica of a stream is away for so long that its positions are lost.
+/// The events while the only replica of a stream is away for so long that its positions are lost.
 #[derive(Clone, Copy, Debug)]
 struct Absence {
     /// Whether the client's node asks for its position. Otherwise the client reconnects with it.

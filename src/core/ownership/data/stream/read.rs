@@ -24,7 +24,7 @@ const _: () = assert!(CATCH_UP_BYTES_MAX <= READ_BYTES_MAX);
 pub enum Resume {
     /// All publications after the position that the client hasn't seen.
     Recovered(Vec<Publication>),
-    /// Some publications after the position were dropped, or can't be told from those that the client has seen.
+    /// Some publications after the position were dropped, or can't be distinguished from those that the client has seen.
     Unrecoverable,
     /// The client has seen this branch up to this offset. All later publications are retained, but they don't fit into
     /// one response.

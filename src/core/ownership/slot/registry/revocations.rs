@@ -1,4 +1,4 @@
-//! What the registry knows about revocations of tokens: until when the cluster has any, and which replica sets may lack
+//! The registry's record of token revocations: until when the cluster has any, and which replica sets may lack
 //! some. Both travel with the sets, so the next owner of a slot learns them from any majority.
 use std::sync::Arc;
 
@@ -113,7 +113,7 @@ impl ReplicaSetRegistry {
         }
     }
 
-    /// What other nodes get with a set that has this loss.
+    /// The record that other nodes get with a set that has this loss.
     pub(crate) fn known_revocations(
         &self,
         loss: Option<&Loss>,
