@@ -32,6 +32,9 @@ const RETRY_INTERVAL_MS: u64 = 2_000;
 /// The interval between retries to a node without a link. It is short because a relay (a third node that forwards
 /// frames) doesn't signal when it starts to carry frames.
 const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
+/// The longest delay between retries of a catch-up. Its owner may wait for missing replicas for seconds, with a catch-up
+/// for each channel, so the delay grows with the query's age.
+const CATCH_UP_BACKOFF_MS_MAX: u64 = 400;
 
 /// Why a query was sent, with the state that is needed to handle its response.
 #[derive(Debug)]
@@ -116,7 +119,12 @@ impl PendingQuery {
 
     /// Schedules a retry after a short delay, because a response was inconclusive.
     pub(super) fn retry_soon(&mut self, now: Millis) {
-        (self.unanswered_since, self.retry) = (None, Backoff::start(now, NOT_OWNER_BACKOFF_MS));
+        let delay_ms = match self.purpose {
+            Purpose::CatchUp => (now.since(self.started_at) / 4)
+                .clamp(NOT_OWNER_BACKOFF_MS, CATCH_UP_BACKOFF_MS_MAX),
+            _ => NOT_OWNER_BACKOFF_MS,
+        };
+        (self.unanswered_since, self.retry) = (None, Backoff::start(now, delay_ms));
     }
 
     /// Starts a subscription that recovers nothing at the position of the first response, so that the next response
