@@ -60,7 +60,7 @@ pub(super) struct AbsentMembers {
 
 impl AbsentMembers {
     /// Starts with the members on this node's disk.
-    pub(super) fn new(stored: &[MemberAddress]) -> Self {
+    pub(super) fn new(stored: &[MemberAddress], me: &NodeName) -> Self {
         let absent = |address| AbsentMember {
             incarnation: None,
             address,
@@ -69,8 +69,8 @@ impl AbsentMembers {
             is_dialed: true,
             is_recent: false,
         };
-        let by_name =
-            stored.iter().map(|member| (member.name.clone(), absent(member.address))).collect();
+        let others = stored.iter().filter(|member| member.name != *me);
+        let by_name = others.map(|member| (member.name.clone(), absent(member.address))).collect();
         Self { by_name, vacated: stored.to_vec(), live: Vec::new() }
     }
 
@@ -193,7 +193,7 @@ mod tests {
     /// Returns the missing nodes after a timeline. In each step, a letter is a node that is `up`. The suffix `+` marks
     /// a joining node, and `-` a leaving one.
     fn missing(timeline: &[&str]) -> String {
-        let mut absent = AbsentMembers::new(&[]);
+        let mut absent = AbsentMembers::new(&[], &live_member("me", 0).id.name);
         for step in timeline {
             let mut live = Vec::new();
             for (index, letter) in step.char_indices().filter(|(_, letter)| letter.is_alphabetic())

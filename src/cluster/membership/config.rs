@@ -149,7 +149,7 @@ impl MembershipConfig {
         address == self.link_address || self.own_addresses.iter().any(is_own)
     }
 
-    /// The other nodes on this node's disk.
+    /// The addresses of the members on this node's disk. There are none if it was alone.
     pub(super) fn stored_addresses(&self) -> &[MemberAddress] {
         self.stored.as_ref().map_or(&[], |stored| &stored.members.addresses)
     }

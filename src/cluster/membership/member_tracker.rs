@@ -125,7 +125,7 @@ impl MemberTracker {
             layout: None,
             quorum: config.quorum(),
             disk: config.stored_identity().disk,
-            absent: AbsentMembers::new(config.stored_addresses()),
+            absent: AbsentMembers::new(config.stored_addresses(), &config.id.name),
             address_lookup: config.address_lookup.clone(),
             last_snapshot_at: Millis(0),
             last_change_at: Millis(0),

@@ -153,14 +153,20 @@ impl Snapshot {
             .filter(|(name, absent)| absent.is_dialed || self.quorum.counts(name));
         let known: BTreeMap<_, _> =
             expected.map(|(name, absent)| (name, absent.address)).chain(live()).collect();
-        let others = known.iter().filter(|(name, _)| ***name != self.me.name);
-        let others = others.map(|(&name, &address)| MemberAddress { name: name.clone(), address });
+        let current =
+            known.iter().map(|(&name, &address)| MemberAddress { name: name.clone(), address });
 
         // These must ask for no merge after a restart. They come first, because the last address of a name is dialed.
-        let vacated_seeds = self.vacated.iter().filter(|MemberAddress { name, address }| {
+        let vacated_seeds = self.vacated.iter().filter(|MemberAddress { address, .. }| {
             let is_listed = known.values().any(|listed| listed == address);
-            !is_listed && *name != self.me.name && self.seeds.contains(address)
+            !is_listed && self.seeds.contains(address)
         });
+        let mut addresses: Vec<_> = vacated_seeds.cloned().chain(current).collect();
+        // This node's own addresses count, too: it may restart elsewhere. But any address makes it expect peers.
+        if addresses.iter().all(|member| member.name == self.me.name) {
+            addresses.clear();
+        }
+
         Members {
             last_known: last_known.into_iter().cloned().collect(),
             stable: known
@@ -171,7 +177,7 @@ impl Snapshot {
                 .collect(),
             membership: self.membership_to_save.clone(),
             identity: self.identity,
-            addresses: vacated_seeds.cloned().chain(others).collect(),
+            addresses,
         }
     }
 

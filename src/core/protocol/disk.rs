@@ -182,7 +182,7 @@ pub struct Members {
     pub stable: Vec<NodeName>,
     /// The members that the node counts.
     pub membership: Membership,
-    /// Where the other nodes were last seen.
+    /// Where the members were last seen, including this node. Empty if it was alone.
     pub addresses: Vec<MemberAddress>,
     /// Which cluster they are, and which disk this is.
     pub identity: Identity,

@@ -1,6 +1,7 @@
 //! Tests of the member tracker: which members it discovers and loses, and which addresses it retries.
 use super::*;
 use crate::ClusterStateBuilder;
+use crate::config::StoredMembers;
 use crate::fixtures::live_member;
 use crate::rejoin_barrier::WAIT_ROUNDS_MAX;
 use crate::standby::Impairment;
@@ -8,6 +9,7 @@ use orbweb_ownership::serving::Serving;
 use orbweb_ownership::stall::TICK_MS;
 use orbweb_ownership::view::NameHash;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::membership::MemberAddress;
 use orbweb_protocol::reachability::PortStatus;
 
 /// The member tracker of node `a`, with its inputs from gossip and links.
@@ -307,6 +309,31 @@ fn lost_members_are_dial_targets_until_they_return_or_expire() {
     fixture.run_for(orbweb_ownership::quorum::STABLE_AFTER_MS + 5_000);
     fixture.now = fixture.now + crate::absent::DIAL_TTL_MS;
     assert_eq!(targets(fixture.run_for(300)), [(3, true), (9, false)]);
+}
+
+#[test]
+fn a_node_that_restarts_elsewhere_knows_that_its_former_address_was_a_members() {
+    let mut fixture = fixture();
+    let before = fixture.observe_after(TICK_MS);
+    let former = MemberAddress { name: before.me.name.clone(), address: before.members[0].address };
+
+    let mut config = MembershipConfig::new(before.me.clone(), 2, ([127, 0, 0, 9], 7400).into());
+    config.stored = Some(StoredMembers { members: before.members_to_save(), former_name: None });
+    fixture.member_tracker = MemberTracker::new(&config);
+    fixture.seeds.addresses = vec![former.address];
+    let after = fixture.observe_after(TICK_MS);
+
+    assert!(after.admission().addresses.contains(&former));
+    assert!(after.members_to_save().addresses.contains(&former), "also after the next restart");
+    assert!(!after.absent.contains_key(&former.name));
+}
+
+#[test]
+fn a_node_that_is_alone_stores_no_address() {
+    let mut fixture = fixture();
+    fixture.observations.clear();
+    fixture.linked.clear();
+    assert_eq!(fixture.observe_after(TICK_MS).members_to_save().addresses, []);
 }
 
 #[test]
