@@ -59,11 +59,19 @@ async def stops_saying(node: Node, command: str, text: str) -> None:
     await eventually(is_gone, poll=0.2)
 
 
+def title_for(symptom: str) -> str:
+    """The section to which the page's table leads from a symptom. If it needs no operator, the one that quotes it."""
+    if titles := re.findall(rf"^\|.*{re.escape(symptom)}.*\| \[(.*)\]\(#", PAGE, re.MULTILINE):
+        [title] = titles
+        return title
+    [section] = [it for it in PAGE.split("\n## ") if symptom in it]
+    return section.splitlines()[0].lower()
+
+
 async def follow(node: Node, symptom: str) -> str:
-    """Waits for a symptom, and runs the commands of the section to which the page's table leads from it."""
+    """Waits for a symptom, and runs the command of its section."""
     await advises(node, symptom)
-    [title] = re.findall(rf"^\|.*{re.escape(symptom)}.*\| \[(.*)\]\(#", PAGE, re.MULTILINE)
-    [section] = [it for it in PAGE.split("\n## ") if it.lower().startswith(title)]
+    [section] = [it for it in PAGE.split("\n## ") if it.lower().startswith(title_for(symptom))]
     [command] = re.findall(r"^orbweb (.*)$", section, re.MULTILINE)
     code, said = await run(node, *command.split(), typed="yes\n")
     assert code == 0, said
