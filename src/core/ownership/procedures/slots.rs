@@ -12,7 +12,6 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::{PromiseResult, RequesterInterest, Role, SlotState};
-use crate::slot::subscribers::Subscribers;
 use crate::slot::values::KEYS_PER_CHANGE;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
@@ -266,15 +265,14 @@ impl Slots {
 
     /// Removes a dead requester from all owned slots.
     pub(crate) fn remove_requester(&mut self, requester: Incarnation, cx: &mut SlotContext<'_>) {
+        cx.node.pending.requesters.remove(&requester);
         self.all_owned().for_each(|mut slot| slot.remove_requester(requester, cx));
     }
 
     /// Removes dead requesters that are still subscribed. A late frame can add a dead requester to the subscribers again.
     pub(crate) fn sweep_subscribers(&mut self, cx: &mut SlotContext<'_>) {
         let NodeState { me, departures, cluster, pending, .. } = cx.node;
-        let subscribers =
-            pending.with_subscribers.iter().filter_map(|slot| self.get(*slot)?.subscribers());
-        let requesters = subscribers.flat_map(Subscribers::all_requesters).filter(|it| it != me);
+        let requesters = pending.requesters.iter().copied().filter(|it| it != me);
         for requester in departures.sweep(requesters, cluster, cx.now) {
             self.remove_requester(requester, cx);
         }

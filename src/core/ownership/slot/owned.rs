@@ -107,8 +107,14 @@ impl OwnerState {
         subscribers.map(|it| it.requesters(channel).iter().copied().collect()).unwrap_or_default()
     }
 
-    /// Returns the subscribers, and creates them if there are none yet.
-    pub(crate) fn subscribers_mut(&mut self, slot: Slot, node: &mut NodeState) -> &mut Subscribers {
+    /// Returns the subscribers, so that `requester` can be added. Creates them if there are none yet.
+    pub(crate) fn subscribers_for(
+        &mut self,
+        slot: Slot,
+        requester: Incarnation,
+        node: &mut NodeState,
+    ) -> &mut Subscribers {
+        node.pending.requesters.insert(requester);
         self.subscribers.get_or_insert_with(|| {
             node.pending.with_subscribers.insert(slot);
             Box::default()

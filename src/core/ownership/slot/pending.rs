@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use super::backoff::Backoff;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Slot;
+use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 
@@ -45,6 +45,8 @@ pub(crate) struct PendingWork {
     pub(crate) large_writes_reported_at: Millis,
     /// Slots with subscribers.
     pub(crate) with_subscribers: BTreeSet<Slot>,
+    /// Requesters that may be among the subscribers of these slots.
+    pub(crate) requesters: BTreeSet<Incarnation>,
     /// Slots that may have webhook events to dispatch.
     pub(crate) with_events: BTreeSet<Slot>,
     /// Users who have lost their last connection, ordered by the start of their offline timers. Each user appears once,

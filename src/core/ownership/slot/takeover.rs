@@ -26,17 +26,14 @@ impl OwnedSlot<'_> {
             self.log_or_open(cx).mark_inherited();
             self.schedule_events(cx.node);
         }
-        let mut subscribers = Subscribers::default();
         for (requester, channels) in interest {
             self.catch_up(requester, &channels, cx);
             if !is_disabled(Rule::InterestInClaims) {
                 for it in channels {
-                    add_interest(&mut subscribers, requester, it);
+                    let subscribers = self.state.subscribers_for(self.id, requester, cx.node);
+                    add_interest(subscribers, requester, it);
                 }
             }
-        }
-        if subscribers != Subscribers::default() {
-            *self.state.subscribers_mut(self.id, cx.node) = subscribers;
         }
         self.presence().sync_all(cx);
     }
@@ -50,7 +47,7 @@ impl OwnedSlot<'_> {
     ) {
         self.commit_delivered(&channels, cx.node);
         self.catch_up(requester, &channels, cx);
-        let subscribers = self.state.subscribers_mut(self.id, cx.node);
+        let subscribers = self.state.subscribers_for(self.id, requester, cx.node);
         for it in channels {
             add_interest(subscribers, requester, it);
         }

@@ -61,7 +61,7 @@ impl OwnedSlot<'_> {
     ) {
         let positions: Vec<ChannelInterest> =
             channels.iter().map(|c| ChannelInterest { present: vec![], ..c.clone() }).collect();
-        let subscribers = self.state.subscribers_mut(self.id, cx.node);
+        let subscribers = self.state.subscribers_for(self.id, requester, cx.node);
         let mut tracked = tracked_channels(subscribers, requester, cx.node);
         let (joined, left) = subscribers.replace(requester, channels, span);
         tracked.extend(tracked_channels(subscribers, requester, cx.node));

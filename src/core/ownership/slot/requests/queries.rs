@@ -129,7 +129,7 @@ impl OwnedSlot<'_> {
         let subscribed = matches!(response, Response::Subscribed(_));
         cx.out.send(from, response.lane(), PeerFrame::Response { number, response });
         if subscribed {
-            let subscribers = self.state.subscribers_mut(self.id, cx.node);
+            let subscribers = self.state.subscribers_for(self.id, from, cx.node);
             let joined = subscribers.subscribe(from, channel, options.join_leave, client_info);
             self.presence().broadcast(joined, true, cx);
             self.presence().sync_status(channel, cx);
