@@ -2,13 +2,14 @@
 //! has been delivered. The router maintains it and reports it to the owners.
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::OnceLock;
 
 use smallvec::SmallVec;
 
 use super::channel_stats::TopChannels;
 use super::event::{RequestId, ShardId};
 use super::member_list::MemberList;
-use orbweb_ownership::subscribers::{interest_digest, positions_digest};
+use orbweb_ownership::subscribers::{interest_digest, members_digest, positions_digest};
 use orbweb_ownership::user::combine_user_digests;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Position, Slot};
@@ -134,10 +135,70 @@ pub struct InterestCursor {
     pub channel: Channel,
 }
 
+/// The fingerprints of what this node has received for the channels of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReceivedDigests {
+    /// The stream positions and user states; `None` while a channel is catching up.
+    pub positions: Option<u64>,
+    /// The member lists; `None` if no channel has join and leave events.
+    pub members: Option<u64>,
+}
+
+/// The channels of one slot. Their digests are cached, so anti-entropy hashes only the slots that have changed.
+#[derive(Debug, Default)]
+struct SlotChannels {
+    channels: SmallMap<Channel, Box<Interest>>,
+    interest_digest: OnceLock<u64>,
+    received_digests: OnceLock<ReceivedDigests>,
+}
+
+impl SlotChannels {
+    /// The only way to a change that a digest covers.
+    fn channels_mut(&mut self) -> &mut SmallMap<Channel, Box<Interest>> {
+        self.interest_digest.take();
+        self.received_digests.take();
+        &mut self.channels
+    }
+
+    fn interest_digest(&self) -> u64 {
+        *self.interest_digest.get_or_init(|| {
+            interest_digest(
+                self.channels.iter().map(|(channel, it)| (channel, it.present_clients())),
+            )
+        })
+    }
+
+    fn received_digests(&self) -> ReceivedDigests {
+        *self.received_digests.get_or_init(|| ReceivedDigests {
+            positions: self.positions_digest(),
+            members: self.members_digest(),
+        })
+    }
+
+    fn positions_digest(&self) -> Option<u64> {
+        if self.channels.values().any(|interest| interest.catch_up_query.is_some()) {
+            return None;
+        }
+        let positions =
+            self.channels.iter().filter_map(|(channel, it)| Some((channel, it.position?)));
+        let users =
+            self.channels.iter().map(|(channel, it)| (channel, it.user_digest.unwrap_or(0)));
+        Some(combine_user_digests(positions_digest(positions), users))
+    }
+
+    fn members_digest(&self) -> Option<u64> {
+        let channels = self.channels.iter().filter(|(_, it)| it.options.join_leave);
+        let mut lists = channels
+            .map(|(channel, it)| (channel, it.members.as_ref().map_or(0, |list| list.digest())))
+            .peekable();
+        lists.peek().is_some().then(|| members_digest(lists))
+    }
+}
+
 /// The local interest in all channels, by slot.
 #[derive(Debug, Default)]
 pub struct Interests {
-    slots: BTreeMap<Slot, SmallMap<Channel, Box<Interest>>>,
+    slots: BTreeMap<Slot, SlotChannels>,
     channels: u64,
     /// The memory of all member lists.
     member_bytes: usize,
@@ -146,17 +207,17 @@ pub struct Interests {
 impl Interests {
     /// Returns a channel's interest, if any.
     pub fn get(&self, slot: Slot, channel: &Channel) -> Option<&Interest> {
-        self.slots.get(&slot)?.get(channel).map(Box::as_ref)
+        self.slots.get(&slot)?.channels.get(channel).map(Box::as_ref)
     }
 
     /// Returns a channel's interest mutably, if any.
     pub fn get_mut(&mut self, slot: Slot, channel: &Channel) -> Option<&mut Interest> {
-        self.slots.get_mut(&slot)?.get_mut(channel).map(Box::as_mut)
+        self.slots.get_mut(&slot)?.channels_mut().get_mut(channel).map(Box::as_mut)
     }
 
     /// Returns a channel's interest, creating it if needed.
     pub fn entry(&mut self, slot: Slot, channel: &Channel) -> &mut Interest {
-        let slot = self.slots.entry(slot).or_default();
+        let slot = self.slots.entry(slot).or_default().channels_mut();
         if !slot.contains_key(channel) {
             self.channels += 1;
         }
@@ -165,7 +226,7 @@ impl Interests {
 
     /// Removes a channel and returns its interest.
     pub fn remove(&mut self, slot: Slot, channel: &Channel) -> Option<Box<Interest>> {
-        let channels = self.slots.get_mut(&slot)?;
+        let channels = self.slots.get_mut(&slot)?.channels_mut();
         let interest = channels.remove(channel);
         self.channels -= u64::from(interest.is_some());
         self.member_bytes -=
@@ -185,8 +246,8 @@ impl Interests {
         channel: &Channel,
         update: impl FnOnce(&mut MemberList) -> R,
     ) -> Option<R> {
-        let interest =
-            self.slots.get_mut(&slot)?.get_mut(channel).filter(|it| it.options.join_leave)?;
+        let channels = self.slots.get_mut(&slot)?.channels_mut();
+        let interest = channels.get_mut(channel).filter(|it| it.options.join_leave)?;
         let list = interest.members.get_or_insert_default();
         let before = list.bytes();
         let result = update(list);
@@ -194,10 +255,16 @@ impl Interests {
         Some(result)
     }
 
-    /// The channels of a slot with join and leave events, each with the fingerprint of its member list.
-    pub fn member_digests(&self, slot: Slot) -> impl Iterator<Item = (&Channel, u64)> {
-        let channels = self.iter_slot(slot).filter(|(_, it)| it.options.join_leave);
-        channels.map(|(channel, it)| (channel, it.members.as_ref().map_or(0, |list| list.digest())))
+    /// Records that the owner of a slot has the same member lists. That changes no digest.
+    pub fn confirm_members(&mut self, slot: Slot, now: Millis) {
+        let interests =
+            self.slots.get_mut(&slot).into_iter().flat_map(|it| it.channels.values_mut());
+        for interest in interests.filter(|it| it.options.join_leave) {
+            let list = interest.members.get_or_insert_default();
+            self.member_bytes -= list.bytes();
+            list.confirm(now);
+            self.member_bytes += list.bytes();
+        }
     }
 
     /// The memory of all member lists, in bytes.
@@ -216,12 +283,12 @@ impl Interests {
         last: Option<&InterestCursor>,
     ) -> impl Iterator<Item = (Slot, &Channel, &Interest)> {
         let same_slot = last.and_then(|InterestCursor { slot, channel }| {
-            let channels = self.slots.get(slot)?.iter_after(channel);
+            let channels = self.slots.get(slot)?.channels.iter_after(channel);
             Some(channels.map(|(channel, interest)| (*slot, channel, &**interest)))
         });
         let first = last.map_or(Bound::Unbounded, |last| Bound::Excluded(last.slot));
         let later_slots = self.slots.range((first, Bound::Unbounded));
-        let later_slots = later_slots.flat_map(|(slot, channels)| {
+        let later_slots = later_slots.flat_map(|(slot, SlotChannels { channels, .. })| {
             channels.iter().map(|(channel, interest)| (*slot, channel, &**interest))
         });
         same_slot.into_iter().flatten().chain(later_slots)
@@ -261,9 +328,9 @@ impl Interests {
 
     /// The channels of a slot that have a position and aren't already catching up.
     pub fn resumable_channels(&self, slot: Slot) -> Vec<Channel> {
-        let channels = self.slots.get(&slot).into_iter().flatten();
-        let resumable =
-            channels.filter(|(_, i)| i.position.is_some() && i.catch_up_query.is_none());
+        let resumable = self
+            .iter_slot(slot)
+            .filter(|(_, i)| i.position.is_some() && i.catch_up_query.is_none());
         resumable.map(|(channel, _)| channel.clone()).collect()
     }
 
@@ -282,7 +349,7 @@ impl Interests {
 
     /// The fingerprint of [`Interests::for_slot`] without positions.
     pub fn digest(&self, slot: Slot) -> u64 {
-        interest_digest(self.iter_slot(slot).map(|(channel, i)| (channel, i.present_clients())))
+        self.slots.get(&slot).unwrap_or(&SlotChannels::default()).interest_digest()
     }
 
     /// The inboxes and status channels of a slot.
@@ -292,19 +359,14 @@ impl Interests {
         user_channels.cloned().collect()
     }
 
-    /// The fingerprint of the slot's stream positions and user states; `None` while a channel is catching up.
-    pub fn positions_digest(&self, slot: Slot) -> Option<u64> {
-        if self.iter_slot(slot).any(|(_, interest)| interest.catch_up_query.is_some()) {
-            return None;
-        }
-        let positions = self.iter_slot(slot).filter_map(|(c, i)| Some((c, i.position?)));
-        let users = self.iter_slot(slot);
-        let users = users.map(|(c, i)| (c, i.user_digest.unwrap_or(0)));
-        Some(combine_user_digests(positions_digest(positions), users))
+    /// The fingerprints that are compared with the response of the slot's owner.
+    pub fn received_digests(&self, slot: Slot) -> ReceivedDigests {
+        self.slots.get(&slot).unwrap_or(&SlotChannels::default()).received_digests()
     }
 
-    fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = (&Channel, &Interest)> {
-        let channels = self.slots.get(&slot).into_iter().flatten();
+    /// The channels of a slot, in order.
+    pub fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = (&Channel, &Interest)> {
+        let channels = self.slots.get(&slot).into_iter().flat_map(|it| &it.channels);
         channels.map(|(channel, interest)| (channel, &**interest))
     }
 }

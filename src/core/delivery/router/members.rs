@@ -7,7 +7,6 @@ use super::subscriptions::Subscriptions;
 use crate::event::DeliveryBody;
 use crate::mutant::{Rule, is_disabled};
 use crate::operations::Destination;
-use orbweb_ownership::subscribers::members_digest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::message::ClientInfo;
@@ -43,20 +42,17 @@ impl Subscriptions {
         if compared.positions_digest == UNSOLICITED || is_disabled(Rule::RepairMemberLists) {
             return Vec::new();
         }
-        let local = members_digest(self.interests.member_digests(slot));
-        let channels = self.interests.member_digests(slot).map(|(channel, _)| channel.clone());
-        let channels: Vec<Channel> = channels.collect();
-
+        let Some(local) = self.interests.received_digests(slot).members else { return Vec::new() };
         if compared.members_digest == Some(local) {
-            for channel in &channels {
-                self.interests.update_members(slot, channel, |list| list.confirm(now));
-            }
+            self.interests.confirm_members(slot, now);
             return Vec::new();
         }
 
-        let stale = channels.into_iter().filter_map(|channel| {
-            let options = self.interests.get(slot, &channel)?.options;
-            Some(Destination { slot, channel, options })
+        let stale = self.interests.iter_slot(slot).filter(|(_, it)| it.options.join_leave);
+        let stale = stale.map(|(channel, it)| Destination {
+            slot,
+            channel: channel.clone(),
+            options: it.options,
         });
         stale.collect()
     }

@@ -166,7 +166,11 @@ impl Subscriptions {
                 let interest = SlotInterest { slot, channels };
                 context.out.send(from, Lane::Data, PeerFrame::Interest { interest, span });
             }
-        } else if self.interests.positions_digest(slot).is_some_and(|ours| ours != positions_digest)
+        } else if self
+            .interests
+            .received_digests(slot)
+            .positions
+            .is_some_and(|ours| ours != positions_digest)
         {
             for channel in self.interests.resumable_channels(slot) {
                 self.catch_up(slot, &channel, queries, context);

@@ -232,8 +232,9 @@ impl Slots {
     ) {
         let compared = slots.iter().filter_map(|remote| {
             // This changes no data of the slot, so it isn't marked for the scan.
-            let owned = self.states.get_mut(remote.slot.index())?.owned()?;
-            let comparison = owned.compare_interest(requester, remote.digest, cx);
+            let mut owned = self.states.get_mut(remote.slot.index())?.owned()?;
+            let has_changed = self.scan.has_changed(remote.slot);
+            let comparison = owned.compare_interest(requester, remote.digest, has_changed, cx);
             if comparison.equal {
                 owned.state.unreported_requesters.retain(|node| *node != requester);
             }

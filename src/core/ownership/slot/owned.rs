@@ -6,6 +6,7 @@ use super::log::{Log, UncommittedChange};
 use super::node_state::NodeState;
 use super::presence::DisconnectedUser;
 use super::replica::Replica;
+use super::requests::RequesterDigests;
 use super::subscribers::{RequesterNodes, Subscribers};
 use super::values::{IdleWorkers, OwnerValueState, RunningScript};
 use crate::cluster::departures::MissingDataWindow;
@@ -38,6 +39,8 @@ pub(crate) struct OwnerState {
     pub(crate) log: Option<Box<Log>>,
     /// The requesters that subscribe to channels of the slot. `None` until the first one subscribes.
     pub(crate) subscribers: Option<Box<Subscribers>>,
+    /// The digests that anti-entropy has asked for. They are valid until the slot changes; the scan then clears them.
+    pub(crate) cached_digests: Vec<(Incarnation, RequesterDigests)>,
     /// Users without a connection, by inbox.
     pub(crate) disconnected_users: SmallMap<Channel, DisconnectedUser>,
     /// The workers that wait for jobs or members. `None` while there are none.
@@ -59,6 +62,7 @@ impl OwnerState {
             lease: Lease::default(),
             log: None,
             subscribers: None,
+            cached_digests: Vec::new(),
             disconnected_users: SmallMap::default(),
             workers: None,
             script: None,

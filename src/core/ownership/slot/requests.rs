@@ -17,6 +17,7 @@ use super::parked::OwnerRequest;
 use super::values::{OwnedValues, scope};
 
 use crate::mutant::{Rule, is_disabled};
+pub(crate) use interest::RequesterDigests;
 pub(super) use operations::SequencedOperation;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};

@@ -1,4 +1,5 @@
-//! The periodic scan of the slots. A *visit* drops a slot's expired data, and updates its share of the node's totals.
+//! The periodic scan of the slots. A *visit* drops a slot's expired data and its cached digests, and
+//! updates its share of the node's totals.
 //!
 //! The scan visits a slot only if it was accessed mutably since the last visit, or if the deadline that this visit
 //! returned has passed. So an idle node does no work for its data. With debug assertions, the scan also visits the other
@@ -75,8 +76,13 @@ impl Scan {
         self.changed.insert_all(self.visits.len());
     }
 
+    /// Whether a slot may have changed since its last visit.
+    pub(super) fn has_changed(&self, slot: Slot) -> bool {
+        self.changed.contains(slot)
+    }
+
     fn is_due(&self, slot: Slot, now: Millis) -> bool {
-        self.changed.contains(slot) || now >= self.visits[slot.index()].deadline
+        self.has_changed(slot) || now >= self.visits[slot.index()].deadline
     }
 
     fn record(&mut self, slot: Slot, visit: LastVisit, node: &mut NodeState) {
@@ -108,6 +114,9 @@ impl Slots {
             self.scan.next = if self.scan.next + 1 < len { self.scan.next + 1 } else { 0 };
             if self.scan.is_due(slot, cx.now) {
                 visits_left -= usize::from(state.data().is_some() || state.subscribers().is_some());
+                if let Some(owner) = state.owner_mut() {
+                    owner.cached_digests.clear();
+                }
                 self.scan.record(slot, visit(state, cx), cx.node);
             } else if cfg!(debug_assertions) {
                 assert_nothing_is_due(state, self.scan.visits[slot.index()], cx);

@@ -17,16 +17,54 @@ use orbweb_protocol::peer::{
     ChannelInterest, InterestSpan, Lane, PeerFrame, SlotComparison, UNSOLICITED,
 };
 
+/// The fingerprints of what an owner has for one requester in one slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RequesterDigests {
+    /// Its channels, and its clients in their presence.
+    interest: u64,
+    /// The last positions of these channels, and the states of their users.
+    positions: u64,
+    /// The member lists of these channels.
+    members: u64,
+}
+
 impl OwnedSlot<'_> {
-    /// Compares the fingerprint of a requester's interest with the owner's record of it.
+    /// Compares the fingerprint of a requester's interest with the owner's record of it. `has_changed`: the slot may
+    /// have changed since the scan last cleared its cached digests.
     pub(crate) fn compare_interest(
-        &self,
+        &mut self,
         requester: Incarnation,
         digest: u64,
+        has_changed: bool,
         cx: &SlotContext<'_>,
     ) -> SlotComparison {
+        let own = match has_changed {
+            true => self.compute_digests(requester, cx),
+            false => self.cached_digests(requester, cx),
+        };
+        SlotComparison {
+            slot: self.id,
+            equal: own.interest == digest,
+            positions_digest: own.positions,
+            members_digest: Some(own.members),
+        }
+    }
+
+    fn cached_digests(&mut self, requester: Incarnation, cx: &SlotContext<'_>) -> RequesterDigests {
+        let cached = self.state.cached_digests.iter().find(|(node, _)| *node == requester);
+        if let Some(&(_, digests)) = cached {
+            debug_assert_eq!(digests, self.compute_digests(requester, cx), "{:?}", self.id);
+            return digests;
+        }
+
+        let digests = self.compute_digests(requester, cx);
+        self.state.cached_digests.push((requester, digests));
+        digests
+    }
+
+    fn compute_digests(&self, requester: Incarnation, cx: &SlotContext<'_>) -> RequesterDigests {
         let subscribers = self.state.subscribers.as_deref();
-        let local = subscribers.map_or_else(
+        let interest = subscribers.map_or_else(
             || Subscribers::default().digest(requester),
             |subscribers| subscribers.digest(requester),
         );
@@ -43,13 +81,8 @@ impl OwnedSlot<'_> {
             Some((channel, user_digest(&state)))
         });
         let positions = combine_user_digests(positions_digest(positions), users);
-        let members_digest = Some(subscribers.map_or(0, |it| it.members_digest(requester)));
-        SlotComparison {
-            slot: self.id,
-            equal: local == digest,
-            positions_digest: positions,
-            members_digest,
-        }
+        let members = subscribers.map_or(0, |it| it.members_digest(requester));
+        RequesterDigests { interest, positions, members }
     }
 
     pub(super) fn replace_interest(
