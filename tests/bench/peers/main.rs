@@ -28,6 +28,7 @@ mod scenario;
 mod storm;
 mod systems;
 mod tls;
+mod traffic;
 mod usage;
 
 use std::process::ExitCode;

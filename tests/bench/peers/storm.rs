@@ -4,10 +4,11 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 
 use crate::client_pool::{Arrival, ClientPool};
-use crate::measure::{Latency, Run, handshake, publish_to_rooms};
+use crate::measure::{Latency, Run, handshake};
 use crate::scenario::{Member, Scenario};
 use crate::systems::System;
 use crate::systems::centrifuge::{Position, Subscribed};
+use crate::traffic::publish_to_rooms;
 use crate::usage;
 
 /// The number of publications that each client misses.
