@@ -8,7 +8,7 @@
 //! cargo bench --bench peers -- chart FILE.svg FILE.json…
 //! ```
 //!
-//! One load generator speaks raw WebSocket to the nodes of each system. The systems take turns, in rounds. The
+//! One load generator speaks raw WebSocket to the nodes of each system. The systems take turns of a quarter second. The
 //! generator counts deliveries by a stamp in the payload, and reads each system's resource usage from `/proc`.
 //! Latencies depend on the machine's other load; the CPU time per delivery hardly does.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a bench prints")]
@@ -74,14 +74,9 @@ fn compare(options: &Options) -> Result<()> {
         if systems.is_empty() {
             continue;
         }
-        for round in 1..=options.rounds {
-            for &system in &systems {
-                eprintln!("{} {round}/{} {system} …", scenario.name, options.rounds);
-                let run = measure::run(system, &scenario, options, affinity.as_ref())
-                    .with_context(|| format!("{}, round {round}, {system}", scenario.name))?;
-                report.add(&scenario, system, run);
-            }
-        }
+        let add = |system, run| report.add(&scenario, system, run);
+        measure::run(&systems, &scenario, options, affinity.as_ref(), add)
+            .context(scenario.name)?;
         println!("{}", report.table(&scenario));
         // Write after each scenario, so that a later failure doesn't lose these results.
         if let Some(file) = &options.json {

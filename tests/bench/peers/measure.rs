@@ -1,4 +1,4 @@
-//! One benchmark run: starts a system, connects its clients, applies the workload and measures the cost.
+//! The runs of one scenario: starts the systems, connects their clients, applies the workload and measures the cost.
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,11 @@ use crate::options::Options;
 use crate::process::file_limit;
 use crate::scenario::{Member, Scenario, Workload};
 use crate::systems::{System, SystemKind};
-use crate::traffic::Traffic;
+use crate::traffic::{Samples, Traffic};
 use crate::{storm, usage};
 
+/// How long one system gets its load before the next one does.
+const TURN: Duration = Duration::from_millis(250);
 /// File descriptors that a process needs besides its client sockets.
 const RESERVED_FILES: u64 = 200;
 
@@ -65,43 +67,116 @@ impl Latency {
     }
 }
 
-/// Starts a system and runs the scenario on it.
+/// Runs all rounds of a scenario. Passes each system's runs to `report`, in order.
 pub(crate) fn run(
-    kind: SystemKind,
+    kinds: &[SystemKind],
     scenario: &Scenario,
     options: &Options,
     affinity: Option<&CpuAffinity>,
-) -> Result<Run> {
+    mut report: impl FnMut(SystemKind, Run),
+) -> Result<()> {
+    let bench = Bench { scenario, options, affinity, directory: RunDirectory::new()? };
     let members = scenario.members();
-    check_file_limit(members.len())?;
-    let directory = RunDirectory::new()?;
     let duration = Duration::from_secs(options.seconds.into());
-    let start = || {
-        let start = || kind.start(&directory.0, scenario, options);
-        affinity.map_or_else(start, |affinity| affinity.start(start))
-    };
-    let run = match scenario.workload {
-        Workload::Traffic { rate } => {
-            Traffic::new(&*start()?, scenario, members)?.measure(rate, duration)
-        }
-        Workload::Saturate => {
-            let highest = Traffic::new(&*start()?, scenario, members.clone())?.saturate()?;
+
+    match scenario.workload {
+        Workload::Traffic { rate } => bench.alternate(kinds, rate, duration, &mut report),
+        Workload::Saturate => bench.each_alone(kinds, &mut report, |kind| {
+            let highest =
+                Traffic::new(&*bench.start(kind)?, scenario, members.clone())?.saturate()?;
+
             // Restart the system, because some systems disconnect slow consumers.
-            let system = start()?;
-            let mut half = Traffic::new(&*system, scenario, members)?;
-            let run = half.measure((highest / 2).max(1), duration)?;
-            Ok(Run { highest_rate: Some(highest), ..run })
+            let system = bench.start(kind)?;
+            let mut traffic = Traffic::new(&*system, scenario, members.clone())?;
+            let half = (highest / 2).max(1);
+            traffic.warm_up(half, duration)?;
+            Ok(Run { highest_rate: Some(highest), ..traffic.publish(half, duration)?.into_run() })
+        }),
+        Workload::Idle => bench
+            .each_alone(kinds, &mut report, |kind| idle(&*bench.start(kind)?, &members, duration)),
+        Workload::Connect => {
+            bench.each_alone(kinds, &mut report, |kind| connect(&*bench.start(kind)?, &members))
         }
-        Workload::Idle => idle(&*start()?, &members, duration),
-        Workload::Connect => connect(&*start()?, &members),
-        Workload::Churn { rate } => churn(&*start()?, scenario, rate, duration),
-        Workload::Storm => storm::run(&*start()?, scenario, &members),
-    };
-    // After a failure, keep the directory: it contains the logs.
-    if run.is_ok() {
-        directory.remove();
+        Workload::Churn { rate } => bench.each_alone(kinds, &mut report, |kind| {
+            churn(&*bench.start(kind)?, scenario, rate, duration)
+        }),
+        Workload::Storm => bench.each_alone(kinds, &mut report, |kind| {
+            storm::run(&*bench.start(kind)?, scenario, &members)
+        }),
+    }?;
+
+    // After a failure, the directory stays: it contains the logs.
+    bench.directory.remove();
+    Ok(())
+}
+
+/// What all runs of a scenario share.
+struct Bench<'a> {
+    scenario: &'a Scenario,
+    options: &'a Options,
+    affinity: Option<&'a CpuAffinity>,
+    directory: RunDirectory,
+}
+
+impl Bench<'_> {
+    fn start(&self, kind: SystemKind) -> Result<Box<dyn System>> {
+        let directory = self.directory.empty_subdirectory(&kind.to_string())?;
+        let start = || kind.start(&directory, self.scenario, self.options);
+        let started = self.affinity.map_or_else(start, |affinity| affinity.start(start));
+        started.with_context(|| format!("cannot start {kind}"))
     }
-    run
+
+    /// In each round, measures one system after the other.
+    fn each_alone(
+        &self,
+        kinds: &[SystemKind],
+        report: &mut impl FnMut(SystemKind, Run),
+        measure: impl Fn(SystemKind) -> Result<Run>,
+    ) -> Result<()> {
+        check_file_limit(self.scenario.members)?;
+        for round in 1..=self.options.rounds {
+            for &kind in kinds {
+                eprintln!("{} {round}/{} {kind} …", self.scenario.name, self.options.rounds);
+                report(kind, measure(kind).with_context(|| format!("round {round}, {kind}"))?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps all systems running, and alternates short loads between them. The speed of a virtual machine changes
+    /// within seconds, and this way each change affects all systems alike.
+    fn alternate(
+        &self,
+        kinds: &[SystemKind],
+        rate: u32,
+        duration: Duration,
+        report: &mut impl FnMut(SystemKind, Run),
+    ) -> Result<()> {
+        check_file_limit(kinds.len() * self.scenario.members)?;
+        let systems = kinds.iter().map(|&kind| self.start(kind)).collect::<Result<Vec<_>>>()?;
+        let mut clients = Vec::new();
+        for (kind, system) in kinds.iter().zip(&systems) {
+            let mut traffic = Traffic::new(&**system, self.scenario, self.scenario.members())
+                .with_context(|| format!("cannot connect to {kind}"))?;
+            traffic.warm_up(rate, duration).with_context(|| format!("cannot warm up {kind}"))?;
+            clients.push(traffic);
+        }
+
+        for round in 1..=self.options.rounds {
+            eprintln!("{} {round}/{} …", self.scenario.name, self.options.rounds);
+            let mut samples: Vec<Samples> = kinds.iter().map(|_| Samples::default()).collect();
+            for _ in 0..duration.as_millis() / TURN.as_millis() {
+                for ((kind, traffic), samples) in kinds.iter().zip(&mut clients).zip(&mut samples) {
+                    let load = traffic.publish(rate, TURN);
+                    samples.add(load.with_context(|| format!("round {round}, {kind}"))?);
+                }
+            }
+            for (&kind, samples) in kinds.iter().zip(samples) {
+                report(kind, samples.into_run());
+            }
+        }
+        Ok(())
+    }
 }
 
 fn idle(system: &dyn System, members: &[Member], duration: Duration) -> Result<Run> {
@@ -213,7 +288,7 @@ fn check_file_limit(clients: usize) -> Result<()> {
     Ok(())
 }
 
-/// The working directory of one run's servers.
+/// The working directories of one scenario's servers.
 struct RunDirectory(PathBuf);
 
 impl RunDirectory {
@@ -222,6 +297,15 @@ impl RunDirectory {
         let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
         std::fs::create_dir_all(&path).with_context(|| format!("{}", path.display()))?;
         Ok(Self(path))
+    }
+
+    fn empty_subdirectory(&self, name: &str) -> Result<PathBuf> {
+        let path = self.0.join(name);
+        if path.exists() {
+            std::fs::remove_dir_all(&path).with_context(|| format!("{}", path.display()))?;
+        }
+        std::fs::create_dir(&path).with_context(|| format!("{}", path.display()))?;
+        Ok(path)
     }
 
     fn remove(self) {

@@ -155,6 +155,19 @@ impl Scenario {
                 workload: Workload::Saturate,
                 servers: Servers::BASIC,
             },
+            Self {
+                workload: Workload::Saturate,
+                ..users_on("saturate-direct", "users to users, top rate", direct, Servers::BASIC)
+            },
+            Self {
+                workload: Workload::Saturate,
+                ..users_on(
+                    "saturate-history",
+                    "users to users, top rate; Orbweb with history, 2 replicas",
+                    history,
+                    Servers::BASIC,
+                )
+            },
             // Ten members per room. The number of rooms follows from the number of members.
             Self::without_traffic("idle", "connected and subscribed", Workload::Idle),
             Self::without_traffic(

@@ -1,5 +1,6 @@
 //! Connected clients that publish on a schedule, and the count of their deliveries.
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -60,11 +61,10 @@ impl<'a> Traffic<'a> {
         Ok(Self { system, scenario, members, pool, phase: 0, sent: 0 })
     }
 
-    /// Warms up, then measures.
-    pub(crate) fn measure(&mut self, rate: u32, duration: Duration) -> Result<Run> {
+    /// Waits until all members are reachable, and applies an unmeasured load.
+    pub(crate) fn warm_up(&mut self, rate: u32, duration: Duration) -> Result<()> {
         self.await_subscriptions()?;
-        self.publish(rate, WARM_UP.min(duration))?;
-        self.publish(rate, duration)
+        self.publish(rate, WARM_UP.min(duration)).map(drop)
     }
 
     /// Returns the highest rate that the system sustains, or 0 if it sustains none.
@@ -72,7 +72,7 @@ impl<'a> Traffic<'a> {
         self.await_subscriptions()?;
         let (mut sustained, mut rate, mut failed) = (0, SATURATE_START_RATE, false);
         loop {
-            let run = self.publish(rate, SATURATE_STEP)?;
+            let run = self.publish(rate, SATURATE_STEP)?.into_run();
             let within_limit = run.latency.is_some_and(|latency| latency.p99_us < SATURATED_P99_US);
             if within_limit && run.missing == 0 {
                 (sustained, rate, failed) = (rate, rate / 4 * 5, false);
@@ -124,7 +124,7 @@ impl<'a> Traffic<'a> {
     /// All members publish once.
     pub(crate) fn publish_from_all(&mut self) -> Result<Run> {
         self.phase += 1;
-        let mut tracker = DeliveryTracker::new(self.phase, self.expected(self.members.len()));
+        let mut tracker = DeliveryTracker::new(self.phase, self.expected(0..self.members.len()));
         for publisher in 0..self.members.len() {
             self.send(publisher, self.pool.now_ns())?;
         }
@@ -132,16 +132,20 @@ impl<'a> Traffic<'a> {
         while let Some(remaining) = tracker.remaining_wait(began_ns, self.pool.now_ns()) {
             self.pool.receive(remaining, |delivery| tracker.record(delivery))?;
         }
-        Ok(Run { publications: self.members.len() as u64, ..tracker.into_run() })
+        Ok(Run { publications: self.members.len() as u64, ..tracker.counts() })
     }
 
     /// Publishes at `rate` for the given duration, and waits for the deliveries.
-    fn publish(&mut self, rate: u32, duration: Duration) -> Result<Run> {
+    pub(crate) fn publish(&mut self, rate: u32, duration: Duration) -> Result<Samples> {
         self.phase += 1;
         let pids = self.system.pids();
         let publications = (u64::from(rate) * duration.as_millis() as u64 / 1000) as usize;
         let interval_ns = 1_000_000_000 / u64::from(rate);
-        let mut tracker = DeliveryTracker::new(self.phase, self.expected(publications));
+        // The members' turns continue from the previous load, which may have been too short for all of them.
+        let first = self.sent;
+        let expected = self.expected(first..first + publications);
+        let mut tracker = DeliveryTracker::new(self.phase, expected);
+
         let (cpu, own_cpu, started_at) =
             (usage::cpu_us(&pids)?, usage::own_cpu_us()?, Instant::now());
         let first_ns = self.pool.now_ns() + interval_ns;
@@ -151,7 +155,7 @@ impl<'a> Traffic<'a> {
         loop {
             let now = self.pool.now_ns();
             while number < publications && due(number) <= now {
-                let publisher = self.scenario.publisher(number);
+                let publisher = self.scenario.publisher(first + number);
                 self.send(publisher, due(number))?;
                 send_lag_us.push(micros_between(due(number), self.pool.now_ns()));
                 number += 1;
@@ -166,17 +170,18 @@ impl<'a> Traffic<'a> {
             };
             self.pool.receive(remaining, |delivery| tracker.record(delivery))?;
         }
-        Ok(Run {
+
+        let run = Run {
             cpu_us: usage::cpu_us(&pids)? - cpu,
             generator_cpu_us: usage::own_cpu_us()? - own_cpu,
             publications: publications as u64,
             clients: self.members.len() as u64,
             elapsed_s: started_at.elapsed().as_secs_f64(),
-            send_lag: Latency::from_samples(send_lag_us),
             closed: self.pool.closed as u64,
             load: usage::load(),
-            ..tracker.into_run()
-        })
+            ..tracker.counts()
+        };
+        Ok(Samples { run, latencies_us: tracker.latencies_us, send_lag_us })
     }
 
     fn send(&mut self, publisher: usize, due_ns: u64) -> Result<()> {
@@ -186,17 +191,53 @@ impl<'a> Traffic<'a> {
         self.pool.send(publisher, &frame)
     }
 
-    /// Returns how many deliveries each member should receive for this number of publications.
-    fn expected(&self, publications: usize) -> Vec<u64> {
+    /// Returns how many deliveries each member should receive for the publications with these numbers.
+    fn expected(&self, publications: Range<usize>) -> Vec<u64> {
         let mut to_room: BTreeMap<usize, u64> = BTreeMap::new();
         let mut own = vec![0; self.members.len()];
-        for number in 0..publications {
+        for number in publications {
             let publisher = self.scenario.publisher(number);
             *to_room.entry(self.members[publisher].target_room).or_default() += 1;
             own[publisher] += u64::from(!self.system.echoes());
         }
         let to = |member: &Member| to_room.get(&member.room).copied().unwrap_or_default();
         self.members.iter().zip(own).map(|(member, own)| to(member).saturating_sub(own)).collect()
+    }
+}
+
+/// The results of one or more loads, with each latency.
+#[derive(Default)]
+pub(crate) struct Samples {
+    run: Run,
+    latencies_us: Vec<u32>,
+    send_lag_us: Vec<u32>,
+}
+
+impl Samples {
+    /// Adds a later load of the same clients.
+    pub(crate) fn add(&mut self, later: Self) {
+        let (own, run) = (&self.run, later.run);
+        self.run = Run {
+            publications: own.publications + run.publications,
+            expected: own.expected + run.expected,
+            received: own.received + run.received,
+            missing: own.missing + run.missing,
+            extra: own.extra + run.extra,
+            cpu_us: own.cpu_us + run.cpu_us,
+            generator_cpu_us: own.generator_cpu_us + run.generator_cpu_us,
+            elapsed_s: own.elapsed_s + run.elapsed_s,
+            ..run
+        };
+        self.latencies_us.extend(later.latencies_us);
+        self.send_lag_us.extend(later.send_lag_us);
+    }
+
+    pub(crate) fn into_run(self) -> Run {
+        Run {
+            latency: Latency::from_samples(self.latencies_us),
+            send_lag: Latency::from_samples(self.send_lag_us),
+            ..self.run
+        }
     }
 }
 
@@ -241,7 +282,7 @@ impl DeliveryTracker {
         (self.received < self.expected).then_some(remaining)
     }
 
-    fn into_run(self) -> Run {
+    fn counts(&self) -> Run {
         let sum =
             |sign: i64| self.outstanding.iter().map(|due| (due * sign).max(0)).sum::<i64>() as u64;
         Run {
@@ -249,7 +290,6 @@ impl DeliveryTracker {
             received: self.received,
             missing: sum(1),
             extra: sum(-1),
-            latency: Latency::from_samples(self.latencies_us),
             ..Run::default()
         }
     }

@@ -2,28 +2,39 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 /// User and system CPU time of the processes and their descendants, in microseconds.
 pub(crate) fn cpu_us(roots: &[u32]) -> Result<f64> {
-    let all = processes()?;
-    Ok(ticks_to_micros(with_descendants(&all, roots).iter().map(|pid| all[pid].ticks).sum()))
+    with_descendants(roots)?.into_iter().map(process_cpu_us).sum()
 }
 
 /// CPU time of this process alone, in microseconds.
 pub(crate) fn own_cpu_us() -> Result<f64> {
-    let stat = fs::read_to_string("/proc/self/stat")?;
-    let own = parse_stat(&stat).with_context(|| format!("/proc/self/stat: {stat}"))?;
-    Ok(ticks_to_micros(own.ticks))
+    process_cpu_us(std::process::id())
 }
 
-fn ticks_to_micros(ticks: u64) -> f64 {
-    ticks as f64 * 1e6 / rustix::param::clock_ticks_per_second() as f64
+/// Sums the scheduler's nanoseconds for the running threads. `stat` counts hundredths of a second, which is too coarse
+/// for a short load.
+fn process_cpu_us(pid: u32) -> Result<f64> {
+    let mut nanos = 0;
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+        let path = thread?.path().join("schedstat");
+        // The thread may have exited in the meantime.
+        let Ok(text) = fs::read_to_string(&path) else { continue };
+        let first = text.split(' ').next().and_then(|field| field.parse::<u64>().ok());
+        nanos += first.with_context(|| format!("{}: {text}", path.display()))?;
+    }
+    ensure!(
+        nanos > 0,
+        "the kernel reports no CPU time for process {pid}: it needs CONFIG_SCHED_INFO"
+    );
+    Ok(nanos as f64 / 1e3)
 }
 
 /// Proportional set size (PSS) of the processes and their descendants, in bytes.
 pub(crate) fn pss_bytes(roots: &[u32]) -> Result<u64> {
-    with_descendants(&processes()?, roots).iter().map(|&pid| pss_of(pid)).sum()
+    with_descendants(roots)?.iter().map(|&pid| pss_of(pid)).sum()
 }
 
 /// The one-minute load average.
@@ -32,44 +43,35 @@ pub(crate) fn load() -> f64 {
     text.split(' ').next().and_then(|value| value.parse().ok()).unwrap_or(f64::NAN)
 }
 
-struct Process {
-    parent: u32,
-    ticks: u64,
-}
-
-fn processes() -> Result<BTreeMap<u32, Process>> {
+/// The parent of each process.
+fn parents() -> Result<BTreeMap<u32, u32>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
         // The process may have exited in the meantime.
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
-        found.insert(pid, parse_stat(&stat).with_context(|| format!("/proc/{pid}/stat: {stat}"))?);
+        found
+            .insert(pid, parse_parent(&stat).with_context(|| format!("/proc/{pid}/stat: {stat}"))?);
     }
     Ok(found)
 }
 
-/// Parses a `stat` line. Fields 3 and up follow the process name, which may contain any character.
-fn parse_stat(stat: &str) -> Option<Process> {
-    let fields: Vec<_> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-    let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    // The process's own time, plus that of its reaped children.
-    let ticks = number(14)? + number(15)? + number(16)? + number(17)?;
-    Some(Process { parent: number(4)?.try_into().ok()?, ticks })
+/// In a `stat` line, the state and the parent follow the process name, which may contain any character.
+fn parse_parent(stat: &str) -> Option<u32> {
+    stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-fn with_descendants(all: &BTreeMap<u32, Process>, roots: &[u32]) -> Vec<u32> {
-    let mut found: Vec<_> = roots.iter().copied().filter(|pid| all.contains_key(pid)).collect();
+fn with_descendants(roots: &[u32]) -> Result<Vec<u32>> {
+    let parents = parents()?;
+    let mut found: Vec<_> = roots.iter().copied().filter(|pid| parents.contains_key(pid)).collect();
     let mut next = 0;
     while let Some(&parent) = found.get(next) {
-        found.extend(
-            all.iter()
-                .filter(|(pid, process_info)| process_info.parent == parent && !roots.contains(pid))
-                .map(|(&pid, _)| pid),
-        );
+        let children = parents.iter().filter(|(pid, of)| **of == parent && !roots.contains(pid));
+        found.extend(children.map(|(&pid, _)| pid));
         next += 1;
     }
-    found
+    Ok(found)
 }
 
 fn pss_of(pid: u32) -> Result<u64> {
