@@ -7,11 +7,12 @@
 mod busy_time;
 mod executor;
 mod outputs;
+mod wake_flag;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -35,6 +36,7 @@ use orbweb_protocol::value::ValueQuery;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 use orbweb_transport::PeerEvent;
 pub use outputs::Outputs;
+use wake_flag::WakeFlag;
 
 /// How many events are received from a queue at once.
 const EVENT_BATCH_SIZE: usize = 256;
@@ -163,6 +165,21 @@ impl EventQueues {
     }
 }
 
+/// Which sources of events have woken the engine.
+struct WakeFlags {
+    tick: WakeFlag,
+    calls: WakeFlag,
+    links: WakeFlag,
+    mailbox: WakeFlag,
+}
+
+impl WakeFlags {
+    fn new(task: &Waker) -> Self {
+        let flag = || WakeFlag::new(task);
+        Self { tick: flag(), calls: flag(), links: flag(), mailbox: flag() }
+    }
+}
+
 /// A summary of one batch of handled events.
 #[derive(Default)]
 struct BatchSummary {
@@ -177,12 +194,13 @@ impl Engine {
     /// Runs until all senders of the mailbox are dropped.
     pub async fn run(mut self) {
         let mut queues = EventQueues::new();
+        let flags = poll_fn(|context| Poll::Ready(WakeFlags::new(context.waker()))).await;
         let mut ticks = 0_u64;
         // When the engine handled its first event since it last yielded.
         let mut slice_start = None;
         loop {
-            poll_fn(|context| {
-                let poll = self.poll_events(&mut queues, context);
+            poll_fn(|_| {
+                let poll = self.poll_events(&mut queues, &flags);
                 slice_start = slice_start.filter(|_| poll.is_ready());
                 poll
             })
@@ -214,9 +232,9 @@ impl Engine {
     }
 
     /// Refills each empty queue from its source.
-    fn poll_events(&mut self, queues: &mut EventQueues, context: &mut Context<'_>) -> Poll<()> {
-        queues.tick_due |= queues.tick.poll_tick(context).is_ready();
-        while let Poll::Ready(Some(call)) = self.calls.poll_recv(context) {
+    fn poll_events(&mut self, queues: &mut EventQueues, flags: &WakeFlags) -> Poll<()> {
+        queues.tick_due |= flags.tick.poll(|cx| queues.tick.poll_tick(cx)).is_ready();
+        while let Poll::Ready(Some(call)) = flags.calls.poll(|cx| self.calls.poll_recv(cx)) {
             let started_at = Instant::now();
             call(&mut self.state_machine.write(), (self.clock)());
             self.busy_time.add(started_at.elapsed());
@@ -224,7 +242,7 @@ impl Engine {
         if queues.links_open && queues.frames.is_empty() {
             let events = &mut queues.from_links;
             if let Poll::Ready(received) =
-                self.peer_events.poll_recv_many(context, events, EVENT_BATCH_SIZE)
+                flags.links.poll(|cx| self.peer_events.poll_recv_many(cx, events, EVENT_BATCH_SIZE))
             {
                 queues.links_open = received > 0;
                 for event in queues.from_links.drain(..) {
@@ -235,7 +253,7 @@ impl Engine {
         if queues.requests.is_empty() && !queues.mailbox_closed {
             let events = &mut queues.from_mailbox;
             if let Poll::Ready(received) =
-                self.mailbox.poll_recv_many(context, events, EVENT_BATCH_SIZE)
+                flags.mailbox.poll(|cx| self.mailbox.poll_recv_many(cx, events, EVENT_BATCH_SIZE))
             {
                 queues.mailbox_closed = received == 0;
                 queues.requests.extend(queues.from_mailbox.drain(..));
