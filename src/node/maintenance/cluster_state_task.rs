@@ -86,20 +86,24 @@ impl ClusterStateTask {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         snapshots.mark_changed(); // the first snapshot has the seeds
         loop {
-            tokio::select! {
+            let is_new = tokio::select! {
                 changed = snapshots.changed() => {
                     if changed.is_err() {
                         return;
                     }
                     let snapshot = snapshots.borrow_and_update().clone();
                     self.update_links(&snapshot).await;
+                    true
                 }
-                _ = ticker.tick() => {}
-            }
+                _ = ticker.tick() => snapshots.has_changed().unwrap_or(false),
+            };
             let snapshot = snapshots.borrow().clone();
             let status = self.status.load();
             let now = (self.clock)();
-            if let Some(cluster_state) = self.builder.observe(&snapshot, now) {
+            // The same snapshot gives the same state, unless the wait for unknown members has ended.
+            if (is_new || snapshot.is_incomplete())
+                && let Some(cluster_state) = self.builder.observe(&snapshot, now)
+            {
                 self.log_replication_factor(&snapshot);
                 self.cluster_state.store(cluster_state.clone());
                 if self.engine.push(Event::ClusterState(cluster_state)).await.is_err() {
