@@ -402,9 +402,10 @@ impl Mesh {
 
     /// Sends an event, waiting for capacity. Returns false if the receiver is gone or the node is closing.
     async fn emit(&self, event: PeerEvent) -> bool {
+        // With a permit, the event isn't copied into each of the nested futures.
         tokio::select! {
             biased;
-            sent = self.events.send(event) => sent.is_ok(),
+            permit = self.events.reserve() => permit.map(|permit| permit.send(event)).is_ok(),
             () = self.stop.cancelled() => false,
         }
     }
