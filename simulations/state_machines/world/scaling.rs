@@ -31,6 +31,8 @@ const GOSSIP_PROBABILITY: f64 = 0.5;
 /// I16: how many frames a node may send for the start, and for any other change.
 const START_FRAMES: FrameLimit = FrameLimit { base: 30, per_node: 3 };
 const CHANGE_FRAMES: FrameLimit = FrameLimit { base: 600, per_node: 8 };
+/// I16: how many claims a change may take, on average for each node. More mean that slots move back and forth.
+const CLAIMS_PER_NODE_MAX: u64 = 3;
 /// Nodes start in this many groups, one per round.
 const GROUPS: usize = 15;
 /// How long a change may take.
@@ -217,6 +219,10 @@ impl MeasuredCluster {
                     anyhow::ensure!(
                         frames <= limit.base + nodes * limit.per_node,
                         "I16: the {name} cost each of {nodes} nodes {frames} frames"
+                    );
+                    anyhow::ensure!(
+                        claims <= nodes * CLAIMS_PER_NODE_MAX,
+                        "I16: the {name} took {claims} claims among {nodes} nodes"
                     );
                     return Ok(ChangeCost { name, virtual_ms, claims, sent, wall_ms });
                 }
