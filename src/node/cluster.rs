@@ -17,7 +17,7 @@ use crate::node::maintenance::cluster_state_task::{ClusterStateTask, log_serving
 use crate::node::maintenance::evacuation::evacuate_while_cut_off;
 use crate::node::maintenance::join::go_up;
 use crate::node::maintenance::local_health;
-use crate::node::maintenance::persistence::LoadedData;
+use crate::node::maintenance::persistence::{LoadedData, MembershipHandle};
 use crate::node::maintenance::rebalance::RebalanceTask;
 use crate::node::maintenance::recovery::sync_cluster_time;
 use orbweb_config::Config;
@@ -157,11 +157,13 @@ pub(super) async fn start_serving<L: Listener>(
         Some((data, loaded_data)) => {
             let (set_state, snapshots) = (membership.state_setter(), membership.snapshots());
             let (node_context, commands) = (node_context.clone(), membership.commands());
+            let peers = peers.clone();
             node.tasks.spawn_critical("data", async move {
                 set_state(
                     data.restore(loaded_data, node_context.clone(), Some(snapshots.clone())).await,
                 );
-                data.journal(node_context, Some((snapshots, commands))).await;
+                data.journal(node_context, Some(MembershipHandle { snapshots, commands, peers }))
+                    .await;
             });
         }
         None => node.tasks.spawn_background(

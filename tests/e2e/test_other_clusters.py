@@ -72,6 +72,26 @@ async def test_disks_remember_a_seed_that_its_member_has_left() -> None:
         await stay_apart(ours, theirs)
 
 
+async def test_the_disk_of_a_later_member_remembers_the_seed_too() -> None:
+    async with cluster(3) as ours, cluster(0, secret=ours.secret) as theirs:
+        seeds = [node.mesh_address for node in ours]
+        ours[0].kill()
+        await theirs.add("other1")
+        intruder = await start_at_address_of(ours[0], theirs, "other2")
+        intruder.pause()
+        later = await ours.add("later", join=seeds, args=setting(f"data_dir={ours.directory}/later"))
+        later.terminate()
+        assert await later.exit_code() == 0
+
+        # No other member is left to report the address.
+        for node in ours.running:
+            node.kill()
+        intruder.resume()
+        later.launch()
+        await later.wait_for_log(REFUSAL)
+        await theirs.settled()
+
+
 async def test_seeds_that_restart_empty_together_return_to_their_cluster() -> None:
     async with cluster(3) as c:
         c[2].pause()

@@ -140,8 +140,9 @@ impl Snapshot {
         *needs_majority && self.quorum.has_majority() && is_pending
     }
 
-    /// The members as this node's disk should have them.
-    pub fn members_to_save(&self) -> Members {
+    /// The members as this node's disk should have them. `reported`: the addresses that have belonged to members, as
+    /// the links know them. A member may have left one before this node joined.
+    pub fn members_to_save(&self, reported: &[MemberAddress]) -> Members {
         let live = || self.members.iter().map(|member| (&member.id.name, member.address));
         let recent =
             self.absent.iter().filter(|(_, absent)| absent.is_recent).map(|(name, _)| name);
@@ -157,7 +158,11 @@ impl Snapshot {
             known.iter().map(|(&name, &address)| MemberAddress { name: name.clone(), address });
 
         // These must ask for no merge after a restart. They come first, because the last address of a name is dialed.
-        let vacated_seeds = self.vacated.iter().filter(|MemberAddress { address, .. }| {
+        let is_news = |member: &&MemberAddress| {
+            self.vacated.iter().all(|vacated| vacated.address != member.address)
+        };
+        let vacated = reported.iter().filter(is_news).chain(&self.vacated);
+        let vacated_seeds = vacated.filter(|MemberAddress { address, .. }| {
             let is_listed = known.values().any(|listed| listed == address);
             !is_listed && self.seeds.contains(address)
         });

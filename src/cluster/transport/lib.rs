@@ -62,6 +62,7 @@ pub use transport::{SOCKET_BUFFER_BYTES, udp};
 use orbweb_protocol::identity::{AddressHistory, Admission, Provenance};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::{CloseCode, Hello, Refusal};
+use orbweb_protocol::membership::MemberAddress;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::reachability::{DialTarget, ProbeResult};
 use orbweb_runtime::tasks;
@@ -266,6 +267,11 @@ impl Peers {
     /// Sets which nodes a dial may link with. Call this before their addresses become targets.
     pub fn set_admission(&self, admission: Admission) {
         self.mesh.set_admission(admission);
+    }
+
+    /// The addresses that have belonged to members of this node's cluster, including those that its peers have reported.
+    pub fn member_addresses(&self) -> Vec<MemberAddress> {
+        self.mesh.addresses_to_report(self.mesh.provenance())
     }
 
     /// Maintains a liveness connection to each linked node, and the requested direct links. `listener` must be bound to

@@ -28,7 +28,7 @@ use orbweb_storage::health::DiskHealth;
 use orbweb_storage::secret_fingerprints::SecretFingerprints;
 use orbweb_storage::storage::{BoxedLogFiles, Storage};
 use orbweb_storage::{DataDirError, contents, segment_path};
-use orbweb_transport::Secret;
+use orbweb_transport::{Peers, Secret};
 use orbweb_wal::{DataDirContents, DiskLog, WriteError};
 
 /// How often the cluster time is polled until this node is ready.
@@ -69,8 +69,19 @@ pub(crate) struct Persistence {
     saved_members: std::sync::Mutex<Members>,
 }
 
-/// The snapshots of membership, and its queue of commands.
-pub(crate) type MembershipHandle = (watch::Receiver<Arc<Snapshot>>, mpsc::Sender<Command>);
+/// What a node of a cluster stores about the members, and where it reports that it has done so.
+pub(crate) struct MembershipHandle {
+    pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) commands: mpsc::Sender<Command>,
+    pub(crate) peers: Peers,
+}
+
+impl MembershipHandle {
+    fn members_to_save(&self) -> Members {
+        let reported = self.peers.member_addresses();
+        self.snapshots.borrow().members_to_save(&reported)
+    }
+}
 
 /// The parts of the node that [`Persistence`] works with.
 pub(crate) struct PersistenceHandles {
@@ -239,8 +250,7 @@ impl Persistence {
         }
     }
 
-    async fn write_loop(&self, membership: Option<MembershipHandle>) {
-        let (mut snapshots, commands) = membership.unzip();
+    async fn write_loop(&self, mut membership: Option<MembershipHandle>) {
         let mut ticker = interval(if self.sync_interval.is_zero() {
             CLOCK_WRITE_INTERVAL
         } else {
@@ -252,8 +262,8 @@ impl Persistence {
         loop {
             let saved = lock(&self.saved_members).membership.clone();
             let membership_changes = async {
-                let changed =
-                    snapshots.as_mut()?.wait_for(|snapshot| snapshot.membership_to_save != saved);
+                let snapshots = &mut membership.as_mut()?.snapshots;
+                let changed = snapshots.wait_for(|snapshot| snapshot.membership_to_save != saved);
                 changed.await.ok().map(drop)
             };
             tokio::select! {
@@ -262,7 +272,7 @@ impl Persistence {
                 Some(()) = membership_changes => {}
             }
             let members =
-                snapshots.as_ref().map(|it| it.borrow().members_to_save()).unwrap_or_default();
+                membership.as_ref().map(MembershipHandle::members_to_save).unwrap_or_default();
             let mut log = self.log.lock().await;
             let Some(open_log) = log.take() else { return };
             let is_changed = members.membership != saved;
@@ -281,7 +291,7 @@ impl Persistence {
             match written {
                 Ok(()) => {
                     backoff = RETRY_BACKOFF[0];
-                    if let Some(commands) = commands.as_ref().filter(|_| is_changed) {
+                    if is_changed && let Some(MembershipHandle { commands, .. }) = &membership {
                         let _stopped = commands.send(Command::Saved(members.membership)).await;
                     }
                 }

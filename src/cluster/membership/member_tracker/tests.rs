@@ -318,14 +318,27 @@ fn a_node_that_restarts_elsewhere_knows_that_its_former_address_was_a_members() 
     let former = MemberAddress { name: before.me.name.clone(), address: before.members[0].address };
 
     let mut config = MembershipConfig::new(before.me.clone(), 2, ([127, 0, 0, 9], 7400).into());
-    config.stored = Some(StoredMembers { members: before.members_to_save(), former_name: None });
+    config.stored = Some(StoredMembers { members: before.members_to_save(&[]), former_name: None });
     fixture.member_tracker = MemberTracker::new(&config);
     fixture.seeds.addresses = vec![former.address];
     let after = fixture.observe_after(TICK_MS);
 
     assert!(after.admission().addresses.contains(&former));
-    assert!(after.members_to_save().addresses.contains(&former), "also after the next restart");
+    assert!(after.members_to_save(&[]).addresses.contains(&former), "also after the next restart");
     assert!(!after.absent.contains_key(&former.name));
+}
+
+#[test]
+fn a_seed_that_a_member_left_before_this_node_joined_is_stored() {
+    let mut fixture = fixture();
+    let reported = [("d", 4), ("e", 5)].map(|(name, host)| MemberAddress {
+        name: name.parse().unwrap(),
+        address: ([127, 0, 0, host], 7400).into(),
+    });
+    fixture.seeds.addresses = vec![reported[0].address];
+
+    let stored = fixture.observe_after(TICK_MS).members_to_save(&reported).addresses;
+    assert_eq!(reported.map(|member| stored.contains(&member)), [true, false]);
 }
 
 #[test]
@@ -333,7 +346,7 @@ fn a_node_that_is_alone_stores_no_address() {
     let mut fixture = fixture();
     fixture.observations.clear();
     fixture.linked.clear();
-    assert_eq!(fixture.observe_after(TICK_MS).members_to_save().addresses, []);
+    assert_eq!(fixture.observe_after(TICK_MS).members_to_save(&[]).addresses, []);
 }
 
 #[test]
