@@ -100,6 +100,8 @@ orbweb_protocol::rules! {
     SkipReappendedRepeats = "skip-reappended-repeats",
     /// Nor are they delivered when a merge puts them on the branch.
     SkipMergedRepeats = "skip-merged-repeats",
+    /// Nor are they delivered if the history is too small to recognise them as repeats.
+    OverflowIsGap = "overflow-is-gap",
     /// A client that has seen a publication on a fork doesn't get the one with the same idempotency key.
     SeenKeyIsSeen = "seen-key-is-seen",
     /// A client can't resume if the stream has forgotten which publications it saw on a fork.

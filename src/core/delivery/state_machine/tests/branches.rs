@@ -119,6 +119,33 @@ fn a_client_that_has_reconnected_gets_no_publication_of_a_returning_stream_again
 }
 
 #[test]
+fn a_publication_that_was_evicted_is_not_delivered_again_when_its_first_owner_returns() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, requester] = mesh.roles();
+    mesh.connect(requester, 1);
+    mesh.publish(owner, "first");
+
+    // The owner stores a publication, and is cut off before it has replicated it. The next owner gets the retry.
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    mesh.start_request(requester, alice(), publication("retried"));
+    mesh.run(20);
+    mesh.drop_if = |_| false;
+    mesh.partitioned = vec![owner];
+    mesh.set_view(&[follower, requester]);
+    mesh.run(6_000);
+    for _ in 0..OPTIONS.history_size {
+        mesh.publish(follower, "later");
+    }
+    assert!(mesh.take_publications().contains(&(requester, "retried".to_owned())));
+
+    mesh.partitioned.clear();
+    mesh.set_view(&[owner, follower, requester]);
+    mesh.run(8_000);
+    assert_eq!(mesh.take_publications(), []);
+    assert_eq!(mesh.gaps, [(requester, alice())], "it could have been a new publication");
+}
+
+#[test]
 fn a_key_that_both_sides_have_accepted_is_delivered_once() {
     let mut mesh = Mesh::with_copies(1);
     let [owner, other, third] = mesh.roles();

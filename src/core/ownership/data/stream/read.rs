@@ -59,17 +59,18 @@ impl Stream {
         let seen: HashSet<OperationId> =
             operations.into_iter().flat_map(|it| equivalents(it).into_iter().chain([it])).collect();
 
-        if gap || from < self.dropped_up_to {
-            return Resume::Unrecoverable;
-        }
-        if from > self.committed {
-            return Resume::Ahead(self.position_at(from));
-        }
+        // A client that gets a gap must wait, too: its new position would lie before publications that it has seen.
         let is_seen = |entry: &&Entry| seen.contains(&entry.operation);
         if !seen.is_empty()
             && let Some(last) = self.uncommitted().rev().find(is_seen)
         {
             return Resume::AwaitingCommit(last.publication.position());
+        }
+        if gap || from < self.dropped_up_to {
+            return Resume::Unrecoverable;
+        }
+        if from > self.committed {
+            return Resume::Ahead(self.position_at(from));
         }
 
         // Pages are read by offset, so they would repeat what the client has seen on a fork.

@@ -4,8 +4,11 @@
 //!
 //! A lost position is stored as a gap that needs no notification yet. It covers all lower positions, because the epochs
 //! before it may be unknown.
+//!
+//! Only retained publications are recognised as repeats. So if two branches don't fit into the history together, the
+//! other branch's last position counts as lost, too.
 use super::{BranchState, merge_max};
-use crate::data::stream::Stream;
+use crate::data::stream::{HISTORY_SIZE_MAX, Stream};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Position;
 
@@ -30,6 +33,12 @@ impl Stream {
 
     /// Call this before appending the publications that have these ascending positions on other branches.
     pub fn skip_repeats(&mut self, positions: &[Position]) {
+        let mut last_first = positions.iter().rev();
+        if let Some(last) = last_first.find(|it| self.overflows_since(**it, positions.len()))
+            && !is_disabled(Rule::OverflowIsGap)
+        {
+            self.record_lost(*last);
+        }
         if self.forks.gaps.is_empty() || is_disabled(Rule::SkipReappendedRepeats) {
             return;
         }
@@ -38,6 +47,26 @@ impl Stream {
             let repeats = positions.partition_point(|position| position <= lost) as u64;
             if repeats > 0 {
                 *gap_end = (self.last_offset + repeats).max(*gap_end);
+            }
+        }
+    }
+
+    /// Whether the size limit evicts a publication that this branch got after it diverged from a position's, once `added`
+    /// more are appended. The evicted one may be the same: its sender may have retried here, or an earlier merge may have
+    /// appended it. And the other branch's clients can't resume, so nothing says what they have seen.
+    fn overflows_since(&self, position: Position, added: usize) -> bool {
+        let size = self.options.history_size.min(HISTORY_SIZE_MAX) as usize;
+        if self.entries.len() + added <= size {
+            return false;
+        }
+
+        let last_evicted = (self.last_offset + added as u64 - size as u64).min(self.last_offset);
+        match self.trace_back(position, |_, _| ()) {
+            Some(diverged_at) => last_evicted > diverged_at,
+            // The fork was pruned for this very reason, or the publication has lost its predecessors with their owner.
+            None => {
+                self.forks.has_merged(position)
+                    || self.position_at(last_evicted).epoch > position.epoch
             }
         }
     }
