@@ -83,6 +83,7 @@ fn explain(nodes: &[NodeReport], out: &mut dyn Write) -> io::Result<()> {
         out,
         "What may be lost: the messages, values, locks and jobs whose replicas were all on {missing}."
     )?;
+    writeln!(out, "Revoked tokens may become valid again: repeat the revocations afterwards.")?;
     writeln!(
         out,
         "If those nodes still run or start again where they can't reach these, both sides serve, and a lock"
