@@ -50,7 +50,10 @@ pub(super) fn give_up_values(
         return Ok(ExitCode::FAILURE);
     }
     if waiting.is_none() && abandoned.is_none() {
-        writeln!(out, "no slot waits for missing replicas; nothing was changed")?;
+        writeln!(
+            out,
+            "no slot waits for missing replicas; if revocations were lost, older tokens are accepted again"
+        )?;
     }
     Ok(ExitCode::SUCCESS)
 }

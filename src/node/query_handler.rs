@@ -17,6 +17,7 @@ use orbweb_api::timeline::NodeTimeline;
 use orbweb_api::{DrainStage, DrainState, MissingSlots};
 use orbweb_client::mailbox::EngineSender;
 use orbweb_delivery::event::Event;
+use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::EngineHandle;
 use orbweb_gateway::Incident;
 use orbweb_gateway::{GatewayStats, SubscriberLister};
@@ -98,17 +99,22 @@ impl QueryHandler {
     /// Unblocks the slots that wait for unreachable replicas, and returns them. They lose their latest values. Returns
     /// `None` if the engine has stopped.
     async fn give_up_values(&self) -> Option<MissingSlots> {
-        let missing = self
-            .engine_handle
-            .call(|state_machine, _| state_machine.ownership().missing_values())
-            .await?;
-        // No event is sent in this case, so a claim that is just starting keeps waiting for its responses.
-        let Some(slots) = MissingSlots::from_missing(missing) else {
-            return Some(MissingSlots::default());
+        let inspect = |state_machine: &mut StateMachine, _| {
+            let ownership = state_machine.ownership();
+            (ownership.missing_values(), ownership.roles().claiming)
         };
-        self.engine.push(Event::AbandonValues).await.ok()?;
-        missing_values::log_given_up(&slots);
-        Some(slots)
+        let (missing, claiming) = self.engine_handle.call(inspect).await?;
+        let slots = MissingSlots::from_missing(missing);
+
+        // A claim that is just starting must keep waiting for its responses. Otherwise the event is needed even if no
+        // slot waits: slots whose replicas have restarted empty refuse older tokens until they get it.
+        if slots.is_some() || claiming == 0 {
+            self.engine.push(Event::AbandonValues).await.ok()?;
+        }
+        if let Some(slots) = &slots {
+            missing_values::log_given_up(slots);
+        }
+        Some(slots.unwrap_or_default())
     }
 
     async fn forget(&self, name: NodeName) -> ForgetResponse {

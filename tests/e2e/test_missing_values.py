@@ -17,6 +17,7 @@ from harness.redis import RedisClient, RedisError, redis_cluster
 # With a replication factor of 2 on five nodes, one key in ten has both replicas on a given pair.
 KEYS = [f"key:{n}" for n in range(200)]
 COMMAND = "orbweb give-up-values"
+USERS = [f"user{number}" for number in range(80)]
 
 
 @pytest.mark.parametrize("partition", ["majority", "serve"])
@@ -28,7 +29,7 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned
             return await send(queried, [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)
 
         await eventually(all_written)
-        assert "nothing was changed" in await run(queried, "give-up-values")
+        assert "no slot waits" in await run(queried, "give-up-values")
 
         refused = await stop(c, stopped)
         for args in (("MGET", *KEYS), ("KEYS", "*"), ("DBSIZE",), ("SCAN", 0, "COUNT", 1000)):
@@ -95,39 +96,58 @@ async def test_a_backup_replaces_the_values_of_lost_replicas(tmp_path: pathlib.P
 
 @pytest.mark.parametrize("has_revoked", [False, True])
 async def test_users_without_replicas_are_kept_out_only_if_the_cluster_has_revoked_a_token(has_revoked: bool) -> None:
-    users = [f"user{number}" for number in range(80)]
     async with redis_cluster(5, peers=True, args=("--set", "values.replica_wait=5s")) as c:
-
-        async def outcome(user: str, **claims: int) -> int | None:
-            async with websockets.connect(c[0].ws, proxy=None) as socket:
-                await socket.send(json.dumps({"id": 1, "connect": {"token": token(user, **claims)}}))
-                try:
-                    return json.loads((await socket.recv()).splitlines()[0]).get("error", {}).get("code")
-                except websockets.ConnectionClosed:
-                    return socket.close_code
-
-        async def outcomes_are(expected: set[int | None]) -> bool:
-            return set(await asyncio.gather(*map(outcome, users))) == expected
-
         await c.wait_healthy()
-        for user in users * has_revoked:
+        for user in USERS * has_revoked:
             await c[0].call("invalidate_user_tokens", user=user)
         for node in c.nodes[3:]:
             node.pause()
         if not has_revoked:
-            await eventually(lambda: outcomes_are({None}), what="all users get in")
+            await eventually(lambda: outcomes_are(c[0], {None}), what="all users get in")
             return
 
         while not any([await node.counter("orbweb_slot_values_abandoned") for node in c.nodes[:3]]):
-            assert None not in await asyncio.gather(*map(outcome, users))
-        await eventually(lambda: outcomes_are({109, 3500}), what="SDKs are asked for new tokens")
+            assert None not in await outcomes(c[0])
+        await eventually(lambda: outcomes_are(c[0], {109, 3500}), what="SDKs are asked for new tokens")
 
         async def all_get_in_with_new_tokens() -> bool:
-            return set(await asyncio.gather(*(outcome(user, iat=int(time.time())) for user in users))) == {None}
+            return await outcomes(c[0], iat=int(time.time())) == {None}
 
         await eventually(all_get_in_with_new_tokens)
         await run(c[0], "give-up-values")
-        await eventually(lambda: outcomes_are({None, 3500}), what="the lost revocations no longer count")
+        await eventually(lambda: outcomes_are(c[0], {None, 3500}), what="the lost revocations no longer count")
+
+
+async def test_older_tokens_can_be_accepted_again_after_the_replicas_have_restarted_empty() -> None:
+    async with redis_cluster(3, peers=True) as c:
+        await c.wait_healthy()
+        await c[0].call("invalidate_user_tokens", user="revoked")
+        for node in c.nodes[1:]:
+            node.kill()
+        await asyncio.gather(*(node.start() for node in c.nodes[1:]))
+        await c.wait_healthy()
+        await eventually(lambda: outcomes_are(c[0], {None, 109}), what="tokens without `iat` are refused")
+
+        assert "no slot waits" in await run(c[0], "give-up-values")
+        await eventually(lambda: outcomes_are(c[0], {None}), what="all users get in")
+
+
+async def outcomes(node: Node, **claims: int) -> set[int | None]:
+    """The error and close codes with which the users' connects end. `None` means success."""
+
+    async def outcome(user: str) -> int | None:
+        async with websockets.connect(node.ws, proxy=None) as socket:
+            await socket.send(json.dumps({"id": 1, "connect": {"token": token(user, **claims)}}))
+            try:
+                return json.loads((await socket.recv()).splitlines()[0]).get("error", {}).get("code")
+            except websockets.ConnectionClosed:
+                return socket.close_code
+
+    return set(await asyncio.gather(*map(outcome, USERS)))
+
+
+async def outcomes_are(node: Node, expected: set[int | None]) -> bool:
+    return await outcomes(node) == expected
 
 
 async def stop(c: Cluster, nodes: list[Node]) -> list[str]:

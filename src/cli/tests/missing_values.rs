@@ -22,7 +22,7 @@ fn status_and_doctor_add_up_the_slots_and_name_the_nodes_and_the_command() {
 #[test]
 fn the_command_reports_what_it_has_given_up() {
     let cases = [
-        (0, 0, vec![], ExitCode::SUCCESS, "no slot waits for missing replicas; nothing was"),
+        (0, 0, vec![], ExitCode::SUCCESS, "no slot waits for missing replicas; if revocations"),
         (7, 0, vec![], ExitCode::SUCCESS, "gave up 7 slots that waited for n4: the latest values"),
         (0, 2, vec![], ExitCode::SUCCESS, "cleared the warning about 2 slots"),
         (0, 0, vec!["n2"], ExitCode::FAILURE, "no response from n2"),
