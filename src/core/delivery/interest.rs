@@ -153,7 +153,7 @@ struct SlotChannels {
 }
 
 impl SlotChannels {
-    /// The only way to a change that a digest covers.
+    /// Drops the cached digests. Each change that affects a digest must use this method.
     fn channels_mut(&mut self) -> &mut SmallMap<Channel, Box<Interest>> {
         self.interest_digest.take();
         self.received_digests.take();

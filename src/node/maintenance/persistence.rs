@@ -69,7 +69,7 @@ pub(crate) struct Persistence {
     saved_members: std::sync::Mutex<Members>,
 }
 
-/// What a node of a cluster stores about the members, and where it reports that it has done so.
+/// The writer reads the members from `snapshots` and `peers`, and confirms a saved membership through `commands`.
 pub(crate) struct MembershipHandle {
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(crate) commands: mpsc::Sender<Command>,

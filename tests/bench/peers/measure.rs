@@ -110,7 +110,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// What all runs of a scenario share.
+/// The settings and the directory that all runs of a scenario share.
 struct Bench<'a> {
     scenario: &'a Scenario,
     options: &'a Options,

@@ -51,9 +51,12 @@ impl Stream {
         }
     }
 
-    /// Whether the size limit evicts a publication that this branch got after it diverged from a position's, once `added`
-    /// more are appended. The evicted one may be the same: its sender may have retried here, or an earlier merge may have
-    /// appended it. And the other branch's clients can't resume, so nothing says what they have seen.
+    /// `position` is on another branch. Returns whether this branch, with `added` more publications, has evicted one from
+    /// after the point where the two diverged.
+    ///
+    /// The publication at `position` may then be a repeat of an evicted one: its sender may have retried here, or an
+    /// earlier merge may have appended it. Also, the other branch's clients can't resume, so this stream doesn't know
+    /// which publications they have seen.
     fn overflows_since(&self, position: Position, added: usize) -> bool {
         let size = self.options.history_size.min(HISTORY_SIZE_MAX) as usize;
         if self.entries.len() + added <= size {
