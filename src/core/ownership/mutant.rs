@@ -268,6 +268,8 @@ ChannelsOvertakeValues = "channels-overtake-values",
     ResumeNeedsHalf = "resume-needs-half",
     /// Another side does so only after `values.replica_wait`.
     WaitForReplicas = "wait-for-replicas",
+    /// That wait continues under the slot's next owner.
+    InheritWait = "inherit-wait",
     /// The time in which all nodes were down counts towards a value's TTL.
     TtlRunsThroughOutage = "ttl-runs-through-outage",
     /// After a stall, an owner relays publications without history only once its ownership is confirmed.

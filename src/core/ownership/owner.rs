@@ -105,6 +105,9 @@ impl Ownership {
         self.node.transit.set_peers(me, &cluster);
         let has_half = !cluster.is_minority || is_disabled(Rule::ResumeNeedsHalf);
         self.node.has_half_since = has_half.then(|| self.node.has_half_since.unwrap_or(now));
+        if !has_half {
+            self.node.registry.reset_waits();
+        }
         self.node.cluster = cluster;
         let NodeState { cluster, abandoned, .. } = &mut self.node;
         abandoned.retain(|_, missing| are_still_missing(missing, cluster));

@@ -136,6 +136,7 @@ fn peer_frames_match_released_versions() {
         large_slots::frames(),
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
         replicas::with_lost_revocations(),
+        replicas::with_waits(),
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));

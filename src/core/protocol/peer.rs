@@ -41,7 +41,10 @@ pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
 pub use query::{Attribute, Query, Replay, Response, Subscribed};
-pub use replicas::{KnownReplicaSet, KnownRevocations, Registration, ReplicaSet, RevocationLoss};
+pub use replicas::{
+    KnownReplicaSet, KnownRevocations, PROTOCOL_OF_REPLICA_WAIT, Registration, ReplicaSet,
+    RevocationLoss,
+};
 pub use slots::{
     AckedOrphan, FollowAck, LastPosition, RangeTerm, SlotComparison, SlotDigest, SlotEpoch,
     SlotPositions, SlotRange, SlotTerm,

@@ -221,14 +221,17 @@ impl Ownership {
             .iter()
             .filter(|(slot, batch_number)| **batch_number > batch && self.slots.owns(**slot));
         let sets = later.filter_map(|(slot, _)| {
-            registry.get(*slot).map(|known| (*slot, known.set.clone(), known.loss.as_deref()))
+            let known = registry.get(*slot)?;
+            let waited_ms = registry.wait_to_send(*slot, cluster, now);
+            Some((*slot, known.set.clone(), (known.loss.as_deref(), waited_ms)))
         });
         let with_term = |slot: Slot| (slot, self.slots.promised(slot).term);
-        let registration = |(set, loss, slots): (_, _, Vec<Slot>)| Registration {
+        let registration = |(set, (loss, waited_ms), slots): (_, _, Vec<Slot>)| Registration {
             set,
             slots: ranges_by_term(slots.into_iter().map(with_term)),
             has_revocations: registry.has_revocations(),
             revocations: registry.known_revocations(loss, cluster, now),
+            waited_ms,
         };
         group_by_set(sets).map(registration).collect()
     }
@@ -288,7 +291,7 @@ impl Ownership {
         out: &mut Output,
     ) {
         let mut rejected = Vec::new();
-        for Registration { set, slots, has_revocations, revocations } in sets {
+        for Registration { set, slots, has_revocations, revocations, waited_ms } in sets {
             let loss = match has_revocations {
                 true => self.node.registry.learn_revocations(set, revocations.as_ref(), now),
                 false => None,
@@ -297,12 +300,16 @@ impl Ownership {
             for RangeTerm { slots, term } in slots.iter().copied() {
                 let epoch = Epoch { term, owner };
                 for slot in slots.iter() {
-                    match self.promise_to(slot, epoch, now) {
-                        Some(higher) => rejected.push(SlotEpoch { slot, epoch: higher }),
-                        None => {
-                            self.node.registry.learn(slot, set, loss.clone(), set.epoch == epoch)
-                        }
+                    if let Some(higher) = self.promise_to(slot, epoch, now) {
+                        rejected.push(SlotEpoch { slot, epoch: higher });
+                        continue;
                     }
+
+                    // Only the owner knows whether the slot still waits.
+                    let registry = &mut self.node.registry;
+                    registry.learn(slot, set, loss.clone(), set.epoch == epoch);
+                    registry.end_wait(slot);
+                    registry.learn_wait(slot, set, *waited_ms, now);
                 }
             }
         }
@@ -318,9 +325,11 @@ impl Ownership {
         let slots = claimed.iter().flat_map(|range| range.slots.iter());
         let sets = slots.filter_map(|slot| {
             let known = registry.get(slot)?;
-            Some((slot, known.set.clone(), (known.is_from_owner, known.loss.as_deref())))
+            let waited_ms = registry.wait_to_send(slot, cluster, now);
+            Some((slot, known.set.clone(), (known.is_from_owner, known.loss.as_deref(), waited_ms)))
         });
-        let known = |(set, (is_from_owner, loss), mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
+        let known = |(set, details, mut slots): (Arc<ReplicaSet>, _, Vec<Slot>)| {
+            let (is_from_owner, loss, waited_ms) = details;
             slots.sort_unstable();
             let leased_ms = self.remaining_grant_ms(set.epoch.owner, now);
             KnownReplicaSet {
@@ -330,6 +339,7 @@ impl Ownership {
                 lease_remaining_ms: leased_ms,
                 has_revocations: registry.has_revocations(),
                 revocations: registry.known_revocations(loss, cluster, now),
+                waited_ms,
             }
         };
         group_by_set(sets).map(known).collect()

@@ -43,6 +43,7 @@ impl DiskState<'_> {
             lease_remaining_ms: 0,
             has_revocations: false,
             revocations: None,
+            waited_ms: None,
         });
         Votes {
             runs: [&self.node.votes.predecessors[..], &[this_run]].concat(),

@@ -2,6 +2,7 @@
 //! `procedures/registration.rs` exchanges them with other nodes. Until the first request for values, a cluster has no sets,
 //! or only empty ones with `partition = "majority"`.
 mod revocations;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use orbweb_protocol::peer::ReplicaSet;
 use orbweb_protocol::time::Millis;
 use revocations::Announcement;
 pub(crate) use revocations::Loss;
+use waits::Age;
 
 /// A replica set as this node has learned it.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub(crate) struct LearnedSet {
     pub(crate) is_from_owner: bool,
     /// Set if its replicas may lack revocations of tokens.
     pub(crate) loss: Option<Arc<Loss>>,
+    /// Set while the slot waits for these replicas.
+    wait: Option<Age>,
 }
 
 /// The replica sets that one node knows.
@@ -49,6 +53,10 @@ pub(crate) struct ReplicaSetRegistry {
 impl ReplicaSetRegistry {
     pub(crate) fn get(&self, slot: Slot) -> Option<&LearnedSet> {
         self.sets.get(slot.index())?.as_ref()
+    }
+
+    fn get_mut(&mut self, slot: Slot) -> Option<&mut LearnedSet> {
+        self.sets.get_mut(slot.index())?.as_mut()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -85,7 +93,7 @@ impl ReplicaSetRegistry {
             known => {
                 let is_from_owner =
                     is_from_owner || known.as_ref().is_some_and(|it| it.is_from_owner);
-                *known = Some(LearnedSet { set: set.clone(), is_from_owner, loss });
+                *known = Some(LearnedSet { set: set.clone(), is_from_owner, loss, wait: None });
             }
         }
     }

@@ -121,6 +121,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         lease_remaining_ms: 400,
         has_revocations: false,
         revocations: None,
+        waited_ms: None,
     };
     let follow_request = FollowRequest {
         slot,
@@ -136,6 +137,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         slots: vec![RangeTerm { slots, term: 7 }],
         has_revocations: false,
         revocations: None,
+        waited_ms: None,
     };
     let frames = vec![
         table(TablePart::More, RecordsPart::More),
@@ -210,5 +212,20 @@ pub(super) fn with_lost_revocations() -> Vec<PeerFrame> {
 
     let user = UserState::Subscriptions(vec![channel()]).with_loss(7_000);
     frames.push(PeerFrame::Response { number: 5, response: Response::User(user) });
+    frames
+}
+
+/// The frames that say how long slots have waited for their replicas (version 8).
+pub(super) fn with_waits() -> Vec<PeerFrame> {
+    let mut frames = frames();
+    frames.retain_mut(|frame| {
+        let waited_ms = match frame {
+            PeerFrame::Register { sets, .. } => &mut sets[0].waited_ms,
+            PeerFrame::Promise(promise) => &mut promise.replica_sets[0].waited_ms,
+            _ => return false,
+        };
+        *waited_ms = Some(9_000);
+        true
+    });
     frames
 }

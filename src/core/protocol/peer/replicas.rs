@@ -2,10 +2,13 @@
 //! before it relies on it. So the next owner, which gets responses from a majority, knows where the latest values are.
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{RangeTerm, SlotRange};
 use crate::ids::{Epoch, Incarnation, NodeId};
+
+/// The first protocol version in which a replica set says how long its slots have waited for it.
+pub const PROTOCOL_OF_REPLICA_WAIT: u16 = 8;
 
 /// The nodes that store every change of a slot's values that is committed while this set is the latest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,22 +31,39 @@ impl ReplicaSet {
 }
 
 /// Slots that the sender owns, and their replica set.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 pub struct Registration {
     /// The set. While the sender is waiting for the values, it is the set of an earlier owner.
     pub set: Arc<ReplicaSet>,
     /// The slots, with the terms of the sender's epochs.
     pub slots: Vec<RangeTerm>,
     /// Whether the sender knows that the cluster has revoked a token (version 7).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub has_revocations: bool,
     /// Their expiry and losses (version 8). Set only with `has_revocations`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub revocations: Option<KnownRevocations>,
+    /// For how many milliseconds the slots have waited for the replicas of this set, under any owners (version 8).
+    #[serde(default)]
+    pub waited_ms: Option<u64>,
+}
+
+/// Fields are positional on the wire, and earlier versions read fewer of them. So only trailing empty fields are
+/// omitted.
+impl Serialize for Registration {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { set, slots, has_revocations, revocations, waited_ms } = self;
+        match (has_revocations, revocations, waited_ms) {
+            (false, None, None) => (set, slots).serialize(serializer),
+            (_, None, None) => (set, slots, has_revocations).serialize(serializer),
+            (_, _, None) => (set, slots, has_revocations, revocations).serialize(serializer),
+            _ => (set, slots, has_revocations, revocations, waited_ms).serialize(serializer),
+        }
+    }
 }
 
 /// The latest replica set that a node knows for some slots of a claim.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 pub struct KnownReplicaSet {
     /// The claimant looks for the latest values on the nodes of this set.
     pub set: Arc<ReplicaSet>,
@@ -55,11 +75,29 @@ pub struct KnownReplicaSet {
     /// Milliseconds until the last read lease that the node granted to that owner expires.
     pub lease_remaining_ms: u32,
     /// Whether the sender knows that the cluster has revoked a token (version 7). Never set on a disk.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub has_revocations: bool,
     /// Their expiry and losses (version 8). Set only with `has_revocations`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub revocations: Option<KnownRevocations>,
+    /// For how many milliseconds the slots have waited for the replicas of this set, under any owners (version 8).
+    #[serde(default)]
+    pub waited_ms: Option<u64>,
+}
+
+/// Omits trailing empty fields, like [`Registration`].
+impl Serialize for KnownReplicaSet {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { set, slots, is_from_owner: direct, lease_remaining_ms: lease, .. } = self;
+        match (self.has_revocations, &self.revocations, self.waited_ms) {
+            (false, None, None) => (set, slots, direct, lease).serialize(serializer),
+            (flag, None, None) => (set, slots, direct, lease, flag).serialize(serializer),
+            (flag, known, None) => (set, slots, direct, lease, flag, known).serialize(serializer),
+            (flag, known, waited) => {
+                (set, slots, direct, lease, flag, known, waited).serialize(serializer)
+            }
+        }
+    }
 }
 
 /// A node's record of token revocations, for the slots of one replica set.

@@ -69,7 +69,13 @@ fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
     let replicas = view(&[owner, third]).members().iter().map(|it| it.id.clone()).collect();
     let set = Arc::new(ReplicaSet { epoch, number: 50, replicas, missing: vec![] });
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: epoch.term }];
-    let sets = vec![Registration { set, slots, has_revocations: false, revocations: None }];
+    let sets = vec![Registration {
+        set,
+        slots,
+        has_revocations: false,
+        revocations: None,
+        waited_ms: None,
+    }];
     mesh.inject_frame(follower, owner, PeerFrame::Register { number: 50, sets });
     let digest = data(&mesh).expect("a replica").digest();
     let slots = vec![AckedOrphan { slot, digest, is_full_replica: false }];

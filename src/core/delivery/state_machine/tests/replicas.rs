@@ -190,6 +190,24 @@ fn by_default_a_slot_continues_without_its_replicas_after_five_minutes_and_repor
 }
 
 #[test]
+fn the_wait_for_replicas_ends_although_all_other_nodes_are_replaced_meanwhile() {
+    let (mut mesh, [owner, follower, mut rest @ ..]) = five_nodes_with_lock();
+    mesh.stable_membership = None;
+    run_without(&mut mesh, &[owner, follower], 6_000);
+
+    for node in &mut rest {
+        mesh.now += 85_000;
+        *node = restart(&mut mesh, *node);
+        run_without(&mut mesh, &[owner, follower], 6_000);
+        assert_eq!(mesh.request(*node, read()), Reply::Failed(ErrorCode::NoReplica));
+    }
+
+    mesh.now += 22_000;
+    mesh.run(1_000);
+    assert_eq!(lock_holder(mesh.request(rest[0], read())), None);
+}
+
+#[test]
 fn a_request_waits_for_replicas_that_are_back_soon() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
     run_without(&mut mesh, &[owner, follower], 500);

@@ -72,6 +72,7 @@ impl ValueRecovery {
             *leased = (now + u64::from(*leased_ms)).max(*leased);
             for slot in slots.iter().flat_map(|range| range.iter()) {
                 registry.learn(slot, set, loss.clone(), false);
+                registry.learn_wait(slot, set, known.waited_ms, now);
                 let informed = self.informed.entry(slot).or_default();
                 if *is_from_owner && !informed.contains(&from) {
                     informed.push(from);
@@ -216,19 +217,15 @@ impl Claims {
 }
 
 impl NodeState {
-    /// Whether a claim that was won at this time may give up its missing replicas.
-    fn has_waited_for_replicas(&self, won_at: Millis, now: Millis) -> bool {
-        // With `majority`, they may hold locks. With less than half of the members, they most likely still serve.
-        let (None, Some(has_half_since)) = (&self.cluster.memberships, self.has_half_since) else {
-            return false;
-        };
-
-        // Time in a minority doesn't count: while a partition heals, other nodes may return before the replicas.
+    /// Whether a slot that has waited this long may give up its missing replicas.
+    fn has_waited_for_replicas(&self, waited_ms: u64) -> bool {
         let wait_ms = match is_disabled(Rule::WaitForReplicas) {
             true => REJOIN_WINDOW_MS,
             false => self.memory.value_settings.replica_wait_ms,
         };
-        now.since(won_at.max(has_half_since)) >= wait_ms
+
+        // With `majority`, they may hold locks. With less than half of the members, they most likely still serve.
+        self.cluster.memberships.is_none() && self.has_half_since.is_some() && waited_ms >= wait_ms
     }
 }
 
@@ -249,9 +246,10 @@ impl Ownership {
 
         let Some(won_at) = won_at else { return };
         values.is_recent = now.since(*won_at) <= REJOIN_WINDOW_MS;
-        let has_waited = self.node.has_waited_for_replicas(*won_at, now);
-        let NodeState { cluster, registry, pending, abandoned, parked, departures, .. } =
-            &mut self.node;
+        // Time in a minority doesn't count: while a partition heals, other nodes may return before the replicas.
+        let waits_since = self.node.has_half_since.map(|since| since.max(*won_at));
+        let own_wait_ms = waits_since.map_or(0, |since| now.since(since));
+        let NodeState { cluster, departures, .. } = &self.node;
         let has_majority_rule = cluster.memberships.is_some();
         let misses_node = !cluster.absent.is_empty() || departures.has_lost_any(cluster);
 
@@ -269,7 +267,7 @@ impl Ownership {
             last_members.clear();
         }
         let may_be_new = last_members.is_empty();
-        if must_serve || has_waited {
+        if must_serve || self.node.has_waited_for_replicas(own_wait_ms) {
             last_members.clear();
         }
 
@@ -280,6 +278,9 @@ impl Ownership {
                 continue;
             };
 
+            let waited_ms = self.node.registry.waited_ms(slot, now).max(own_wait_ms);
+            let has_waited = self.node.has_waited_for_replicas(waited_ms);
+            let NodeState { cluster, registry, pending, abandoned, parked, .. } = &mut self.node;
             let set = registry.get(slot).map(|known| &*known.set);
             let is_complete =
                 (set.is_some() || may_be_new) && values.is_complete(slot, registry, cluster);
@@ -291,7 +292,8 @@ impl Ownership {
             let is_early = !has_majority_rule && set.is_some() && owned.state.may_miss_data(now);
             if (is_early || !is_complete && !is_overdue) && !must_serve {
                 values.undecided.insert(slot);
-                if parked.has_requests(slot) {
+                let has_started = waits_since.is_some_and(|since| registry.start_wait(slot, since));
+                if has_started || parked.has_requests(slot) {
                     pending.to_reconcile.insert(slot);
                 }
                 continue;
@@ -316,6 +318,7 @@ impl Ownership {
                 Some(set) => ValueSource::Replica { leased_until: values.leased_until(set) },
                 None => ValueSource::Unregistered,
             };
+            registry.end_wait(slot);
             if has_majority_rule || registry.is_active() || OwnedValues(&mut owned).has_values() {
                 pending.to_reconcile.insert(slot);
             }

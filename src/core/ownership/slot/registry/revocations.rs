@@ -2,7 +2,7 @@
 //! some. Both travel with the sets, so the next owner of a slot learns them from any majority.
 use std::sync::Arc;
 
-use super::ReplicaSetRegistry;
+use super::{Age, ReplicaSetRegistry};
 use crate::cluster::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{KnownRevocations, ReplicaSet, RevocationLoss};
@@ -18,9 +18,7 @@ const HEADROOM_DIVISOR: u64 = 32;
 /// A slot has resumed without the replicas that had its revocations. These can only concern older tokens.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Loss {
-    /// The loss was `age_ms` old at this time. It may be older than this process, and so than its clock.
-    learned_at: Millis,
-    age_ms: u64,
+    age: Age,
     /// When the last of the lost revocations expires.
     pub(crate) expires_at: Millis,
     /// The loss ends if one of these returns with its data.
@@ -30,11 +28,12 @@ pub(crate) struct Loss {
 impl Loss {
     /// A loss that happens now.
     pub(crate) fn new(replicas: Vec<Incarnation>, expires_at: Millis, now: Millis) -> Self {
-        Self { learned_at: now, age_ms: 0, expires_at, replicas }
+        Self { age: Age::new(0, now), expires_at, replicas }
     }
 
     pub(crate) fn from_frame(loss: &RevocationLoss, now: Millis) -> Self {
-        Self { age_ms: loss.age_ms, ..Self::new(loss.replicas.clone(), now + loss.ttl_ms, now) }
+        let age = Age::new(loss.age_ms, now);
+        Self { age, expires_at: now + loss.ttl_ms, replicas: loss.replicas.clone() }
     }
 
     pub(crate) fn to_frame(&self, now: Millis) -> RevocationLoss {
@@ -46,7 +45,7 @@ impl Loss {
     }
 
     pub(crate) fn age_ms(&self, now: Millis) -> u64 {
-        self.age_ms.saturating_add(now.since(self.learned_at))
+        self.age.ms(now)
     }
 }
 
@@ -108,7 +107,7 @@ impl ReplicaSetRegistry {
 
     /// Restores the loss of a slot whose set was restored.
     pub(crate) fn restore_loss(&mut self, slot: Slot, loss: &Arc<Loss>) {
-        if let Some(Some(known)) = self.sets.get_mut(slot.index()) {
+        if let Some(known) = self.get_mut(slot) {
             known.loss = Some(loss.clone());
         }
     }

@@ -61,10 +61,13 @@ impl OwnedSlot<'_> {
 
         // With `majority`, values may wait for an operator. Users needn't: the missing replicas can't have committed a
         // revocation since this claim. Otherwise they may still serve, so users wait as long as values do.
-        let waits_until = self.state.won_at + memory.value_settings.replica_wait_ms;
-        match cluster.memberships.is_some() && waits_until <= cx.now {
-            true => Knowledge::YoungerThan(cx.now.since(waits_until)),
-            false => Knowledge::Waiting,
+        let owned_ms = cx.now.since(self.state.won_at);
+        let waited_ms = registry.waited_ms(self.id, cx.now).max(owned_ms);
+        match waited_ms.checked_sub(memory.value_settings.replica_wait_ms) {
+            Some(overdue_ms) if cluster.memberships.is_some() => {
+                Knowledge::YoungerThan(overdue_ms.min(owned_ms))
+            }
+            _ => Knowledge::Waiting,
         }
     }
 
