@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position};
+use orbweb_protocol::message::Recover;
 
 /// The options of most channels of a run, the *retained* channels: their histories outlast the run.
 pub(crate) const RETAINED: ChannelOptions = ChannelOptions {
@@ -70,6 +71,12 @@ impl Subscriber {
     pub(crate) fn reconnect(&mut self, node: Incarnation) {
         self.node = node;
         self.received_on_connection.clear();
+    }
+
+    /// What the gateway requests when the client subscribes.
+    pub(crate) fn recover(&self) -> Recover {
+        let recover = self.position.map_or(Recover::No, Recover::From);
+        if self.received_on_connection.is_empty() { recover } else { recover.again() }
     }
 
     /// Records a publication. I9: whatever the faults, a connection receives it once. But if its publisher has sent it

@@ -277,7 +277,7 @@ impl World {
             subscriber.reconnect(node);
         }
         let channel = subscriber.channel.clone();
-        let recover = subscriber.position.map_or(Recover::No, Recover::From);
+        let recover = subscriber.recover();
         let (conn_info, chan_info) = (Bytes::new(), Bytes::new());
         let info = Some(ClientInfo { user: "u".into(), client, conn_info, chan_info });
         let info = info.filter(|_| is_retained(&channel));

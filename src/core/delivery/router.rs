@@ -108,7 +108,8 @@ impl Router {
             }
             RequestKind::Subscribe { client, info, recover } => {
                 let info = info.or_else(|| client_info_for_webhooks(&to.channel, client, context));
-                let query = Query::Subscribe { info, recover };
+                let version = context.ownership.cluster_state().protocol_version;
+                let query = Query::Subscribe { info, recover: recover.for_version(version) };
                 subscriptions.subscribe(id, client, to, query, queries, context);
             }
             RequestKind::Read(query @ (Query::Values(_) | Query::Received(_))) => {

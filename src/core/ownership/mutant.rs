@@ -92,11 +92,13 @@ orbweb_protocol::rules! {
     RememberForks = "remember-forks",
     /// If a diverged branch has evicted publications, clients that follow the other branch are notified of the gap.
     ReportGap = "report-gap",
-    /// A stream records the position that the connected clients of a node have lost.
+    /// A stream records that a node has lost its position.
     RecordLostCatchUp = "record-lost-catch-up",
-    /// A stream that has replaced a missing one records the position that a reconnecting client has lost.
+    /// A stream records that a client which subscribes again on its connection has lost its position.
+    RecordLostResubscribe = "record-lost-resubscribe",
+    /// A stream that has replaced a missing one records that a reconnecting client has lost its position.
     RecordLostResume = "record-lost-resume",
-    /// Publications up to a lost position aren't delivered when the owner appends them again.
+    /// Publications that a client may have seen before it lost its position aren't delivered when the owner appends them again.
     SkipReappendedRepeats = "skip-reappended-repeats",
     /// Nor are they delivered when a merge puts them on the branch.
     SkipMergedRepeats = "skip-merged-repeats",

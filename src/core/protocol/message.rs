@@ -148,6 +148,44 @@ pub enum Recover {
     /// For an inbox: the client recovers from its position. If it has none, or that fails, it gets the retained
     /// publications that no connection of its user has received.
     Unread(Option<Position>),
+    // Version 8.
+    /// Like `From`, or `No` without a position. The client has received publications of the channel on this connection,
+    /// and must not get them again even if it can't resume.
+    Again(Option<Position>),
+}
+
+/// The first protocol version with [`Recover::Again`].
+pub const PROTOCOL_OF_RESUBSCRIBE: u16 = 8;
+
+impl Recover {
+    /// The position up to which the client has seen everything, if it has one.
+    pub fn position(self) -> Option<Position> {
+        match self {
+            Self::From(position) => Some(position),
+            Self::Unread(position) | Self::Again(position) => position,
+            Self::No | Self::Offset(_) | Self::Unknown | Self::Last | Self::Since(_) => None,
+        }
+    }
+
+    /// The same for a client that has received publications on this connection.
+    #[must_use]
+    pub fn again(self) -> Self {
+        match self {
+            Self::No | Self::From(_) => Self::Again(self.position()),
+            other => other,
+        }
+    }
+
+    /// The same in a form that nodes of this protocol version understand.
+    #[must_use]
+    pub fn for_version(self, version: u16) -> Self {
+        match self {
+            Self::Again(position) if version < PROTOCOL_OF_RESUBSCRIBE => {
+                position.map_or(Self::No, Self::From)
+            }
+            other => other,
+        }
+    }
 }
 
 /// Which part of a stream to read.

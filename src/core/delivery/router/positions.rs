@@ -14,7 +14,7 @@ use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{Query, Response};
 
 /// A catch-up outlasts the time for which an owner waits for missing replicas. So the owner decides that a position is
-/// lost, and records it: otherwise the clients would get its publications again when the replicas return.
+/// lost, and records it: otherwise clients that reconnect would get its publications again when the replicas return.
 const CATCH_UP_TIMEOUT_MS: u64 = 2 * QUERY_TIMEOUT_MS;
 
 impl Subscriptions {

@@ -307,11 +307,11 @@ impl SlotData {
         }
     }
 
-    /// Records that a client of a stream has lost this position.
-    pub fn record_lost_position(&mut self, channel: &Channel, position: Position) {
+    /// Records that a client has lost its position in a stream. `owner` is the epoch of the slot's owner.
+    pub fn record_lost_position(&mut self, channel: &Channel, owner: Epoch) {
         self.invalidate_digest();
         if let Some(mut stream) = self.streams.get_mut(channel) {
-            stream.record_lost(position);
+            stream.add_loss_marker(owner);
         }
     }
 

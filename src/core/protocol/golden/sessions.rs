@@ -1,10 +1,15 @@
-//! Samples of the frames for member lists and sessions (versions 6 and 7).
+//! Samples of the frames for member lists and sessions (versions 6 to 8).
 use super::*;
 use crate::user::{PositionField, RecordState};
 
 pub(super) fn frames() -> Vec<PeerFrame> {
     let (slot, epoch, options) = (SLOT, EPOCH, OPTIONS);
-    let recoveries = [Recover::Last, Recover::Since(POSITION), Recover::Unread(Some(POSITION))];
+    let recoveries = [
+        Recover::Last,
+        Recover::Since(POSITION),
+        Recover::Unread(Some(POSITION)),
+        Recover::Again(Some(POSITION)),
+    ];
     let queries = recoveries.map(|recover| Query::Subscribe { info: None, recover });
     let queries = queries.into_iter().chain([Query::Received(POSITION)]);
     let mut frames: Vec<PeerFrame> = queries

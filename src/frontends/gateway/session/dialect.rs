@@ -153,8 +153,7 @@ impl Session {
         // The client wouldn't ask again, so the session retries until the rate limit allows the subscription.
         let params = self.server_side_params(&channel, grant.as_deref(), Recover::No, start, ctx);
         let state = SubscriptionState::NotReady { params: Box::new(params) };
-        let kind = SubscriptionKind::ServerSide;
-        self.subscriptions.all.insert(channel, ClientSubscription { state, kind, grant });
+        self.subscriptions.all.insert(channel, ClientSubscription::server_side(state, grant));
         effects.needs_retry = true;
         Ok(())
     }

@@ -60,7 +60,7 @@ impl Session {
         effects.expiry_changed |= has_expiry(grant.as_deref());
         let params = Box::new(self.server_side_params(channel, grant.as_deref(), from, start, ctx));
         let state = SubscriptionState::NotReady { params };
-        let subscription = ClientSubscription { state, kind: SubscriptionKind::ServerSide, grant };
+        let subscription = ClientSubscription::server_side(state, grant);
         self.subscriptions.all.insert(channel.clone(), subscription);
 
         effects.needs_retry |= self.request_server_side(channel, ctx, effects).is_err();

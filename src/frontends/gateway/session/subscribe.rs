@@ -90,7 +90,9 @@ impl Session {
         };
         let from = self.subscriptions.after_skip(&channel, from);
         let params = Box::new(SubscribeParams { from, delivery_options, start });
-        let recover = params.recover();
+        let previous = self.subscriptions.all.get(&channel);
+        let has_received = previous.is_some_and(|it| it.may_have_delivered(from));
+        let recover = if has_received { params.recover().again() } else { params.recover() };
         let max = ctx.rules.client_limits.requests();
         if self.subscriptions.coalesce(id, &channel, kind, &params, max)? {
             if let Some(subscription) = self.subscriptions.all.get_mut(&channel) {
@@ -104,12 +106,12 @@ impl Session {
             state: SubscriptionState::Pending { attempt, params },
             kind,
             grant,
+            has_received,
         };
         let pending = PendingSubscribe {
             channel: channel.clone(),
             id,
             attempt,
-
             reject_unrecovered: request.flag & FLAG_REJECT_UNRECOVERED != 0,
         };
         let request_kind = RequestKind::Subscribe {

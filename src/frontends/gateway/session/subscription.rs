@@ -29,6 +29,8 @@ pub(super) struct ClientSubscription {
     pub(super) kind: SubscriptionKind,
     /// The permissions that a token or a backend grants in the channel; `None` = only the subscription.
     pub(super) grant: Option<Box<Grant>>,
+    /// Whether the client has received publications of the channel before it had to resubscribe.
+    pub(super) has_received: bool,
 }
 
 /// Selects the publications that a subscription delivers.
@@ -68,6 +70,17 @@ impl SubscriptionState {
 }
 
 impl ClientSubscription {
+    /// A subscription that the server starts.
+    pub(super) fn server_side(state: SubscriptionState, grant: Option<Box<Grant>>) -> Self {
+        Self { state, kind: SubscriptionKind::ServerSide, grant, has_received: false }
+    }
+
+    /// Whether a client that replaces this subscription, from this position, may have received publications in it.
+    pub(super) fn may_have_delivered(&self, from: Recover) -> bool {
+        let is_at_start = from.position().is_some_and(|position| position.offset == 0);
+        self.has_received || !self.state.is_known_to_owner() && !is_at_start
+    }
+
     /// The client's info in this channel.
     pub(super) fn info(&self, client: &ClientInfo) -> ClientInfo {
         let grant = self.grant.as_ref();

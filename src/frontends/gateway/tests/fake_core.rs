@@ -498,7 +498,7 @@ fn start(stream: &ChannelState, recover: Recover, received: u64) -> Subscribed {
         Subscribed { replay, ..Subscribed::default() }
     };
     let after = match recover {
-        Recover::From(from) | Recover::Unread(Some(from))
+        Recover::From(from) | Recover::Unread(Some(from)) | Recover::Again(Some(from))
             if from.epoch.epoch.owner == stream.epoch.epoch.owner
                 && from.offset >= stream.expired =>
         {

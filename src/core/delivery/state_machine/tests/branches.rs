@@ -119,6 +119,37 @@ fn a_client_that_has_reconnected_gets_no_publication_of_a_returning_stream_again
 }
 
 #[test]
+fn a_client_that_has_changed_sides_twice_gets_no_publication_again() {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, other, requester] = mesh.roles();
+    let mut position = resume(&mut mesh, requester, Recover::No).position;
+
+    // The client is between two subscriptions at each change, so its node has no position to present.
+    for (publisher, side) in [(owner, vec![other, requester]), (other, vec![requester])] {
+        mesh.publish(publisher, "seen");
+        position = resume(&mut mesh, requester, Recover::Again(position)).position;
+        mesh.disconnect(requester, 1);
+        mesh.partitioned = [owner, other].into_iter().filter(|it| !side.contains(it)).collect();
+        mesh.set_view(&side);
+        mesh.run(12_000);
+
+        let restarted = resume(&mut mesh, requester, Recover::Again(position));
+        assert!(!restarted.recovered, "{restarted:?}");
+        position = restarted.position;
+    }
+    mesh.publish(requester, "third branch");
+    assert_eq!(mesh.take_publications().len(), 3);
+
+    // The first branch returns without the second, which knew that the client has seen it.
+    mesh.partitioned = vec![other];
+    mesh.set_view(&[owner, requester]);
+    mesh.run(8_000);
+    assert_eq!(mesh.take_publications(), []);
+    assert_eq!(mesh.gaps, [(requester, alice())]);
+    assert_eq!(mesh.history_len(owner), Ok(2));
+}
+
+#[test]
 fn a_publication_that_was_evicted_is_not_delivered_again_when_its_first_owner_returns() {
     let mut mesh = Mesh::new();
     let [owner, follower, requester] = mesh.roles();

@@ -51,7 +51,8 @@ impl HasEmpty for ForkTable {
 
 /// The key is the last position that a fork had dropped before its publications were known here. The value is this
 /// branch's next offset at the time it learned of that, or 0 if clients needn't be notified. A client before that
-/// offset can resume only if it is already past the dropped publications. [`lost`] positions are keys, too.
+/// offset can resume only if it is already past the dropped publications. Loss markers are keys, too:
+/// see [`lost`].
 type Gaps = BTreeMap<Position, u64>;
 
 /// The part of `ForkTable` that is specific to one branch.
@@ -421,7 +422,8 @@ impl Stream {
     /// Whether a position is on a branch that diverged from this one before that position. Also true if that branch is
     /// no longer tracked.
     fn is_on_fork(&self, position: Position) -> bool {
-        self.trace_back(position, |_, _| ()).is_none_or(|diverged_at| diverged_at < position.offset)
+        let diverged_at = self.trace_back(position, |_, _| ());
+        !lost::is_marker(position) && diverged_at.is_none_or(|offset| offset < position.offset)
     }
 
     /// Records a gap at the end of this branch, so that clients learn of the loss. `last` is the fork's last dropped

@@ -15,7 +15,7 @@ use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot};
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::PROTOCOL_OF_ARCHIVE;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -168,15 +168,14 @@ impl OwnedSlot<'_> {
         self.handle_merged_data(cx);
     }
 
-    /// Records in a stream that a client has lost this position. Followers get that with a snapshot, too.
+    /// Records in a stream that a client has lost its position. Followers get that with a snapshot, too.
     pub(in crate::slot) fn record_lost_position(
         &mut self,
         channel: &Channel,
-        position: Position,
         cx: &mut SlotContext<'_>,
     ) {
-        let usage = &mut cx.node.memory.usage;
-        self.replica.update(usage, |data| data.record_lost_position(channel, position));
+        let (epoch, usage) = (self.epoch, &mut cx.node.memory.usage);
+        self.replica.update(usage, |data| data.record_lost_position(channel, epoch));
         cx.node.journal.mark_for_rewrite(self.id);
         self.handle_merged_data(cx);
     }

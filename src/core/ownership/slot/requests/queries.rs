@@ -59,7 +59,11 @@ impl OwnedSlot<'_> {
             }
             Query::Subscribe { info, recover } => {
                 client_info = info.clone();
-                self.subscribe(from, channel, options, *recover, Subscriber::New, cx)
+                let subscriber = match recover {
+                    Recover::Again(_) => Subscriber::Returning,
+                    _ => Subscriber::New,
+                };
+                self.subscribe(from, channel, options, *recover, subscriber, cx)
             }
             Query::Resume(position) => self.subscribe(
                 from,

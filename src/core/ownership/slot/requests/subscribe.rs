@@ -6,7 +6,6 @@ use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::users::empty_user_state;
-use crate::validate::COUNTER_MAX;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position};
@@ -15,8 +14,6 @@ use orbweb_protocol::peer::{Replay, Response, Subscribed};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserState;
 
-/// A stream with more gaps records no lost position that a client presents: each one costs a snapshot.
-const CLIENT_POSITIONS_MAX: usize = 16;
 const LAST_PUBLICATION: HistoryQuery =
     HistoryQuery { limit: 1, since: None, reverse: true, bytes: u32::MAX };
 
@@ -25,6 +22,8 @@ const LAST_PUBLICATION: HistoryQuery =
 pub(super) enum Subscriber {
     /// A client.
     New,
+    /// A client that has received publications of the channel on its present connection.
+    Returning,
     /// A requester whose subscribers have missed publications.
     CatchingUp,
 }
@@ -61,18 +60,17 @@ impl OwnedSlot<'_> {
         }
 
         let limit = match subscriber {
-            Subscriber::New => READ_LEN_MAX,
+            Subscriber::New | Subscriber::Returning => READ_LEN_MAX,
             Subscriber::CatchingUp => CATCH_UP_LEN_MAX,
         };
         let (resume, may_be_elsewhere) = resume(self.data(), channel, recover, limit);
         if may_be_elsewhere && self.state.peers_or_sender_may_be_ahead(requester, cx) {
             return ErrorCode::Internal.into();
         }
-        if let (Resume::UnknownEpoch, Recover::From(lost) | Recover::Unread(Some(lost))) =
-            (&resume, recover)
-            && self.must_record_lost(channel, lost, subscriber, cx.now)
+        if matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch)
+            && self.must_record_lost(channel, recover.position(), subscriber, cx.now)
         {
-            self.record_lost_position(channel, lost, cx);
+            self.record_lost_position(channel, cx);
         }
 
         match resume {
@@ -99,32 +97,37 @@ impl OwnedSlot<'_> {
         })
     }
 
-    /// Whether the stream must record a position that it doesn't know, because its publications may return. Without a
-    /// stream, the query is served again once that is created.
+    /// Whether the stream must record that a subscriber can't resume, because what it has seen may return with another
+    /// branch. Without a stream, the query is served again once that is created.
     fn must_record_lost(
         &self,
         channel: &Channel,
-        position: Position,
+        position: Option<Position>,
         subscriber: Subscriber,
         now: Millis,
     ) -> bool {
-        let Some(stream) = self.stream(channel).filter(|it| it.is_newly_lost(position)) else {
+        let Some(stream) = self.stream(channel) else { return false };
+        if !stream.lacks_loss_marker(self.epoch)
+            || position.is_some_and(|it| stream.is_only_behind(it))
+        {
             return false;
-        };
-        if subscriber == Subscriber::CatchingUp {
-            return !is_disabled(Rule::RecordLostCatchUp);
         }
 
-        // A client's position is usually just outdated, and may be invented. Or the client has moved here from another
-        // side of a partition, which mustn't cost all other clients a gap. So it counts only if this stream may have
-        // replaced one whose replicas are missing.
-        let won_at = self.state.won_at;
-        self.state.may_miss_data(won_at)
-            && now.since(won_at) < stream.options().history_ttl_ms
-            && stream.began_after(position)
-            && position.offset < COUNTER_MAX
-            && stream.gaps().count() <= CLIENT_POSITIONS_MAX
-            && !is_disabled(Rule::RecordLostResume)
+        let received = position.filter(|position| position.offset > 0);
+        match subscriber {
+            Subscriber::Returning => !is_disabled(Rule::RecordLostResubscribe),
+            Subscriber::CatchingUp => received.is_some() && !is_disabled(Rule::RecordLostCatchUp),
+            // A new client's position is usually just outdated. Or the client has moved here from another side of a
+            // partition, which mustn't cost all other clients a gap. So it counts only if this stream may have replaced
+            // one whose replicas are missing.
+            Subscriber::New => {
+                let won_at = self.state.won_at;
+                self.state.may_miss_data(won_at)
+                    && now.since(won_at) < stream.options().history_ttl_ms
+                    && received.is_some_and(|it| stream.began_after(it))
+                    && !is_disabled(Rule::RecordLostResume)
+            }
+        }
     }
 
     /// The offset after which a client gets the retained publications if it doesn't recover from its own position.
@@ -149,7 +152,12 @@ fn resume(
 ) -> (Resume, bool) {
     let stream = data.and_then(|data| data.stream(channel));
     let position = match (recover, stream) {
-        (Recover::From(position) | Recover::Unread(Some(position)), _) => position,
+        (
+            Recover::From(position)
+            | Recover::Unread(Some(position))
+            | Recover::Again(Some(position)),
+            _,
+        ) => position,
         (Recover::Offset(offset), Some(stream)) if offset <= stream.position().offset => {
             Position { offset, ..stream.position() }
         }
@@ -165,7 +173,8 @@ fn resume(
             | Recover::Unknown
             | Recover::Last
             | Recover::Since(_)
-            | Recover::Unread(None),
+            | Recover::Unread(None)
+            | Recover::Again(None),
             _,
         ) => {
             return (Resume::Unrecoverable, false);

@@ -1,16 +1,25 @@
-//! *Lost positions*: a client had received publications that this branch lacked, and was told so. It has continued on
-//! this branch, so its position no longer says what it saw before. If these publications return with a missing node,
-//! they are stored again. But they are a gap for the clients of this branch, which would otherwise get them twice.
+//! *Lost positions*: a client couldn't resume, and has continued at the end of this branch. Its position no longer says
+//! what it has seen: that may be anything on any other branch that existed at the time.
 //!
-//! A lost position is stored as a gap that needs no notification yet. It covers all lower positions, because the epochs
-//! before it may be unknown.
+//! The owner records this as a *loss marker*. If a branch that diverged before a marker is merged later, its publications
+//! are stored. But they are a gap for the clients of this branch, which could otherwise get them twice. These clients
+//! then lose their positions again, so the merged branch gets its own marker.
 //!
-//! Only retained publications are recognised as repeats. So if two branches don't fit into the history together, the
-//! other branch's last position counts as lost, too.
+//! Only retained publications are recognised as repeats. So the same applies if two branches don't fit into the history
+//! together.
 use super::{BranchState, merge_max};
 use crate::data::stream::{HISTORY_SIZE_MAX, Stream};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::ids::Position;
+use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
+
+/// A marker is stored as a gap that needs no notification, which release 0.6 can keep and pass on. Its epoch has this
+/// index, which no change has.
+const MARKER_INDEX: u64 = 0;
+
+/// Whether the key of a gap is a loss marker.
+pub(super) fn is_marker(key: Position) -> bool {
+    key.epoch.index == MARKER_INDEX
+}
 
 impl Stream {
     /// Whether a position is from an earlier stream of this channel.
@@ -18,37 +27,51 @@ impl Stream {
         position.epoch < self.epoch_history[0].epoch
     }
 
-    /// Whether the stream must yet record that a client has lost this position.
-    pub fn is_newly_lost(&self, position: Position) -> bool {
-        position.offset > 0
-            && !self.forks.has_merged(position)
-            && self.forks.gaps.range(position..).next().is_none()
+    /// Whether a client at this position has seen only this branch, and is only behind.
+    pub fn is_only_behind(&self, position: Position) -> bool {
+        self.is_on_branch(position) && self.gaps().all(|gap_end| gap_end <= position.offset)
     }
 
-    /// Records that a client of this branch may have received all publications up to a position that the branch lacks.
-    pub fn record_lost(&mut self, position: Position) {
-        merge_max(&mut self.forks.gaps, [(position, 0)]);
+    /// Whether the owner with this epoch has yet to record that clients have lost their positions.
+    pub fn lacks_loss_marker(&self, owner: Epoch) -> bool {
+        !self.forks.gaps.contains_key(&self.loss_marker(owner))
+    }
+
+    /// Records that clients have lost their positions.
+    pub fn add_loss_marker(&mut self, owner: Epoch) {
+        let marker = self.loss_marker(owner);
+        merge_max(&mut self.forks.gaps, [(marker, 0)]);
         self.enforce_gap_limit();
+    }
+
+    /// The marker stands before the owner's own publications, because no other branch has those yet. So one marker covers
+    /// all clients that this owner serves.
+    fn loss_marker(&self, owner: Epoch) -> Position {
+        let own = self.epoch_history.iter().find(|start| start.epoch.epoch == owner);
+        let offset = own.map_or(self.last_offset, |start| start.first - 1);
+        Position { epoch: StreamEpoch { epoch: owner, index: MARKER_INDEX }, offset }
     }
 
     /// Call this before appending the publications that have these ascending positions on other branches.
     pub fn skip_repeats(&mut self, positions: &[Position]) {
-        let mut last_first = positions.iter().rev();
-        if let Some(last) = last_first.find(|it| self.overflows_since(**it, positions.len()))
-            && !is_disabled(Rule::OverflowIsGap)
-        {
-            self.record_lost(*last);
-        }
-        if self.forks.gaps.is_empty() || is_disabled(Rule::SkipReappendedRepeats) {
-            return;
-        }
+        let may_repeat = |position: &Position| {
+            self.diverged_before_loss(*position) && !is_disabled(Rule::SkipReappendedRepeats)
+                || self.overflows_since(*position, positions.len())
+                    && !is_disabled(Rule::OverflowIsGap)
+        };
+        let Some(last) = positions.iter().rposition(may_repeat) else { return };
 
-        for (lost, gap_end) in &mut self.forks.gaps {
-            let repeats = positions.partition_point(|position| position <= lost) as u64;
-            if repeats > 0 {
-                *gap_end = (self.last_offset + repeats).max(*gap_end);
-            }
-        }
+        let gap_end = self.last_offset + last as u64 + 1;
+        merge_max(&mut self.forks.gaps, [(positions[last], gap_end)]);
+        self.enforce_gap_limit();
+    }
+
+    /// Whether a position's branch may have existed when a client of this branch lost its position.
+    fn diverged_before_loss(&self, position: Position) -> bool {
+        let markers = self.forks.gaps.keys().filter(|key| is_marker(**key));
+        markers.map(|marker| marker.offset).max().is_some_and(|marker| {
+            self.trace_back(position, |_, _| ()).is_none_or(|diverged_at| diverged_at <= marker)
+        })
     }
 
     /// `position` is on another branch. Returns whether this branch, with `added` more publications, has evicted one from
@@ -74,35 +97,25 @@ impl Stream {
         }
     }
 
-    /// Call this after a merge, for each of the two replicas. `end` was its last position. The merged branch may have
-    /// publications beyond it that its clients saw before they lost their positions. If the `other` replica knew such a
-    /// position, it has accounted for its own publications.
+    /// Call this after a merge, for each of the two replicas. `end` was its last position. If it has a marker that the
+    /// `other` one lacks, its clients may have seen the publications that the merged branch has beyond that end.
     pub(in crate::data::stream) fn skip_merged_repeats(
         &mut self,
         replica: &BranchState,
         end: Position,
         other: &BranchState,
     ) {
-        if is_disabled(Rule::SkipMergedRepeats) {
+        let is_unknown = |key: &Position| is_marker(*key) && !other.gaps.contains_key(key);
+        if !replica.gaps.keys().any(is_unknown) || is_disabled(Rule::SkipMergedRepeats) {
             return;
         }
 
-        for lost in replica.gaps.keys().filter(|lost| !other.gaps.contains_key(lost)) {
-            let shared = self.trace_back(end, |_, _| ()).unwrap_or(0);
-            let last_repeat = self.last_offset_up_to(*lost);
-            if last_repeat > shared {
-                merge_max(&mut self.forks.gaps, [(*lost, last_repeat)]);
-            }
+        // The gap ends just after the shared part, so that it spares the clients of the other replica.
+        let first_unshared = self.trace_back(end, |_, _| ()).unwrap_or(0) + 1;
+        if first_unshared <= self.last_offset {
+            let gap = (self.position_at(first_unshared), first_unshared);
+            merge_max(&mut self.forks.gaps, [gap]);
+            self.enforce_gap_limit();
         }
-        self.enforce_gap_limit();
-    }
-
-    /// The last offset of this branch whose position isn't higher than this one; 0 if there is none.
-    fn last_offset_up_to(&self, position: Position) -> u64 {
-        let index = self.epoch_history.iter().rposition(|start| start.epoch <= position.epoch);
-        index.map_or(0, |index| match self.epoch_history[index].epoch == position.epoch {
-            true => self.epoch_end(index).min(position.offset),
-            false => self.epoch_end(index),
-        })
     }
 }
