@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::Rng;
 
-use orbweb_delivery::event::{HistoryQuery, Recover, Request, RequestId, RequestKind, ShardId};
+use orbweb_delivery::event::{HistoryQuery, Request, RequestId, RequestKind, ShardId};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::{ClientInfo, Message};

@@ -98,12 +98,20 @@ orbweb_protocol::rules! {
     RecordLostResubscribe = "record-lost-resubscribe",
     /// A stream that has replaced a missing one records that a reconnecting client has lost its position.
     RecordLostResume = "record-lost-resume",
+    /// The client continues only when that record is committed.
+    CommitLossMarker = "commit-loss-marker",
+    /// It continues in a new epoch, which only the replicas with that record know.
+    EpochAfterLoss = "epoch-after-loss",
+    /// Followers get the gaps before publications that are appended again together with these.
+    ReplicateGaps = "replicate-gaps",
     /// Publications that a client may have seen before it lost its position aren't delivered when the owner appends them again.
     SkipReappendedRepeats = "skip-reappended-repeats",
     /// Nor are they delivered when a merge puts them on the branch.
     SkipMergedRepeats = "skip-merged-repeats",
     /// Nor are they delivered if the history is too small to recognise them as repeats.
     OverflowIsGap = "overflow-is-gap",
+    /// Nor are they delivered when the branch to which they were appended is merged into another one.
+    PassOnRepeats = "pass-on-repeats",
     /// A client that has seen a publication on a fork doesn't get the one with the same idempotency key.
     SeenKeyIsSeen = "seen-key-is-seen",
     /// A client can't resume if the stream has forgotten which publications it saw on a fork.

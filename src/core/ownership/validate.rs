@@ -11,7 +11,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Position, Slot};
 use orbweb_protocol::peer::{
     Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot,
-    FanoutMessage, ForkEpoch, ForkPosition, ForkStart, ForksSnapshot, MISSED_CHANNELS_MAX,
+    FanoutMessage, ForkEpoch, ForkGap, ForkPosition, ForkStart, ForksSnapshot, MISSED_CHANNELS_MAX,
     MergedEpoch, MissedChannels, Operation, OperationBody, PeerFrame, Query, RangeTerm,
     RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
 };
@@ -291,6 +291,11 @@ fn check_change(change: &Change, slot: Slot, slots: u16) -> Result<(), InvalidFr
             channel
         }
         Change::DeleteStream { channel, .. } => channel,
+        Change::Gaps { channel, position, gaps, epoch } => {
+            ensure(epoch.is_none_or(|it| is_valid_epoch(it.epoch)), InvalidFrame::OutOfRange)?;
+            check_gaps(gaps, position.offset)?;
+            channel
+        }
         Change::User { user, ttl_ms, operation, stamped: change, range } => {
             range.iter().try_for_each(check_change_range)?;
             ensure(*ttl_ms <= TTL_MS_MAX, InvalidFrame::OutOfRange)?;
@@ -397,19 +402,25 @@ fn check_stream(stream: &StreamSnapshot) -> Result<(), InvalidFrame> {
     ensure(is_contiguous && is_in_bounds, InvalidFrame::Snapshot)
 }
 
+fn check_gaps(gaps: &[ForkGap], last_offset: u64) -> Result<(), InvalidFrame> {
+    let ends_in_stream = |gap: &ForkGap| gap.gap_offset <= last_offset.saturating_add(1);
+    ensure(gaps.len() <= FORKS_MAX && gaps.iter().all(ends_in_stream), InvalidFrame::Snapshot)?;
+    let is_in_range = |at: Position| is_valid_epoch(at.epoch.epoch) && at.offset < COUNTER_MAX;
+    ensure(gaps.iter().all(|gap| is_in_range(gap.last)), InvalidFrame::OutOfRange)
+}
+
 fn check_forks(forks: &ForksSnapshot, last_offset: u64) -> Result<(), InvalidFrame> {
     let ForksSnapshot { epochs, positions, gaps, merged } = forks;
     ensure(
         epochs.len() <= FORKS_MAX && positions.len() <= FORK_POSITIONS_MAX,
         InvalidFrame::Snapshot,
     )?;
-    ensure(gaps.len() <= FORKS_MAX && merged.len() <= FORKS_MAX, InvalidFrame::Snapshot)?;
-    ensure(gaps.iter().all(|gap| gap.gap_offset <= last_offset + 1), InvalidFrame::Snapshot)?;
+    ensure(merged.len() <= FORKS_MAX, InvalidFrame::Snapshot)?;
+    check_gaps(gaps, last_offset)?;
     let is_in_range = |at: &Position| is_valid_epoch(at.epoch.epoch) && at.offset < COUNTER_MAX;
     let is_valid_position =
         |fork: &ForkPosition| is_in_range(&fork.position) && fork.operation.number < COUNTER_MAX;
     ensure(positions.iter().all(is_valid_position), InvalidFrame::OutOfRange)?;
-    ensure(gaps.iter().all(|gap| is_in_range(&gap.last)), InvalidFrame::OutOfRange)?;
     let is_valid_epoch_range =
         |merged: &MergedEpoch| is_valid_epoch(merged.epoch.epoch) && merged.up_to < COUNTER_MAX;
     ensure(merged.iter().all(is_valid_epoch_range), InvalidFrame::OutOfRange)?;

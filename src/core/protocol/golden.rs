@@ -137,6 +137,7 @@ fn peer_frames_match_released_versions() {
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
         replicas::with_lost_revocations(),
         replicas::with_waits(),
+        vec![replicas::gaps()],
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));

@@ -154,8 +154,8 @@ pub enum Recover {
     Again(Option<Position>),
 }
 
-/// The first protocol version with [`Recover::Again`].
-pub const PROTOCOL_OF_RESUBSCRIBE: u16 = 8;
+/// The first protocol version with [`Recover::Again`], and with gaps in the replication log.
+pub const PROTOCOL_OF_LOST_POSITIONS: u16 = 8;
 
 impl Recover {
     /// The position up to which the client has seen everything, if it has one.
@@ -180,7 +180,7 @@ impl Recover {
     #[must_use]
     pub fn for_version(self, version: u16) -> Self {
         match self {
-            Self::Again(position) if version < PROTOCOL_OF_RESUBSCRIBE => {
+            Self::Again(position) if version < PROTOCOL_OF_LOST_POSITIONS => {
                 position.map_or(Self::No, Self::From)
             }
             other => other,

@@ -307,14 +307,6 @@ impl SlotData {
         }
     }
 
-    /// Records that a client has lost its position in a stream. `owner` is the epoch of the slot's owner.
-    pub fn record_lost_position(&mut self, channel: &Channel, owner: Epoch) {
-        self.invalidate_digest();
-        if let Some(mut stream) = self.streams.get_mut(channel) {
-            stream.add_loss_marker(owner);
-        }
-    }
-
     /// Records that there is still interest in a stream.
     pub fn touch_stream(&mut self, channel: &Channel, now: Millis) {
         if let Some(mut stream) = self.streams.get_mut(channel) {

@@ -15,7 +15,7 @@ use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
 use crate::mutant::{Rule, is_disabled};
 pub use entry::Entry;
 use forks::Forks;
-pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX};
+pub use forks::{FORK_POSITIONS_MAX, FORKS_MAX, is_loss_marker};
 pub use merge::MergeOutcome;
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Position, StreamEpoch};
@@ -148,6 +148,9 @@ impl Stream {
     fn position_at(&self, offset: u64) -> Position {
         if offset == self.last_offset {
             return self.position();
+        }
+        if let Some(epoch) = self.empty_epoch_at(offset) {
+            return Position { epoch, offset };
         }
         position_in(&self.epoch_history, offset).unwrap_or_else(|| self.position())
     }

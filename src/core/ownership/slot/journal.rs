@@ -112,6 +112,10 @@ impl Journal {
         committed: u64,
         change: &Arc<Change>,
     ) {
+        if matches!(**change, Change::Gaps { .. }) {
+            // Release 0.6 couldn't read this change after a rollback.
+            self.mark_for_rewrite(slot);
+        }
         if self.enabled {
             let entry = Entry::Change { epoch, index, committed, change: Some(change.clone()) };
             // One large change must not make the buffer overflow.

@@ -281,6 +281,7 @@ pub(crate) fn change_bytes(change: &Change) -> usize {
             keys.iter().map(|it| it.key.name().len() + ENTRY_OVERHEAD_BYTES).sum()
         }
         Change::ForgetRequesters { requesters } => requesters.len() * ENTRY_OVERHEAD_BYTES,
+        Change::Gaps { gaps, .. } => (gaps.len() + 1) * ENTRY_OVERHEAD_BYTES,
         Change::CreateStream { .. }
         | Change::DeleteStream { .. }
         | Change::PurgeUserTombstones { .. }

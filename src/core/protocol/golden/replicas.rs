@@ -229,3 +229,10 @@ pub(super) fn with_waits() -> Vec<PeerFrame> {
     });
     frames
 }
+
+/// The change that replicates the gaps of a stream (version 8).
+pub(super) fn gaps() -> PeerFrame {
+    let gaps = vec![ForkGap { last: POSITION, gap_offset: 4 }];
+    let change = Change::Gaps { channel: channel(), position: POSITION, gaps, epoch: Some(STREAM) };
+    PeerFrame::Replicate { tails: vec![SlotTail { changes: [Arc::new(change)].into(), ..tail() }] }
+}

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::event::EventWatermark;
-use super::snapshot::{ChangeRange, EntrySnapshot, Removal};
+use super::snapshot::{ChangeRange, EntrySnapshot, ForkGap, Removal};
 use super::value::{ChangeLink, PurgedKey, ValuesSnapshot};
 use crate::channel::{Channel, ChannelOptions};
 use crate::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
@@ -232,5 +232,18 @@ pub enum Change {
         link: ChangeLink,
         /// The number of the part, from 0.
         number: u32,
+    },
+
+    // Version 8.
+    /// A stream gets gaps or a loss marker. Disks have them only in snapshots, so that release 0.6 can read them.
+    Gaps {
+        /// The channel of the stream.
+        channel: Channel,
+        /// The stream's last position. A replica that ends elsewhere gets the gaps with its snapshot.
+        position: Position,
+        /// The gaps, which may include known ones.
+        gaps: Vec<ForkGap>,
+        /// With a new loss marker: the stream's next epoch, which starts without a publication.
+        epoch: Option<StreamEpoch>,
     },
 }

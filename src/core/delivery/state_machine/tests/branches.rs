@@ -150,6 +150,54 @@ fn a_client_that_has_changed_sides_twice_gets_no_publication_again() {
 }
 
 #[test]
+fn a_client_that_has_lost_its_position_continues_only_when_the_follower_knows_that() {
+    let mut mesh = Mesh::new();
+    let [owner, _, requester] = mesh.roles();
+    mesh.publish(owner, "1");
+
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    let recover = Recover::Again(None);
+    let subscribe = RequestKind::Subscribe { client: ClientId(1), info: None, recover };
+    let number = mesh.start_request(requester, alice(), subscribe);
+    mesh.run(200);
+    assert_eq!(mesh.replies.get(&number), None);
+
+    mesh.drop_if = |_| false;
+    mesh.run(1_000);
+    assert!(matches!(mesh.replies.get(&number), Some(Reply::Subscribed(_))));
+}
+
+#[test]
+fn a_follower_that_takes_over_before_its_snapshot_knows_the_gap_of_a_merge() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, requester] = mesh.roles();
+    let cut_off_owner = |mesh: &mut Mesh| {
+        mesh.partitioned = vec![owner];
+        mesh.drop_if = |_| false;
+        mesh.set_view(&[follower, requester]);
+        mesh.run(6_000);
+    };
+    mesh.publish(owner, "shared");
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Replicate { .. });
+    mesh.start_request(owner, alice(), publication("diverged"));
+    mesh.run(20);
+
+    cut_off_owner(&mut mesh);
+    mesh.publish(follower, "later");
+    let position = resume(&mut mesh, requester, Recover::Again(None)).position;
+    mesh.disconnect(requester, 1);
+
+    mesh.partitioned.clear();
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Follow { .. });
+    mesh.set_view(&[owner, follower, requester]);
+    mesh.run(8_000);
+    cut_off_owner(&mut mesh);
+
+    assert_eq!(mesh.history_len(follower), Ok(3));
+    assert!(!resume(&mut mesh, requester, Recover::Again(position)).recovered);
+}
+
+#[test]
 fn a_publication_that_was_evicted_is_not_delivered_again_when_its_first_owner_returns() {
     let mut mesh = Mesh::new();
     let [owner, follower, requester] = mesh.roles();

@@ -154,6 +154,16 @@ impl SlotData {
                 self.create_stream(channel, *options, *epoch, now);
             }
             Change::DeleteStream { channel, position } => self.remove_stream(channel, *position),
+            Change::Gaps { channel, position, gaps, epoch } => {
+                if let Some(mut stream) = self.streams.get_mut(channel)
+                    && stream.position() == *position
+                {
+                    stream.add_gaps(gaps);
+                    if let Some(epoch) = epoch {
+                        stream.start_empty_epoch(*epoch, now);
+                    }
+                }
+            }
             Change::User { user, ttl_ms, operation, stamped, range } => {
                 let creates_event = match source {
                     ChangeSource::Proposal(filter) | ChangeSource::Owner(filter) => {

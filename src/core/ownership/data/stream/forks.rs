@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use super::{Entry, Stream, position_in};
 use crate::data::lazy_box::{HasEmpty, LazyBox};
 use crate::mutant::{Rule, is_disabled};
+pub use lost::is_loss_marker;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{
@@ -423,7 +424,7 @@ impl Stream {
     /// no longer tracked.
     fn is_on_fork(&self, position: Position) -> bool {
         let diverged_at = self.trace_back(position, |_, _| ());
-        !lost::is_marker(position) && diverged_at.is_none_or(|offset| offset < position.offset)
+        !is_loss_marker(position) && diverged_at.is_none_or(|offset| offset < position.offset)
     }
 
     /// Records a gap at the end of this branch, so that clients learn of the loss. `last` is the fork's last dropped

@@ -10,6 +10,7 @@ use orbweb_protocol::message::{HistoryQuery, Message, Publication};
 use orbweb_protocol::peer::StreamSnapshot;
 
 mod diverged;
+mod repeats;
 
 const NOW: Millis = Millis(1_000);
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Log;
+use crate::data::stream::is_loss_marker;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
@@ -189,13 +190,18 @@ impl Log {
         }
     }
 
-    /// Finds an uncommitted publication, with the operations and queries that wait for it.
+    /// Finds an uncommitted publication or loss marker, with the operations and queries that wait for it.
     pub(crate) fn find_uncommitted(
         &mut self,
         position: Position,
     ) -> Option<&mut UncommittedChange> {
         let mut latest = self.uncommitted.iter_mut().rev();
-        latest.find(|it| it.stream_position().is_some_and(|(_, at)| at == position))
+        latest.find(|it| match &*it.change {
+            Change::Gaps { gaps, .. } if is_loss_marker(position) => {
+                gaps.iter().any(|gap| gap.last == position)
+            }
+            _ => it.stream_position().is_some_and(|(_, at)| at == position),
+        })
     }
 
     /// Finds the waiters of the last uncommitted change of a field of a user's record.

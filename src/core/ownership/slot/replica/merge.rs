@@ -1,6 +1,6 @@
 //! Adds data that isn't in the replication log to a replica: a pulled snapshot, or the data of a disk. Also removes the
 //! detached publications that a merge leaves behind.
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -8,7 +8,9 @@ use super::Replica;
 use super::catch_up::CatchUp;
 use crate::data::lazy_box::LazyBox;
 use crate::data::slot_data::{AssembledPart, NewPublication, SlotData};
+use crate::data::stream::Stream;
 use crate::data::values::ValueTable;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::follower::FollowerState;
 use crate::slot::handoff::ReportedReplica;
 use crate::slot::node_state::{NodeState, SlotContext};
@@ -168,28 +170,25 @@ impl OwnedSlot<'_> {
         self.handle_merged_data(cx);
     }
 
-    /// Records in a stream that a client has lost its position. Followers get that with a snapshot, too.
-    pub(in crate::slot) fn record_lost_position(
-        &mut self,
-        channel: &Channel,
-        cx: &mut SlotContext<'_>,
-    ) {
-        let (epoch, usage) = (self.epoch, &mut cx.node.memory.usage);
-        self.replica.update(usage, |data| data.record_lost_position(channel, epoch));
-        cx.node.journal.mark_for_rewrite(self.id);
-        self.handle_merged_data(cx);
-    }
-
     /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
     pub(in crate::slot) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
         let mut detached = Vec::new();
         self.replica.drop_detached(self.id, cx.node, |data| detached = data.take_detached(cx.now));
+        let channels: BTreeSet<Channel> = detached.iter().map(|(it, ..)| it.clone()).collect();
         for (channel, options, entry) in detached {
             cx.node.counters.publications_reappended += 1;
             let key = self.open_data(cx.node).idempotency_keys().find(entry.operation).cloned();
             let new =
                 NewPublication::new(channel, options, entry.operation, entry.publication.message);
             self.propose_publication(NewPublication { key, ..new }, cx);
+        }
+
+        // A follower that took over with these publications, but before its snapshot, would deliver them.
+        for channel in channels {
+            let gaps = self.data().and_then(|data| data.stream(&channel)).map(Stream::listed_gaps);
+            if let Some(gaps) = gaps.filter(|_| !is_disabled(Rule::ReplicateGaps)) {
+                self.propose_gaps(&channel, gaps, None, cx);
+            }
         }
     }
 }

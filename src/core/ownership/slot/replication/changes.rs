@@ -4,8 +4,9 @@ use crate::slot::log::{Log, UncommittedChange, Waiters};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Position;
-use orbweb_protocol::peer::Change;
+use orbweb_protocol::ids::{Position, StreamEpoch};
+use orbweb_protocol::message::PROTOCOL_OF_LOST_POSITIONS;
+use orbweb_protocol::peer::{Change, ForkGap};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 
@@ -19,6 +20,23 @@ impl OwnedSlot<'_> {
         let stamp = self.next_stamp();
         let change = self.open_data(cx.node).next_publication(new, stamp);
         self.propose(change, cx)
+    }
+
+    /// Adds gaps to a stream on all replicas. While nodes of release 0.6 run, only snapshots carry gaps.
+    pub(in crate::slot) fn propose_gaps(
+        &mut self,
+        channel: &Channel,
+        gaps: Vec<ForkGap>,
+        epoch: Option<StreamEpoch>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        if let Some(stream) = self.data().and_then(|data| data.stream(channel))
+            && !gaps.is_empty()
+            && cx.node.cluster.protocol_version >= PROTOCOL_OF_LOST_POSITIONS
+        {
+            let position = stream.position();
+            self.propose(Change::Gaps { channel: channel.clone(), position, gaps, epoch }, cx);
+        }
     }
 
     /// Logs a change that the data has already, journals it, and schedules its replication.

@@ -8,11 +8,11 @@ use crate::slot::owned::OwnedSlot;
 use crate::slot::users::empty_user_state;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::{Incarnation, Position};
+use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{HistoryQuery, Recover};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::UserState;
+use orbweb_protocol::user::{Stamp, UserState};
 
 const LAST_PUBLICATION: HistoryQuery =
     HistoryQuery { limit: 1, since: None, reverse: true, bytes: u32::MAX };
@@ -69,8 +69,10 @@ impl OwnedSlot<'_> {
         }
         if matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch)
             && self.must_record_lost(channel, recover.position(), subscriber, cx.now)
+            && let Some(marker) = self.record_lost(channel, cx)
         {
-            self.record_lost_position(channel, cx);
+            // If the client continued before the commit, the next owner could lack the marker.
+            return QueryResult::AfterCommit(marker);
         }
 
         match resume {
@@ -107,9 +109,7 @@ impl OwnedSlot<'_> {
         now: Millis,
     ) -> bool {
         let Some(stream) = self.stream(channel) else { return false };
-        if !stream.lacks_loss_marker(self.epoch)
-            || position.is_some_and(|it| stream.is_only_behind(it))
-        {
+        if position.is_some_and(|it| stream.is_only_behind(it)) {
             return false;
         }
 
@@ -128,6 +128,20 @@ impl OwnedSlot<'_> {
                     && !is_disabled(Rule::RecordLostResume)
             }
         }
+    }
+
+    /// Adds this owner's loss marker to a stream that lacks it. Returns the marker until it is committed.
+    fn record_lost(&mut self, channel: &Channel, cx: &mut SlotContext<'_>) -> Option<Position> {
+        let stream = self.stream(channel)?;
+        if stream.loss_marker_of(self.epoch).is_none() {
+            let marker = stream.new_loss_marker(self.epoch);
+            let Stamp { epoch, index } = self.next_stamp();
+            self.propose_gaps(channel, vec![marker], Some(StreamEpoch { epoch, index }), cx);
+        }
+
+        let marker = self.stream(channel)?.loss_marker_of(self.epoch)?;
+        let is_uncommitted = self.state.find_uncommitted(marker).is_some();
+        (is_uncommitted && !is_disabled(Rule::CommitLossMarker)).then_some(marker)
     }
 
     /// The offset after which a client gets the retained publications if it doesn't recover from its own position.

@@ -11,13 +11,15 @@ use super::{BranchState, merge_max};
 use crate::data::stream::{HISTORY_SIZE_MAX, Stream};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
+use orbweb_protocol::peer::{EpochStart, ForkGap};
+use orbweb_protocol::time::Millis;
 
 /// A marker is stored as a gap that needs no notification, which release 0.6 can keep and pass on. Its epoch has this
 /// index, which no change has.
-const MARKER_INDEX: u64 = 0;
+const MARKER_INDEX: u64 = u64::MAX;
 
 /// Whether the key of a gap is a loss marker.
-pub(super) fn is_marker(key: Position) -> bool {
+pub fn is_loss_marker(key: Position) -> bool {
     key.epoch.index == MARKER_INDEX
 }
 
@@ -32,24 +34,57 @@ impl Stream {
         self.is_on_branch(position) && self.gaps().all(|gap_end| gap_end <= position.offset)
     }
 
-    /// Whether the owner with this epoch has yet to record that clients have lost their positions.
-    pub fn lacks_loss_marker(&self, owner: Epoch) -> bool {
-        !self.forks.gaps.contains_key(&self.loss_marker(owner))
+    /// The marker that the owner with this epoch has added, if any. One marker covers all clients that it serves: a client
+    /// of a branch that diverges later would know a later owner.
+    pub fn loss_marker_of(&self, owner: Epoch) -> Option<Position> {
+        let own = self.epoch_history.iter().find(|start| start.epoch.epoch == owner);
+        let inherited = own.map_or(self.last_offset, |start| start.first - 1);
+        self.markers().find(|marker| marker.epoch.epoch == owner && marker.offset >= inherited)
     }
 
-    /// Records that clients have lost their positions.
-    pub fn add_loss_marker(&mut self, owner: Epoch) {
-        let marker = self.loss_marker(owner);
-        merge_max(&mut self.forks.gaps, [(marker, 0)]);
+    /// A marker for the end of the branch. `epoch` distinguishes it from those of other branches.
+    pub fn new_loss_marker(&self, epoch: Epoch) -> ForkGap {
+        let epoch = StreamEpoch { epoch, index: MARKER_INDEX };
+        ForkGap { last: Position { epoch, offset: self.last_offset }, gap_offset: 0 }
+    }
+
+    /// Starts an epoch after a new marker. Otherwise the position from which its clients continue would also exist on
+    /// replicas that lack the marker, and these would let the clients resume.
+    pub fn start_empty_epoch(&mut self, epoch: StreamEpoch, now: Millis) {
+        if is_disabled(Rule::EpochAfterLoss) {
+            return;
+        }
+
+        if self.is_superseded_by(epoch) {
+            self.restart(self.options, epoch, now);
+        } else {
+            self.add_epoch(EpochStart { epoch, first: self.last_offset + 1 });
+        }
+    }
+
+    /// The last epoch that has started with a marker at this offset.
+    pub(in crate::data::stream) fn empty_epoch_at(&self, offset: u64) -> Option<StreamEpoch> {
+        let start_after = |marker: Position| {
+            let mut starts = self.epoch_history.iter().filter(|start| start.first == offset + 1);
+            starts.find(|start| start.epoch.epoch == marker.epoch.epoch)
+        };
+        let markers = self.markers().filter(|marker| marker.offset == offset);
+        markers.filter_map(start_after).last().map(|start| start.epoch)
+    }
+
+    /// All gaps and markers.
+    pub fn listed_gaps(&self) -> Vec<ForkGap> {
+        self.forks.gaps.iter().map(|(&last, &gap_offset)| ForkGap { last, gap_offset }).collect()
+    }
+
+    /// Adds gaps and markers that refer to this branch.
+    pub fn add_gaps(&mut self, gaps: &[ForkGap]) {
+        merge_max(&mut self.forks.gaps, gaps.iter().map(|gap| (gap.last, gap.gap_offset)));
         self.enforce_gap_limit();
     }
 
-    /// The marker stands before the owner's own publications, because no other branch has those yet. So one marker covers
-    /// all clients that this owner serves.
-    fn loss_marker(&self, owner: Epoch) -> Position {
-        let own = self.epoch_history.iter().find(|start| start.epoch.epoch == owner);
-        let offset = own.map_or(self.last_offset, |start| start.first - 1);
-        Position { epoch: StreamEpoch { epoch: owner, index: MARKER_INDEX }, offset }
+    fn markers(&self) -> impl Iterator<Item = Position> {
+        self.forks.gaps.keys().copied().filter(|key| is_loss_marker(*key))
     }
 
     /// Call this before appending the publications that have these ascending positions on other branches.
@@ -59,17 +94,29 @@ impl Stream {
                 || self.overflows_since(*position, positions.len())
                     && !is_disabled(Rule::OverflowIsGap)
         };
-        let Some(last) = positions.iter().rposition(may_repeat) else { return };
 
-        let gap_end = self.last_offset + last as u64 + 1;
-        merge_max(&mut self.forks.gaps, [(positions[last], gap_end)]);
-        self.enforce_gap_limit();
+        // A gap spares the clients that have passed its position. They haven't passed those of other branches, so each
+        // epoch gets its own.
+        let mut gaps = Vec::new();
+        let mut offset = self.last_offset;
+        for epoch in positions.chunk_by(|left, right| left.epoch == right.epoch) {
+            if let Some(last) = epoch.iter().rposition(may_repeat) {
+                gaps.push(ForkGap { last: epoch[last], gap_offset: offset + last as u64 + 1 });
+            }
+            offset += epoch.len() as u64;
+        }
+        let Some(&ForkGap { last, .. }) = gaps.last() else { return };
+
+        // The publications may be repeats also for the clients of a branch that this one is merged into.
+        if !is_disabled(Rule::PassOnRepeats) {
+            gaps.push(self.new_loss_marker(last.epoch.epoch));
+        }
+        self.add_gaps(&gaps);
     }
 
     /// Whether a position's branch may have existed when a client of this branch lost its position.
     fn diverged_before_loss(&self, position: Position) -> bool {
-        let markers = self.forks.gaps.keys().filter(|key| is_marker(**key));
-        markers.map(|marker| marker.offset).max().is_some_and(|marker| {
+        self.markers().map(|marker| marker.offset).max().is_some_and(|marker| {
             self.trace_back(position, |_, _| ()).is_none_or(|diverged_at| diverged_at <= marker)
         })
     }
@@ -105,7 +152,7 @@ impl Stream {
         end: Position,
         other: &BranchState,
     ) {
-        let is_unknown = |key: &Position| is_marker(*key) && !other.gaps.contains_key(key);
+        let is_unknown = |key: &Position| is_loss_marker(*key) && !other.gaps.contains_key(key);
         if !replica.gaps.keys().any(is_unknown) || is_disabled(Rule::SkipMergedRepeats) {
             return;
         }
@@ -113,9 +160,8 @@ impl Stream {
         // The gap ends just after the shared part, so that it spares the clients of the other replica.
         let first_unshared = self.trace_back(end, |_, _| ()).unwrap_or(0) + 1;
         if first_unshared <= self.last_offset {
-            let gap = (self.position_at(first_unshared), first_unshared);
-            merge_max(&mut self.forks.gaps, [gap]);
-            self.enforce_gap_limit();
+            let last = self.position_at(first_unshared);
+            self.add_gaps(&[ForkGap { last, gap_offset: first_unshared }]);
         }
     }
 }
