@@ -59,6 +59,8 @@ pub(crate) enum Scenario {
     LateResume,
     /// Whole nodes: all replicas of a stream are away for so long that the others start a new one.
     LostStream,
+    /// Whole nodes: the sides of a partition change several times before it heals.
+    ChangingSides,
     /// Whole nodes: a partition with two sides, and one node that reaches both.
     Bridge,
     /// Whole nodes: a lossy network.
@@ -125,7 +127,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 52] = [
+    pub(crate) const WHOLE_NODE: [Self; 53] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -148,6 +150,7 @@ impl Scenario {
         Self::Aftermath,
         Self::LateResume,
         Self::LostStream,
+        Self::ChangingSides,
         Self::Bridge,
         Self::Loss,
         Self::HeavyLoss,
@@ -216,6 +219,7 @@ impl Scenario {
                 | Self::Aftermath
                 | Self::LateResume
                 | Self::LostStream
+                | Self::ChangingSides
                 | Self::HeavyLoss
                 | Self::Standstill
                 | Self::Pause

@@ -38,6 +38,13 @@ impl RunSpec {
             Scenario::NarrowLinks => generated.with_large_histories(),
             Scenario::Overflow => generated.with_small_histories(),
             Scenario::LostStream => Setup { copies: 2, publish_interval_ms: 500, ..generated },
+            Scenario::ChangingSides => Setup {
+                copies: 2,
+                // With the longer interval, many channels are idle on one side.
+                publish_interval_ms: if self.seed.is_multiple_of(2) { 1_000 } else { 6_000 },
+                partition: Partition::Serve,
+                ..generated
+            },
             Scenario::Aftermath => generated.with_short_history_ttl(),
             Scenario::Records => generated.with_attributes(),
             // A node that restarts with its disk has data that the others may have dropped in the meantime.

@@ -3,6 +3,7 @@
 mod aftermath;
 mod blips;
 mod bridge;
+mod changing_sides;
 mod clocks;
 mod databases;
 mod disks;
@@ -117,6 +118,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Aftermath => aftermath::run(cluster).await,
         Scenario::LateResume => late_resume::run(cluster).await,
         Scenario::LostStream => lost_stream::run(cluster).await,
+        Scenario::ChangingSides => changing_sides::run(cluster).await,
         Scenario::Bridge => bridge::run(cluster).await,
         Scenario::Loss => loss::run(cluster).await,
         Scenario::HeavyLoss => heavy_loss::run(cluster).await,
