@@ -119,6 +119,7 @@ pub(super) fn join(
     membership.detector.gossip_interval = config.gossip_interval;
     membership.address_lookup.0 = Arc::new(peers.address_lookup());
     membership.spawner = tasks.spawner.clone();
+    membership.timer = shared.timer;
     let (linked, linked_rx) = watch::channel(Vec::new());
     tasks.spawn_critical("linked peers", forward_linked_peers(peers.linked(), linked));
     let probe_results = match mesh.liveness_listener {
@@ -188,7 +189,8 @@ pub(super) async fn start_serving<L: Listener>(
         RebalanceTask::new(node_context.clone(), stats, client_rebalancer, membership.snapshots());
     node.tasks.spawn_critical("rebalancer", rebalancer.run());
     let disk = data.as_ref().map(|data| data.health.clone());
-    let health = local_health::report(disk, status.clone(), membership.local_health_sender());
+    let health =
+        local_health::report(disk, status.clone(), membership.local_health_sender(), shared.timer);
     node.tasks.spawn_critical("local health", health);
     let disk_ready = async move {
         if let Some(disk) = data {

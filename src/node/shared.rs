@@ -17,6 +17,7 @@ use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeId;
 use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::timer::Timer;
 use orbweb_storage::cluster_clock::ClusterClock;
 
 /// The values and handles that many components of a node share.
@@ -26,6 +27,7 @@ pub(super) struct SharedHandles {
     /// The client URL that is advertised to others.
     pub(super) client_url: String,
     pub(super) clocks: Clocks,
+    pub(super) timer: Timer,
     pub(super) threads: Threads,
     /// The maximum number of file descriptors for all clients together.
     pub(super) client_files_max: usize,

@@ -55,6 +55,7 @@ use orbweb_protocol::time::Millis;
 use orbweb_redis::{RemoteRunner, publish_expired_keys};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::metrics::register;
+use orbweb_runtime::timer::Timer;
 use orbweb_storage::storage::Storage;
 use orbweb_transport::{PeerEvent, Peers};
 
@@ -179,6 +180,7 @@ fn create_shared<L>(
         id,
         client_url: client_url(&config, local_address, mesh.as_ref()),
         clocks,
+        timer: Timer::default(),
         threads,
         client_files_max,
         bus: match mesh {
@@ -224,6 +226,7 @@ fn open_data_dir(
         flush_requested: shared.disk_wakeup.clone(),
         cluster_clock: shared.cluster_clock.clone(),
         wall_clock: shared.clocks.wall,
+        timer: shared.timer,
     };
     let opened = Persistence::open(&shared.config, storage, handles)?;
     Ok(opened.map(|(persistence, loaded_data)| (Arc::new(persistence), loaded_data)))
@@ -328,6 +331,7 @@ fn spawn_engine(
         status: shared.status.clone(),
         busy_time: shared.engine_busy_time.clone(),
         clock: shared.clocks.monotonic,
+        timer: shared.timer,
         memory: shared.memory.clone(),
         tracer: shared.tracer.clone(),
     };
@@ -427,8 +431,9 @@ fn start_gateway<L: Listener>(
     let SharedHandles { config, id, clocks, client_files_max, memory, tracer, .. } = shared;
     let base_config =
         gateway_config(config, id, *clocks, *client_files_max, jwks.keys(), backends.handles())?;
+    let (memory, tracer, timer) = (memory.clone(), tracer.clone(), shared.timer);
     Ok(Gateway::start(
-        GatewayConfig { memory: memory.clone(), tracer: tracer.clone(), ..base_config },
+        GatewayConfig { memory, tracer, timer, ..base_config },
         listeners,
         routes(config, &backends.api.load_full()),
         shared.engine.clone(),
@@ -513,13 +518,13 @@ fn start_diagnostics<L: Listener>(
         memory: memory.clone(),
         wall_clock: shared.clocks.wall,
     };
-    node.tasks.spawn_critical("event log", event_log::run(event_log, sources));
+    node.tasks.spawn_critical("event log", event_log::run(event_log, sources, shared.timer));
 }
 
 fn start_memory_monitor<L: Listener>(shared: &SharedHandles, node: &mut Node<L>) {
     let headroom_sender = node.membership.as_ref().map(Membership::headroom_sender);
     let monitor = MemoryMonitor::new(shared.memory.clone(), node.gateway.stats(), headroom_sender);
-    node.tasks.spawn_critical("memory", monitor.run());
+    node.tasks.spawn_critical("memory", monitor.run(shared.timer));
 }
 
 /// Starts to handle the link traffic that isn't for the state machines.

@@ -7,19 +7,18 @@
 mod busy_time;
 mod executor;
 mod outputs;
-mod wake_flag;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval};
 
 pub use busy_time::BusyTime;
 use executor::ActionBatch;
@@ -34,9 +33,10 @@ use orbweb_protocol::peer::{PeerFrame, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueQuery;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
+use orbweb_runtime::timer::Timer;
+use orbweb_runtime::wake_flag::WakeFlag;
 use orbweb_transport::PeerEvent;
 pub use outputs::Outputs;
-use wake_flag::WakeFlag;
 
 /// How many events are received from a queue at once.
 const EVENT_BATCH_SIZE: usize = 256;
@@ -116,6 +116,8 @@ pub struct Engine {
     pub busy_time: Arc<BusyTime>,
     /// Returns the monotonic time that the state machine gets with each event.
     pub clock: fn() -> Millis,
+    /// The source of the state machine's ticks.
+    pub timer: Timer,
     /// The node's memory accounting.
     pub memory: MemoryBudget,
     /// Traces a sample of the publications.
@@ -140,11 +142,9 @@ struct EventQueues {
 }
 
 impl EventQueues {
-    fn new() -> Self {
-        let mut tick = interval(Duration::from_millis(TICK_MS));
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    fn new(timer: Timer) -> Self {
         Self {
-            tick,
+            tick: timer.ticker(Duration::from_millis(TICK_MS)),
             tick_due: false,
             frames: VecDeque::new(),
             requests: VecDeque::new(),
@@ -174,9 +174,9 @@ struct WakeFlags {
 }
 
 impl WakeFlags {
-    fn new(task: &Waker) -> Self {
-        let flag = || WakeFlag::new(task);
-        Self { tick: flag(), calls: flag(), links: flag(), mailbox: flag() }
+    async fn for_this_task() -> Self {
+        let flag = WakeFlag::for_this_task;
+        Self { tick: flag().await, calls: flag().await, links: flag().await, mailbox: flag().await }
     }
 }
 
@@ -193,8 +193,8 @@ struct BatchSummary {
 impl Engine {
     /// Runs until all senders of the mailbox are dropped.
     pub async fn run(mut self) {
-        let mut queues = EventQueues::new();
-        let flags = poll_fn(|context| Poll::Ready(WakeFlags::new(context.waker()))).await;
+        let mut queues = EventQueues::new(self.timer);
+        let flags = WakeFlags::for_this_task().await;
         let mut ticks = 0_u64;
         // When the engine handled its first event since it last yielded.
         let mut slice_start = None;

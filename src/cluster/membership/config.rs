@@ -18,6 +18,7 @@ use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::membership::MemberAddress;
 use orbweb_runtime::memory::Headroom;
 use orbweb_runtime::tasks::Spawner;
+use orbweb_runtime::timer::Timer;
 
 /// Maximum number of seeds of a node; two or three are enough.
 pub const SEEDS_MAX: usize = 64;
@@ -71,6 +72,8 @@ pub struct MembershipConfig {
     pub address_lookup: AddressLookup,
     /// Spawns the membership task.
     pub spawner: Spawner,
+    /// The source of its ticks.
+    pub timer: Timer,
 }
 
 /// The members of a node's previous run.
@@ -136,6 +139,7 @@ impl MembershipConfig {
             resolver: system_resolver(),
             address_lookup: AddressLookup(Arc::new(|_| None)),
             spawner: Spawner::default(),
+            timer: Timer::default(),
         }
     }
 

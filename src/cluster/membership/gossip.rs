@@ -10,7 +10,7 @@ use chitchat::{
     spawn_chitchat,
 };
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Command;
@@ -186,8 +186,7 @@ impl GossipTask {
             (self.member_tracker.me().metadata.clone(), Headroom::Enough);
         let mut gateways = Vec::new();
         let mut terminated = std::pin::pin!(handle.termination_watcher());
-        let mut tick = interval(Duration::from_millis(TICK_MS));
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = self.context.config.timer.ticker(Duration::from_millis(TICK_MS));
         let stop = self.context.stop.clone();
         loop {
             let mut is_tick = false;

@@ -408,12 +408,14 @@ impl Mesh {
 
     /// Sends an event, waiting for capacity. Returns false if the receiver is gone or the node is closing.
     async fn emit(&self, event: PeerEvent) -> bool {
-        // With a permit, the event isn't copied into each of the nested futures.
-        tokio::select! {
-            biased;
-            permit = self.events.reserve() => permit.map(|permit| permit.send(event)).is_ok(),
-            () = self.stop.cancelled() => false,
-        }
+        // With a permit, the event isn't copied into each of the nested futures. The queue is rarely full.
+        let permit = match self.events.try_reserve() {
+            Ok(permit) => Some(permit),
+            Err(_) => {
+                self.stop.run_until_cancelled(self.events.reserve()).await.and_then(Result::ok)
+            }
+        };
+        permit.map(|permit| permit.send(event)).is_some()
     }
 
     /// Spawns a task that the node can't work without. It runs until the node closes.

@@ -16,6 +16,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::time::{self, WallClock};
 use orbweb_runtime::memory::MemoryBudget;
+use orbweb_runtime::timer::Timer;
 
 use super::dialect::DialectAcceptor;
 use super::hosts::AllowedHosts;
@@ -103,6 +104,8 @@ pub struct GatewayConfig {
     pub dialect_acceptor: Option<Arc<dyn DialectAcceptor>>,
     /// Traces a sample of publications. Default none.
     pub tracer: Tracer,
+    /// The source of the shards' ticks.
+    pub timer: Timer,
 }
 
 /// Permissions that the operator must grant explicitly.
@@ -170,6 +173,7 @@ impl GatewayConfig {
             hooks: Hooks::default(),
             dialect_acceptor: None,
             tracer: Tracer::default(),
+            timer: Timer::default(),
         }
     }
 
@@ -297,6 +301,7 @@ impl Rules {
             wall_clock: self.wall_clock,
             memory: self.memory.clone(),
             tracer: self.tracer.clone(),
+            timer: self.timer,
             ..config
         };
         Ok(Self {

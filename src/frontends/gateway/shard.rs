@@ -5,13 +5,12 @@ use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use tokio::time::MissedTickBehavior;
-
 use orbweb_client::mailbox::ShardMessage;
 use orbweb_delivery::event::{Reply, RequestKind, ShardId};
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::message::Publication;
+use orbweb_runtime::wake_flag::WakeFlag;
 
 use super::connection::ConnectionKey;
 use super::large_reads::LargeReads;
@@ -120,8 +119,9 @@ impl<T: Transport> ShardParts<T> {
             RefCell::new(Shard::<T::Socket>::new(&self, weak_self.clone()))
         });
         let mut batch = Vec::with_capacity(BATCH_LEN);
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticks = self.rules.timer.ticker(TICK);
+        let command_flag = WakeFlag::for_this_task().await;
+        let tick_flag = WakeFlag::for_this_task().await;
         let mut cpu_sampler = self.load.cpu_sampler();
         let mut mailbox_closed = false;
         // Every arm is cancel-safe: an arm that isn't selected consumes nothing.
@@ -136,7 +136,7 @@ impl<T: Transport> ShardParts<T> {
                         shard.borrow_mut().handle_batch(&mut batch, false);
                     }
                 }
-                command = self.commands.recv() => match command {
+                command = command_flag.next(|cx| self.commands.poll_recv(cx)) => match command {
                     Some(ShardCommand::Accept(accepted)) => shard.borrow_mut().accept(accepted),
                     Some(ShardCommand::Forward(forwarded, ack)) => {
                         shard.borrow_mut().handle_forwarded(&forwarded, ack);
@@ -157,7 +157,7 @@ impl<T: Transport> ShardParts<T> {
                     }
                     Some(ShardCommand::Stop) | None => break,
                 },
-                _ = ticks.tick() => {
+                _ = tick_flag.next(|cx| ticks.poll_tick(cx)) => {
                     if let Some(cpu_sampler) = &mut cpu_sampler {
                         cpu_sampler.sample(&self.load);
                     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::lost_replicas::LostReplicas;
 use super::missing_values::MissingValuesLog;
@@ -21,6 +20,7 @@ use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
+use orbweb_runtime::timer::Timer;
 use orbweb_transport::Peers;
 
 /// The log target of this file's events. `log.level` filters by it.
@@ -37,6 +37,7 @@ pub struct ClusterStateTask {
     status: Arc<ArcSwap<StateMachineStatus>>,
     notifications: mpsc::Sender<LinkNotification>,
     clock: fn() -> Millis,
+    timer: Timer,
     /// Nodes whose links were closed because their process is gone.
     dead: Vec<NodeId>,
     /// The members with little capacity for more data, as last sent to the state machines.
@@ -65,6 +66,7 @@ impl ClusterStateTask {
             status: shared.status.clone(),
             notifications: shared.notifications.clone(),
             clock: shared.clocks.monotonic,
+            timer: shared.timer,
             dead,
             headrooms,
             replication_monitor,
@@ -82,8 +84,7 @@ impl ClusterStateTask {
         let mut drop_throttle = orbweb_runtime::log::LogThrottle::<()>::default();
         let mut logged_drops = 0;
         let mut lost_replicas = LostReplicas::default();
-        let mut ticker = interval(CHECK_INTERVAL);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = self.timer.ticker(CHECK_INTERVAL);
         snapshots.mark_changed(); // the first snapshot has the seeds
         loop {
             let is_new = tokio::select! {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use orbweb_api::cluster_query::ClusterEvent;
 use orbweb_api::timeline::Sample;
@@ -21,6 +21,7 @@ use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::time::WallClock;
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 use orbweb_runtime::tasks::lock;
+use orbweb_runtime::timer::Timer;
 
 mod local_node;
 mod members;
@@ -179,9 +180,8 @@ impl Sources {
 }
 
 /// Updates the event log until the task is aborted.
-pub async fn run(event_log: Arc<EventLog>, mut sources: Sources) {
-    let mut ticker = interval(SAMPLE_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub async fn run(event_log: Arc<EventLog>, mut sources: Sources, timer: Timer) {
+    let mut ticker = timer.ticker(SAMPLE_INTERVAL);
     let (mut local_node, mut refusal_reporter) =
         (LocalNodeReporter::default(), RefusalReporter::default());
     let mut counts = VecDeque::with_capacity(RATE_WINDOW_SAMPLES + 1);

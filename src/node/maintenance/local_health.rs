@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use orbweb_delivery::event::StateMachineStatus;
 use orbweb_membership::standby::LocalHealth;
+use orbweb_runtime::timer::Timer;
 use orbweb_storage::health::DiskHealth;
 
 /// How often the disk and the status are checked.
@@ -18,9 +18,9 @@ pub(crate) async fn report(
     disk: Option<Arc<DiskHealth>>,
     status: Arc<ArcSwap<StateMachineStatus>>,
     membership: watch::Sender<LocalHealth>,
+    timer: Timer,
 ) {
-    let mut ticker = interval(CHECK_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = timer.ticker(CHECK_INTERVAL);
     loop {
         ticker.tick().await;
         let health = LocalHealth {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use orbweb_gateway::GatewayStats;
 use orbweb_runtime::memory::{Headroom, MemoryBudget, MemoryCategory};
+use orbweb_runtime::timer::Timer;
 
 /// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::room";
@@ -41,9 +41,8 @@ impl MemoryMonitor {
     }
 
     /// Runs until it is aborted.
-    pub async fn run(mut self) {
-        let mut ticker = interval(CHECK_INTERVAL);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pub async fn run(mut self, timer: Timer) {
+        let mut ticker = timer.ticker(CHECK_INTERVAL);
         loop {
             ticker.tick().await;
             let connections = self.gateway.connections.get() * CONNECTION_BYTES;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::maintenance::recovery::{
     CLOCK_SYNC_INTERVAL, Recovered, max_cluster_time, recover,
@@ -23,6 +23,7 @@ use orbweb_protocol::identity::DiskId;
 use orbweb_protocol::ids::{NodeName, Slot};
 use orbweb_protocol::time::WallClock;
 use orbweb_runtime::tasks::lock;
+use orbweb_runtime::timer::Timer;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
 use orbweb_storage::secret_fingerprints::SecretFingerprints;
@@ -58,6 +59,7 @@ pub(crate) struct Persistence {
     wait_timeout: Duration,
     replication_factor: usize,
     wall_clock: WallClock,
+    timer: Timer,
     engine_sender: EngineSender,
     engine: EngineHandle,
     /// Signals that an operation waits for the disk.
@@ -90,6 +92,7 @@ pub(crate) struct PersistenceHandles {
     pub(crate) flush_requested: Arc<Notify>,
     pub(crate) cluster_clock: Arc<ClusterClock>,
     pub(crate) wall_clock: WallClock,
+    pub(crate) timer: Timer,
 }
 
 /// The data and the write-ahead log files of the previous run.
@@ -117,7 +120,14 @@ impl Persistence {
     pub(crate) fn open(
         config: &Config,
         storage: Arc<dyn Storage>,
-        PersistenceHandles { engine_sender, engine, flush_requested, cluster_clock, wall_clock }: PersistenceHandles,
+        PersistenceHandles {
+            engine_sender,
+            engine,
+            flush_requested,
+            cluster_clock,
+            wall_clock,
+            timer,
+        }: PersistenceHandles,
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
         let files = storage.open(path)?;
@@ -176,6 +186,7 @@ impl Persistence {
             wait_timeout: config.data_wait,
             replication_factor: config.copies.into(),
             wall_clock,
+            timer,
             engine_sender,
             engine,
             flush_requested,
@@ -251,12 +262,11 @@ impl Persistence {
     }
 
     async fn write_loop(&self, mut membership: Option<MembershipHandle>) {
-        let mut ticker = interval(if self.sync_interval.is_zero() {
+        let mut ticker = self.timer.ticker(if self.sync_interval.is_zero() {
             CLOCK_WRITE_INTERVAL
         } else {
             self.sync_interval
         });
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut backoff = RETRY_BACKOFF[0];
         let mut clock_written_at = Instant::now();
         loop {

@@ -1,6 +1,6 @@
-//! Helpers for all crates that do I/O: supervised [`tasks`], the [`memory`] budget, the [`log`], [`mod@metrics`], token
-//! buckets for a [`rate_limit`], the table of [`pending_calls`], and bounded readers of [`files`] and of a
-//! [`request_body`]. Nothing here knows a client protocol or the state machines.
+//! Helpers for all crates that do I/O: supervised [`tasks`], the [`timer`], the [`memory`] budget, the [`log`],
+//! [`mod@metrics`], token buckets for a [`rate_limit`], the table of [`pending_calls`], and bounded readers of [`files`]
+//! and of a [`request_body`]. Nothing here knows a client protocol or the state machines.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -22,3 +22,5 @@ pub mod root_cas;
 pub mod sanitize;
 pub mod secret;
 pub mod tasks;
+pub mod timer;
+pub mod wake_flag;

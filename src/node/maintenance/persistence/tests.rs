@@ -38,6 +38,7 @@ impl Storage for HangingStorage {
 
 fn handles(engine_sender: EngineSender, engine: EngineHandle) -> PersistenceHandles {
     PersistenceHandles {
+        timer: Timer::default(),
         engine_sender,
         engine,
         flush_requested: Arc::default(),

@@ -1,11 +1,12 @@
 //! Lets a task with several sources of events poll only those that have woken it. Polling an idle channel or timer costs
-//! some hundred instructions, and the engine would do that twice for each event.
+//! some hundred instructions, and an event loop would do that twice for each event.
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// Remembers whether one source has woken the task since it was last found idle.
-pub(crate) struct WakeFlag {
+pub struct WakeFlag {
     state: Arc<State>,
     /// The source gets this waker instead of the task's.
     waker: Waker,
@@ -17,14 +18,18 @@ struct State {
 }
 
 impl WakeFlag {
-    /// `task` is the waker of the task that will poll the source.
-    pub(crate) fn new(task: &Waker) -> Self {
+    /// Creates a flag for a source that only the calling task will poll.
+    pub async fn for_this_task() -> Self {
+        poll_fn(|context| Poll::Ready(Self::new(context.waker()))).await
+    }
+
+    fn new(task: &Waker) -> Self {
         let state = Arc::new(State { is_woken: AtomicBool::new(true), task: task.clone() });
         Self { waker: Waker::from(state.clone()), state }
     }
 
     /// Polls the source, unless it was pending and hasn't woken the task since.
-    pub(crate) fn poll<T>(&self, source: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pub fn poll<T>(&self, source: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         // The flag is cleared before the poll, so that a wake-up during the poll isn't lost.
         if !self.state.is_woken.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
@@ -36,6 +41,14 @@ impl WakeFlag {
             self.state.is_woken.store(true, Ordering::Release);
         }
         poll
+    }
+
+    /// Waits for the source's next event. Cancel safe.
+    pub fn next<T>(
+        &self,
+        mut source: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> impl Future<Output = T> {
+        poll_fn(move |_| self.poll(&mut source))
     }
 }
 
