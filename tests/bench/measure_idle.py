@@ -1,13 +1,14 @@
 """Measures what an idle node costs; run by `tests/bench/measure idle`.
 
-Two nodes store keys of a sharded database, or users with an attribute and streams with a publication. Each node has a
-replica of everything. The longest pause is the most CPU time that a node's main thread has used between two samples,
-which are about a millisecond apart.
+Two nodes store keys of a sharded database, or users with an attribute and streams with a publication, or have idle
+clients. Each node has a replica of everything. The longest pause is the most CPU time that a node's main thread has
+used between two samples, which are about a millisecond apart.
 """
 
 import argparse
 import asyncio
 import pathlib
+import resource
 import time
 from typing import Any
 
@@ -15,7 +16,9 @@ from harness import Cluster
 from harness.advice import setting
 from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.bulk import Bulk
+from harness.light_clients import LightClients
 from harness.redis import redis_cluster
+from harness.settings import RARE_PINGS, token
 from measure_keys import fill
 from measure_memory import LONG, TEXT
 
@@ -46,10 +49,18 @@ async def add_users_and_streams(nodes: Cluster, number: int) -> None:
         await bulk.broadcast([f"long:{n}" for n in range(number)], data=TEXT)
 
 
-async def measure(keys: int, users: int, options: argparse.Namespace) -> dict[str, float]:
-    async with redis_cluster(2, one_thread=False, args=[*LONG, *setting('values.sharded=["*"]')]) as nodes:
+async def connect(clients: LightClients, nodes: Cluster, number: int) -> None:
+    for index, node in enumerate(nodes):
+        await clients.connect_many(node, [token(f"client-{n}") for n in range(index, number, len(nodes))])
+    assert len(clients.connected) == number, f"only {len(clients.connected)} clients have connected: see `ulimit -Hn`"
+
+
+async def measure(options: argparse.Namespace, keys: int = 0, users: int = 0, connections: int = 0) -> dict[str, float]:
+    args = [*LONG, *RARE_PINGS, *setting('values.sharded=["*"]')]
+    async with redis_cluster(2, one_thread=False, args=args) as nodes, LightClients() as clients:
         await fill([node.redis_port for node in nodes], range(keys), TEXT.encode())
         await add_users_and_streams(nodes, users)
+        await connect(clients, nodes, connections)
         await nodes.wait_healthy()
         await asyncio.sleep(options.rest)
         return await asyncio.to_thread(idle_cost, [node.pid for node in nodes], options.seconds)
@@ -59,18 +70,24 @@ def main() -> None:
     numbers = {
         "keys": (35_000, "keys; another run has ten times as many"),
         "users": (100_000, "users, and as many streams"),
+        "connections": (200, "connections; another run has a hundred times as many"),
         "rest": (20, "seconds between the last write and the measurement"),
         "seconds": (10, "duration of each measurement"),
     }
     options = add_int_options(parser(__doc__, "idle"), numbers).parse_args()
-    cases = {
-        "empty": (0, 0),
-        f"{options.keys:,} keys": (options.keys, 0),
-        f"{10 * options.keys:,} keys": (10 * options.keys, 0),
-        f"{options.users:,} users and streams": (0, options.users),
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
+    cases: dict[str, dict[str, int]] = {
+        "empty": {},
+        f"{options.keys:,} keys": {"keys": options.keys},
+        f"{10 * options.keys:,} keys": {"keys": 10 * options.keys},
+        f"{options.users:,} users and streams": {"users": options.users},
+        f"{options.connections:,} connections": {"connections": options.connections},
+        f"{100 * options.connections:,} connections": {"connections": 100 * options.connections},
     }
     found: dict[str, Any] = {"machine": machine()}
-    found |= {name: asyncio.run(measure(keys, users, options)) for name, (keys, users) in cases.items()}
+    found |= {name: asyncio.run(measure(options, **sizes)) for name, sizes in cases.items()}
     text = "{cpu_ms_per_second} ms of CPU a second, longest pause {longest_pause_ms} ms"
     print_results(found, [(name, text.format(**found[name])) for name in cases], options.json)
 

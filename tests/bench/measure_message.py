@@ -53,8 +53,9 @@ PAYLOAD = "x" * 126
 PAUSE_S = 0.015
 # Enough to fill a history, so that each later message evicts one.
 WARM_UP_MESSAGES = 150
-# Most periodic work repeats after this time.
-IDLE_S = 5
+# Periodic work repeats after this time. Each count lasts a multiple of it, so the idle work can be subtracted exactly.
+PERIOD_S = 5
+IDLE_ROUNDS = 3
 TIMEOUT_S = 180
 
 Counts = dict[str, float]
@@ -103,10 +104,11 @@ class Profiler:
         await asyncio.gather(*map(send, self.nodes))
 
     async def count(self, work: Callable[[], Awaitable[None]]) -> tuple[list[Counter[str]], float]:
-        """Returns each node's counts during the work, and its duration in seconds."""
+        """Returns each node's counts during the work and the rest of its last period, and that time in seconds."""
         await self.command("zero")
         started = time.monotonic()
         await work()
+        await asyncio.sleep((started - time.monotonic()) % PERIOD_S)
         seconds = time.monotonic() - started
 
         await self.command("dump")
@@ -135,11 +137,11 @@ async def count_rounds(
     profiler: Profiler, send: Callable[[], Awaitable[None]], options: argparse.Namespace
 ) -> dict[str, Counts]:
     """Returns each role's counts for one message: the medians of all rounds."""
-    idle, idle_seconds = await profiler.count(lambda: asyncio.sleep(IDLE_S))
+    idle = [await profiler.count(lambda: asyncio.sleep(PERIOD_S / 2)) for _ in range(IDLE_ROUNDS)]
     rounds = [await profiler.count(send) for _ in range(options.rounds)]
 
     def median(node: int, name: str) -> float:
-        idle_rate = idle[node][name] / idle_seconds
+        idle_rate = statistics.median(counts[node][name] / seconds for counts, seconds in idle)
         own = [counts[node][name] - idle_rate * seconds for counts, seconds in rounds]
         return statistics.median(own) / options.messages
 

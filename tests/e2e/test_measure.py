@@ -28,9 +28,9 @@ RUNS = {
         *((f"300 keys: longest write {when}", r"\d+ ms") for when in ("in a join", "in a drain", "in a kill")),
         ("300 keys: start from data_dir", r"[\d.]+ s"),
     ],
-    "idle --keys 10 --users 10 --rest 0 --seconds 1": [
+    "idle --keys 10 --users 10 --connections 1 --rest 0 --seconds 1": [
         (data, r"[\d.]+ ms of CPU a second, longest pause [\d.]+ ms")
-        for data in ("empty", "10 keys", "100 keys", "10 users and streams")
+        for data in ("empty", "10 keys", "100 keys", "10 users and streams", "100 connections")
     ],
     "memory --users 50 --streams 50 --publications 1 --seconds 1": [
         (f"50 {kept}, {kind}", r"[\d.]+ \+ [\d.]+ \+ [\d.]+ MB .* -?\d+ bytes each")
