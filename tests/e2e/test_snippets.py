@@ -1,0 +1,68 @@
+"""Runs the code that the README and the recipe for tokens show."""
+
+import asyncio
+import os
+import pathlib
+import re
+import subprocess
+import sys
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from harness import DEADLINE_S, Raw, cluster, eventually
+from harness.browser import chromium
+from harness.js_client import MODULES
+from harness.settings import TOKEN_SECRET
+from harness.terminal import commands
+from playwright.async_api import expect
+from test_demo import line_with, start
+
+ROOT = pathlib.Path(__file__).parents[2]
+# For each language: the command that reads a program, and what the program needs around the manual's function.
+SIGNERS = {
+    "php": (["php"], "<?php {code} echo orbweb_token('Zoë?>');"),
+    "js": (["node", "--input-type=module"], "{code} console.log(orbwebToken('Zoë?>'));"),
+    "python": ([sys.executable], "{code}\nprint(orbweb_token('Zoë?>'))"),
+}
+
+
+def first_block(page, language):
+    return re.search(rf"(?s)```{language}\n(.*?)```", page.read_text())[1]
+
+
+@pytest.mark.parametrize("language", SIGNERS)
+async def test_a_node_accepts_the_token_that_a_backend_signs(language):
+    command, program = SIGNERS[language]
+    program = program.format(code=first_block(ROOT / "docs/recipes/tokens.md", language))
+    environment = {**os.environ, "TOKEN_SECRET": TOKEN_SECRET}
+    token = subprocess.run(command, input=program, env=environment, check=True, capture_output=True, text=True).stdout
+
+    async with cluster(1) as nodes, await Raw.dial(nodes[0].ws) as client:
+        connected = await client.connect(token=token.strip())
+        assert "#Zoë?>" in connected["subs"] and connected["expires"]
+
+
+@pytest.mark.xdist_group("demo")
+async def test_the_page_of_the_readme_shows_what_its_backend_publishes(tmp_path):
+    demo = await start()
+    try:
+        ports = [re.search(r":(\d+)/demo", await line_with("/demo", demo))[1] for _ in range(2)]
+        key = (await line_with("--api-key", demo)).split()[-1]
+        publish = commands(ROOT / "README.md")["Send a message to a page"].replace("8002", ports[1])
+        html = first_block(ROOT / "README.md", "html").replace("8001", ports[0])
+        site = web.Application()
+        site.router.add_static("/", tmp_path)
+        (tmp_path / "page.html").write_text(html)
+
+        async with TestServer(site) as server, chromium() as browser:
+            page, sdk = await browser.new_page(), MODULES / "node_modules/centrifuge/dist/centrifuge.js"
+            await page.route("https://unpkg.com/**", lambda route: route.fulfill(path=sdk))
+            await page.goto(f"http://localhost:{server.port}/page.html")
+            await eventually(lambda: page.evaluate("room.state === 'subscribed'"), what="the page subscribes")
+
+            subprocess.run(["bash", "-c", publish], env={**os.environ, "KEY": key}, check=True)
+            await expect(page.locator("body")).to_have_text("Hello")
+    finally:
+        demo.terminate()
+        await asyncio.wait_for(demo.wait(), DEADLINE_S)
