@@ -52,7 +52,7 @@ declare_settings! {
     #[derive(Clone, PartialEq, Eq, Debug)]
     pub struct ApiConfig in "api." {
         /// Keys for the server API. Several are allowed, so that you can rotate them without downtime; `orbweb status`
-        /// uses the first. Without a key, the server API is disabled. A plain string is a key with all rights. A table
+        /// uses the first. Without a key, the server API is disabled. A plain string is a key with all permissions. A table
         /// is a key with a `name`, which appears in logs and metrics, and `rights`: a list of `publish`, `read` and
         /// `manage`. The table contains the key as `secret`, or only its hash as `sha256`.
         pub keys: ApiKeys => allowed(API_KEYS_ALLOWED), secret, reloadable, cluster_wide;

@@ -97,7 +97,7 @@ declare_settings! {
         /// The address that is advertised to clients that query a node as their Sentinel. Default: `redis.listen`; if
         /// that is 0.0.0.0, its port on the address advertised to other nodes.
         pub advertise: Option<AdvertisedAddress>;
-        /// The password for the Redis port; it grants all rights. At least 16 characters if other machines can reach
+        /// The password for the Redis port; it grants all permissions. At least 16 characters if other machines can reach
         /// the port. Without `redis.tls.cert`, it is sent unencrypted. Default: none.
         pub password: Option<SecretString> =>
             allowed("a non-empty string"),
@@ -105,7 +105,7 @@ declare_settings! {
             reloadable;
         /// A file that contains this password, instead of `redis.password`.
         pub password_file: Option<PathBuf> => reloadable;
-        /// Whether each key in `api.keys` is also a password for the Redis port. The right `publish` allows publishing,
+        /// Whether each key in `api.keys` is also a password for the Redis port. The permission `publish` allows publishing,
         /// `read` allows subscribing and reading values, and `manage` allows writing values. A write that returns a
         /// value or its length, such as `INCR`, needs `manage` and `read`.
         pub api_keys: bool = false => reloadable;
