@@ -4,7 +4,6 @@ import asyncio
 import os
 import pathlib
 import re
-import subprocess
 import sys
 
 import pytest
@@ -27,16 +26,23 @@ SIGNERS = {
 }
 
 
-def first_block(page, language):
+def first_block(page: pathlib.Path, language: str) -> str:
     return re.search(rf"(?s)```{language}\n(.*?)```", page.read_text())[1]
 
 
+async def output_of(command: list[str], program: str, **variables: str) -> str:
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, env=os.environ | variables)
+    output, _ = await process.communicate(program.encode())
+    assert process.returncode == 0, output
+    return output.decode()
+
+
 @pytest.mark.parametrize("language", SIGNERS)
-async def test_a_node_accepts_the_token_that_a_backend_signs(language):
+async def test_a_node_accepts_the_token_that_a_backend_signs(language: str) -> None:
     command, program = SIGNERS[language]
     program = program.format(code=first_block(ROOT / "docs/recipes/tokens.md", language))
-    environment = {**os.environ, "TOKEN_SECRET": TOKEN_SECRET}
-    token = subprocess.run(command, input=program, env=environment, check=True, capture_output=True, text=True).stdout
+    token = await output_of(command, program, TOKEN_SECRET=TOKEN_SECRET)
 
     async with cluster(1) as nodes, await Raw.dial(nodes[0].ws) as client:
         connected = await client.connect(token=token.strip())
@@ -44,7 +50,7 @@ async def test_a_node_accepts_the_token_that_a_backend_signs(language):
 
 
 @pytest.mark.xdist_group("demo")
-async def test_the_page_of_the_readme_shows_what_its_backend_publishes(tmp_path):
+async def test_the_page_of_the_readme_shows_what_its_backend_publishes(tmp_path: pathlib.Path) -> None:
     demo = await start()
     try:
         ports = [re.search(r":(\d+)/demo", await line_with("/demo", demo))[1] for _ in range(2)]
@@ -61,7 +67,7 @@ async def test_the_page_of_the_readme_shows_what_its_backend_publishes(tmp_path)
             await page.goto(f"http://localhost:{server.port}/page.html")
             await eventually(lambda: page.evaluate("room.state === 'subscribed'"), what="the page subscribes")
 
-            subprocess.run(["bash", "-c", publish], env={**os.environ, "KEY": key}, check=True)
+            await output_of(["bash"], publish, KEY=key)
             await expect(page.locator("body")).to_have_text("Hello")
     finally:
         demo.terminate()
