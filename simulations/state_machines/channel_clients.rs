@@ -73,7 +73,7 @@ impl Subscriber {
         self.received_on_connection.clear();
     }
 
-    /// What the gateway requests when the client subscribes.
+    /// The recovery that the gateway requests when the client subscribes.
     pub(crate) fn recover(&self) -> Recover {
         let recover = self.position.map_or(Recover::No, Recover::From);
         if self.received_on_connection.is_empty() { recover } else { recover.again() }
