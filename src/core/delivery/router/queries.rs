@@ -33,7 +33,7 @@ const RETRY_INTERVAL_MS: u64 = 2_000;
 /// frames) doesn't signal when it starts to carry frames.
 const LINK_DOWN_RETRY_INTERVAL_MS: u64 = 250;
 /// The longest delay between retries of a catch-up. Its owner may wait for missing replicas for seconds, with a catch-up
-/// for each channel, so the delay grows with the query's age.
+/// for each channel, so the delay doubles up to this limit.
 const CATCH_UP_BACKOFF_MS_MAX: u64 = 400;
 
 /// Why a query was sent, with the state that is needed to handle its response.
@@ -120,8 +120,9 @@ impl PendingQuery {
     /// Schedules a retry after a short delay, because a response was inconclusive.
     pub(super) fn retry_soon(&mut self, now: Millis) {
         let delay_ms = match self.purpose {
-            Purpose::CatchUp => (now.since(self.started_at) / 4)
-                .clamp(NOT_OWNER_BACKOFF_MS, CATCH_UP_BACKOFF_MS_MAX),
+            Purpose::CatchUp => {
+                now.since(self.started_at).clamp(NOT_OWNER_BACKOFF_MS, CATCH_UP_BACKOFF_MS_MAX)
+            }
             _ => NOT_OWNER_BACKOFF_MS,
         };
         (self.unanswered_since, self.retry) = (None, Backoff::start(now, delay_ms));
