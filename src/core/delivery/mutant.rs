@@ -27,4 +27,6 @@ orbweb_protocol::rules! {
     CountDropsAtOnce = "count-drops-at-once",
     /// A node learns which channels have lost publications, and ends their subscriptions.
     ReportMissedChannels = "report-missed-channels",
+    /// It also learns which slots were taken over while it was presumed dead.
+    ReportLateSlots = "report-late-slots",
 }

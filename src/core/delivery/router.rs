@@ -272,6 +272,11 @@ impl Router {
             MissedChannels::Any => {
                 self.interests().iter_after(None).map(|(_, channel, _)| channel.clone()).collect()
             }
+            MissedChannels::InSlots(slots) => {
+                let all = self.interests().iter_after(None);
+                let affected = all.filter(|(slot, ..)| slots.contains(slot));
+                affected.map(|(_, channel, _)| channel.clone()).collect()
+            }
         };
 
         for channel in channels {

@@ -138,6 +138,9 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
                 FanoutMessage::Missed(MissedChannels::Listed(channels)) => {
                     ensure(channels.len() <= MISSED_CHANNELS_MAX, InvalidFrame::OutOfRange)
                 }
+                FanoutMessage::Missed(MissedChannels::InSlots(missed)) => {
+                    ensure(missed.iter().all(|slot| slot.0 < slots), InvalidFrame::Slot)
+                }
                 FanoutMessage::Missed(MissedChannels::Any)
                 | FanoutMessage::Accepted(_)
                 | FanoutMessage::Confirmed(_)

@@ -2,15 +2,21 @@
 //! their channels for that node's subscribers.
 use std::collections::BTreeSet;
 
+use crate::mutant::{Rule, is_disabled};
+use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::{FanoutMessage, MISSED_CHANNELS_MAX, MissedChannels};
+use orbweb_protocol::time::Millis;
 
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     /// The publications that the metric doesn't have yet.
     pub(super) uncounted: u64,
     /// `None` if the node has been notified of all.
-    pub(super) channels: Option<MissedChannels>,
+    channels: Option<MissedChannels>,
+    /// From this time on, the node was presumed dead. In the slots that this owner has won since, it has relayed nothing
+    /// to that node, and so recorded nothing.
+    presumed_dead_at: Option<Millis>,
 }
 
 impl Missed {
@@ -27,12 +33,29 @@ impl Missed {
                     self.add(channel);
                 }
             }
-            FanoutMessage::Missed(MissedChannels::Any) => self.channels = Some(MissedChannels::Any),
+            FanoutMessage::Missed(MissedChannels::Any | MissedChannels::InSlots(_)) => {
+                self.channels = Some(MissedChannels::Any);
+            }
             FanoutMessage::Publish { .. }
             | FanoutMessage::Accepted(_)
             | FanoutMessage::Confirmed(_)
             | FanoutMessage::Refused(..) => {}
         }
+    }
+
+    /// Records from when on the node is presumed dead.
+    pub(super) fn presume_dead(&mut self, at: Millis) {
+        self.presumed_dead_at.get_or_insert(at);
+    }
+
+    /// Returns the reports for the node, which has returned.
+    pub(super) fn take_reports(
+        &mut self,
+        ownership: &Ownership,
+    ) -> impl Iterator<Item = MissedChannels> + use<> {
+        let slots = self.presumed_dead_at.take().map(|at| ownership.slots_won_since(at));
+        let slots = slots.filter(|slots| !slots.is_empty() && !is_disabled(Rule::ReportLateSlots));
+        self.channels.take().into_iter().chain(slots.map(MissedChannels::InSlots))
     }
 
     fn add(&mut self, channel: &Channel) {

@@ -173,6 +173,7 @@ impl Peers {
         let peer = self.peers.get_mut(&node).expect("only a known node has a queue");
         if let Standing::Unlisted(until) | Standing::Missing(until) = peer.standing {
             peer.standing = Standing::GivenUp(until);
+            peer.missed.presume_dead(until);
         }
     }
 
@@ -236,12 +237,17 @@ impl Peer {
 
     /// Tells a live node which of its channels have a gap. The cluster's version includes its own only once it is live.
     fn report_missed(&mut self, cx: &Context<'_>) {
-        if self.standing == Standing::Live
-            && let Some(channels) = self.missed.channels.take()
-            && cx.ownership.cluster_state().protocol_version >= PROTOCOL_OF_MISSED_CHANNELS
+        if self.standing != Standing::Live {
+            return;
+        }
+
+        let reports = self.missed.take_reports(cx.ownership);
+        if cx.ownership.cluster_state().protocol_version >= PROTOCOL_OF_MISSED_CHANNELS
             && !is_disabled(Rule::ReportMissedChannels)
         {
-            self.channel.push(FanoutMessage::Missed(channels));
+            for channels in reports {
+                self.channel.push(FanoutMessage::Missed(channels));
+            }
         }
     }
 

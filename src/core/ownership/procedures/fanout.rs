@@ -1,5 +1,6 @@
 //! Decides when an owner may relay a publication without history, and to which nodes. The delivery state machine
 //! carries it (`delivery/fanout.rs`).
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -10,7 +11,7 @@ use crate::slot::output::Output;
 use crate::slot::state::{Role, SlotState};
 use crate::slot::subscribers::RequesterNodes;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::{Epoch, Incarnation};
+use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{NumberedPublication, PeerFrame, SlotEpoch};
 use orbweb_protocol::time::Millis;
@@ -76,6 +77,11 @@ impl Ownership {
     /// A number that grows whenever this node changes a promise.
     pub fn promise_generation(&self) -> u64 {
         self.slots.generation()
+    }
+
+    /// The slots that this node has won at this time or later.
+    pub fn slots_won_since(&self, time: Millis) -> BTreeSet<Slot> {
+        self.slots.won_since(time).collect()
     }
 
     /// Looks up an unchecked idempotency key, and logs it if it is new. Returns false if this node can't do so now.

@@ -41,6 +41,8 @@ pub(crate) struct Slots {
     states: Vec<SlotState>,
     /// How often a promise has changed since the start. Node leases rely on it.
     generation: u64,
+    /// When this node last won each slot that it has ever owned.
+    last_won_at: Vec<Option<Millis>>,
     /// The last count of the roles, if no role has changed since.
     cached_roles: OnceLock<Roles>,
     scan: Scan,
@@ -55,6 +57,7 @@ impl Slots {
         Self {
             states,
             generation: 0,
+            last_won_at: vec![None; slots.into()],
             cached_roles: OnceLock::new(),
             scan: Scan::new(slots),
             connections_rechecked_at: Millis(0),
@@ -168,7 +171,14 @@ impl Slots {
         missing: MissingDataWindow,
     ) -> Vec<RequesterInterest> {
         self.invalidate_roles();
+        self.last_won_at[slot.index()] = Some(now);
         self[slot].win(now, missing)
+    }
+
+    /// The slots that this node has won at this time or later, even if it no longer owns them.
+    pub(crate) fn won_since(&self, time: Millis) -> impl Iterator<Item = Slot> {
+        let wins = self.states.iter().zip(&self.last_won_at);
+        wins.filter(move |(_, won_at)| **won_at >= Some(time)).map(|(state, _)| state.id)
     }
 
     /// Ends this node's claim of a slot, without a promise to another node.

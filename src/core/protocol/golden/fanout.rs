@@ -39,5 +39,9 @@ pub(super) fn missed() -> Vec<PeerFrame> {
     let mut sender = ReliableChannel::new(2);
     sender.push(FanoutMessage::Missed(MissedChannels::Listed([channel()].into())));
     sender.push(FanoutMessage::Missed(MissedChannels::Any));
-    vec![PeerFrame::Reliable(sender.next_packet(Duration::ZERO).expect("a packet"))]
+    let channels = sender.next_packet(Duration::ZERO).expect("a packet");
+
+    sender.push(FanoutMessage::Missed(MissedChannels::InSlots([SLOT].into())));
+    let slots = sender.next_packet(Duration::ZERO).expect("a packet");
+    vec![PeerFrame::Reliable(channels), PeerFrame::Reliable(slots)]
 }

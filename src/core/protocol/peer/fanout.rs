@@ -23,6 +23,8 @@ pub enum MissedChannels {
     Listed(BTreeSet<Channel>),
     /// They are too many to list, so any channel may be among them.
     Any,
+    /// The owner took these slots over without knowing the node's subscribers, so any of their channels may be.
+    InSlots(BTreeSet<Slot>),
 }
 
 /// A publication without history, with the numbers by which a receiver detects a duplicate.
@@ -92,6 +94,9 @@ impl ChannelMessage for FanoutMessage {
             }
             Self::Missed(MissedChannels::Listed(channels)) => {
                 size_of::<Self>() + channels.iter().map(|it| it.as_str().len()).sum::<usize>()
+            }
+            Self::Missed(MissedChannels::InSlots(slots)) => {
+                size_of::<Self>() + slots.len() * size_of::<Slot>()
             }
             Self::Confirmed(numbers) => size_of::<Self>() + size_of_val(&numbers[..]),
         }

@@ -243,6 +243,26 @@ fn only_the_subscribers_that_have_missed_a_publication_learn_of_a_gap() {
 }
 
 #[test]
+fn an_owner_that_took_over_while_a_node_was_presumed_dead_reports_a_gap() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    let placement = &mesh.machines[&owner].ownership().cluster_state().placement;
+    let mut others = (0..).map(|number| Channel::parse(&format!("other{number}")).expect("a name"));
+    let unmoved = others.find(|it| placement.preferred_owner(it.slot(SLOTS)) == Some(successor));
+    mesh.request_on(third, unmoved.expect("a channel"), subscription());
+    subscribe(&mut mesh, third);
+
+    let machine = stall(&mut mesh, third);
+    mesh.idle(DEPARTURE_TTL_MS + 1_000);
+    mesh.kill(owner);
+    mesh.idle(1_000);
+    publish(&mut mesh, successor, "missed");
+
+    resume(&mut mesh, machine);
+    assert_eq!(received(&mesh, third), [""; 0]);
+    assert_eq!(mesh.gaps, [(third, news())]);
+}
+
+#[test]
 fn if_too_many_channels_have_lost_publications_all_subscribers_of_the_node_learn_of_a_gap() {
     let (mut mesh, [owner, _, third]) = cluster();
     subscribe(&mut mesh, third);
