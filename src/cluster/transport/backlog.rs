@@ -1,5 +1,5 @@
 //! A bounded frame queue for one lane of a link. A push never waits for capacity. Small frames are appended to one
-//! buffer, which the writer passes to QUIC without a copy. A push wakes no writer: see `stream_writer.rs`.
+//! buffer, which the writer passes to QUIC as one chunk. A push wakes no writer: see `stream_writer.rs`.
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
@@ -70,12 +70,19 @@ struct FrameQueue {
 }
 
 impl FrameQueue {
-    /// Turns the buffer into a chunk.
+    /// Moves the bytes of the buffer into a chunk. A small buffer is copied, and reused.
     fn seal_buffer(&mut self) {
-        if !self.buffer.is_empty() {
-            let frames = std::mem::take(&mut self.buffered_frames);
-            self.chunks.push_back((std::mem::take(&mut self.buffer).into(), frames));
+        if self.buffer.is_empty() {
+            return;
         }
+
+        let chunk = if self.buffer.capacity() <= COPY_BYTES_MAX {
+            Bytes::copy_from_slice(&self.buffer)
+        } else {
+            std::mem::take(&mut self.buffer).into()
+        };
+        self.buffer.clear();
+        self.chunks.push_back((chunk, std::mem::take(&mut self.buffered_frames)));
     }
 
     /// Seals a buffer that has to wait for the writer. Chunks pile up while the peer is stalled, and the limit doesn't

@@ -17,6 +17,8 @@ pub(super) struct RunClock {
     runtime: Arc<dyn Runtime>,
     /// No timer sleeps for longer, so a longer gap between two readings is a stall.
     tick: Duration,
+    /// How late a timer may fire.
+    slack: Duration,
     state: Arc<Mutex<State>>,
 }
 
@@ -31,21 +33,7 @@ struct State {
 impl RunClock {
     pub(super) fn new(runtime: Arc<dyn Runtime>, tick: Duration) -> Self {
         let state = State { read_at: runtime.now(), stalled: Duration::ZERO };
-        Self { runtime, tick, state: Arc::new(Mutex::new(state)) }
-    }
-
-    fn read(&self) -> State {
-        let mut state = lock(&self.state);
-        let now = self.runtime.now();
-        let gap = now - state.read_at;
-        state.read_at = now;
-
-        // The slack of a timer counts even in a stall. Without links, all gaps are long, and the clock must still advance.
-        let slack = self.tick / 4;
-        if gap > self.tick + slack {
-            state.stalled += gap - slack;
-        }
-        *state
+        Self { runtime, tick, slack: tick / 4, state: Arc::new(Mutex::new(state)) }
     }
 
     /// The real time at which a timer fires. If that is early, quinn sets the timer again.
@@ -70,8 +58,15 @@ impl Runtime for RunClock {
     }
 
     fn now(&self) -> Instant {
-        let State { read_at, stalled } = self.read();
-        read_at - stalled
+        let mut state = lock(&self.state);
+        let now = self.runtime.now();
+        let previous = std::mem::replace(&mut state.read_at, now);
+
+        // The slack of a timer counts even in a stall. Without links, all gaps are long, and the clock must still advance.
+        if now > previous + (self.tick + self.slack) {
+            state.stalled += now - previous - self.slack;
+        }
+        now - state.stalled
     }
 }
 
