@@ -1,6 +1,8 @@
 //! Dialects: adapters for the client protocols of other servers, such as Pusher. The gateway manages connections,
 //! subscriptions and limits as it does for native clients. A [`Dialect`] only translates messages: it has no connection
 //! state, and never blocks.
+pub(crate) mod client;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -15,8 +17,8 @@ use super::token::Grant;
 use orbweb_centrifuge::Push;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::ClientId;
-use orbweb_protocol::message::{ClientInfo, Message, Publication};
+use orbweb_protocol::ids::{ClientId, Position};
+use orbweb_protocol::message::{ClientInfo, Message, Publication, Recover};
 
 /// Accepts the clients that use a dialect.
 pub trait DialectAcceptor: fmt::Debug + Send + Sync {
@@ -85,7 +87,7 @@ pub trait Dialect: fmt::Debug + Send + Sync {
     fn decode(&self, message: &str, client: &ClientInfo) -> ClientAction;
 
     /// Encodes the confirmation of a subscription. `last` has the publications that follow immediately, or is `None` if
-    /// the client was already subscribed. An empty result means that the confirmation is sent with the channel's
+    /// the client has the last one. An empty result means that the confirmation is sent with the channel's
     /// [members](Self::encode_members).
     fn encode_subscribed(&self, channel: &str, last: Option<&[Publication]>) -> Vec<u8>;
 
@@ -94,6 +96,9 @@ pub trait Dialect: fmt::Debug + Send + Sync {
 
     /// Encodes a push. An empty result means that clients don't receive it.
     fn encode_push(&self, push: &Push<'_>) -> Vec<u8>;
+
+    /// Encodes a notice for a client that resumes.
+    fn encode_progress(&self, channel: &str, progress: Progress) -> Vec<u8>;
 
     /// Called for each publication of a client, once it is authorized.
     fn on_publish(&self, channel: &Channel, message: &Message);
@@ -122,7 +127,7 @@ pub enum ClientAction {
     /// Only send this reply.
     Reply(Vec<u8>),
     /// Subscribe the client.
-    Subscribe(GrantedChannel),
+    Subscribe(Box<GrantedChannel>),
     /// Unsubscribe the client.
     Unsubscribe(Channel),
     /// Publish to the other subscribers of a channel. Nothing is stored.
@@ -160,6 +165,30 @@ pub struct GrantedChannel {
     pub wants_last_publication: bool,
     /// Whether its application has signed the subscription. If so, no backend is called.
     pub is_signed: bool,
+    /// Set if the client tracks its positions.
+    pub resume: Option<Resume>,
+}
+
+/// The request of a client that tracks its positions.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Resume {
+    /// What it has received in its previous subscription to the channel.
+    pub from: Recover,
+    /// Its earlier connections. A publication that excludes one of them isn't for this one either.
+    pub previous: Vec<ClientId>,
+}
+
+/// How far a client that resumes has come in a channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// It has everything up to this position.
+    At(Position),
+    /// The publication that follows has this offset.
+    Next(u64),
+    /// The publication with this offset excludes it.
+    Skipped(u64),
+    /// It may have missed publications that it won't get.
+    Gap,
 }
 
 /// A publication from a client.

@@ -17,7 +17,7 @@ use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::Query;
 
-use super::dialect::Dialect;
+use super::dialect::client::DialectClient;
 use super::forwarding::EmulationAddress;
 use super::limits::ConnectionQuota;
 use super::refusals::Cause;
@@ -96,7 +96,7 @@ pub(super) struct Session {
     /// The address to which the client sends commands in separate HTTP requests. The connect reply includes it.
     pub(super) address: Option<Box<EmulationAddress>>,
     /// Set if the client uses another protocol.
-    pub(super) dialect: Option<Arc<dyn Dialect>>,
+    pub(super) dialect: Option<Arc<DialectClient>>,
     /// The limits for the client's address and user; see [`super::limits`].
     pub(super) quota: ConnectionQuota,
 }

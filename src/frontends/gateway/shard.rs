@@ -344,11 +344,12 @@ impl<S: Socket> Shard<S> {
         }
         for subscription in effects.subscribed {
             let dialect = connection.session.dialect.as_ref();
-            if dialect.is_some_and(|dialect| dialect.has_members(&subscription.channel)) {
+            if let Some(dialect) = dialect.filter(|it| it.has_members(&subscription.channel)) {
                 let trailing = effects.replies.to_vec();
                 effects.replies.clear();
-                // These clients have no positions, and miss publications while they wait for the list anyway.
-                let subscription = NewSubscription { replay: None, ..subscription };
+                // A client without positions misses publications while it waits for the list anyway.
+                let replay = if dialect.resumes() { subscription.replay } else { None };
+                let subscription = NewSubscription { replay, ..subscription };
                 pending_members.push(PendingMember { key, subscription, trailing });
             } else {
                 self.replays.replace(key, &subscription.channel, subscription.replay);

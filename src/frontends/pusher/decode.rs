@@ -11,6 +11,7 @@ use super::encode::{
     UNAUTHORIZED, command_error, pong, signin_success, subscription_error, truncate,
 };
 use super::event_data::{CLIENT_EVENT_PREFIX, TaggedData, socket_id};
+use super::resume::ResumeData;
 use super::schema::name_or_number;
 use super::user_id::{self, USER_ID_BYTES_MAX};
 use orbweb_gateway::Cause;
@@ -40,6 +41,8 @@ struct SubscribeData {
     auth: Option<String>,
     #[serde(default)]
     channel_data: Option<String>,
+    #[serde(default)]
+    resume: Option<ResumeData>,
 }
 
 #[derive(Deserialize)]
@@ -146,7 +149,7 @@ fn subscribe(app: &App, data: &SubscribeData, client: &ClientInfo) -> ClientActi
         };
     }
     match authorize(app, data, client) {
-        Ok(granted) => ClientAction::Subscribe(granted),
+        Ok(granted) => ClientAction::Subscribe(granted.into()),
         Err(refused) => refuse(name, refused),
     }
 }
@@ -159,7 +162,7 @@ fn refuse(name: &str, SubscribeError { cause, status, reason }: SubscribeError) 
 /// Validates and authorizes a subscription.
 fn authorize(
     app: &App,
-    SubscribeData { channel: name, auth, channel_data }: &SubscribeData,
+    SubscribeData { channel: name, auth, channel_data, resume }: &SubscribeData,
     client: &ClientInfo,
 ) -> Result<GrantedChannel, SubscribeError> {
     let channel =
@@ -188,12 +191,20 @@ fn authorize(
         }
     };
     let grant = grant.map_err(|reason| SubscribeError::new(Cause::Command, reason))?;
-    let grant = Grant { recovery: Some(kind.is_cache), ..grant };
+
+    let resume = resume.as_ref().map(ResumeData::parse).transpose();
+    let resume = resume.map_err(|reason| SubscribeError::new(Cause::Command, reason))?;
+    let recovery = match resume {
+        // The namespace decides.
+        Some(_) if !kind.is_cache => None,
+        _ => Some(kind.is_cache),
+    };
     Ok(GrantedChannel {
         channel,
-        grant,
+        grant: Grant { recovery, ..grant },
         wants_last_publication: kind.is_cache,
         is_signed: kind.needs_auth,
+        resume,
     })
 }
 

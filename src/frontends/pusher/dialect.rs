@@ -8,10 +8,10 @@ use serde::Deserialize;
 
 use super::app::{App, Apps, ChannelKind};
 use super::encode::{self, UNKNOWN_APP, truncate};
-use super::{decode, event_data, webhooks};
+use super::{decode, event_data, resume, webhooks};
 use orbweb_centrifuge::Push;
 use orbweb_gateway::dialect::{
-    ClientAction, CloseReason, Dialect, DialectAcceptor, DialectHandshake, Rejection,
+    ClientAction, CloseReason, Dialect, DialectAcceptor, DialectHandshake, Progress, Rejection,
 };
 use orbweb_gateway::{Cause, Origins};
 use orbweb_protocol::channel::Channel;
@@ -98,6 +98,14 @@ impl Dialect for App {
 
     fn encode_push(&self, push: &Push<'_>) -> Vec<u8> {
         encode::push(self, push)
+    }
+
+    fn encode_progress(&self, channel: &str, progress: Progress) -> Vec<u8> {
+        // The messages for a user have no position: they wait in the inbox.
+        match channel.strip_prefix(&*self.prefix) {
+            Some(name) => resume::encode_progress(name, progress),
+            None => Vec::new(),
+        }
     }
 
     fn on_publish(&self, channel: &Channel, message: &Message) {

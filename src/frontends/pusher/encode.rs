@@ -30,7 +30,7 @@ const TERMINAL_CODES: std::ops::Range<u16> = 4000..4100;
 
 /// A message to a client.
 #[derive(Serialize)]
-struct PusherEvent<'a> {
+pub(super) struct PusherEvent<'a> {
     event: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     channel: Option<&'a str>,
@@ -40,12 +40,16 @@ struct PusherEvent<'a> {
 }
 
 impl PusherEvent<'_> {
-    fn to_json(&self) -> Vec<u8> {
+    pub(super) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings always serialize")
     }
 }
 
-fn channel_event<'a>(event: &'a str, channel: &'a str, data: &'a str) -> PusherEvent<'a> {
+pub(super) fn channel_event<'a>(
+    event: &'a str,
+    channel: &'a str,
+    data: &'a str,
+) -> PusherEvent<'a> {
     PusherEvent { event, channel: Some(channel), data, user_id: None }
 }
 

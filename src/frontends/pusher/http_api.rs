@@ -17,12 +17,12 @@ use tokio::time::timeout;
 
 use super::app::{App, Apps, ChannelKind, USER_CHANNEL_PREFIX};
 use super::auth::{AuthError, SignedRequest};
-use super::health;
 use super::schema::{
     BatchBody, ChannelsResult, ClientCount, EventBody, HistoryResult, ListedUser, PresenceEntry,
     PresenceResult, PresenceStatsResult,
 };
 use super::user_id::UserId;
+use super::{health, resume};
 use orbweb_api::{Api, ApiError};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
@@ -59,7 +59,8 @@ pub fn routes(apps: Arc<Apps>, api: Arc<Api>) -> Router {
     let add =
         |router: Router<ApiState>, (path, route)| router.route(&format!("{prefix}{path}"), route);
     let router = routes.into_iter().fold(Router::new(), add);
-    router.with_state(ApiState { apps, api: api.clone() }).merge(health::routes(&prefix, api))
+    let router = router.with_state(ApiState { apps, api: api.clone() });
+    router.merge(health::routes(&prefix, api)).merge(resume::routes(&prefix))
 }
 
 /// An error response: its status and message.

@@ -7,6 +7,7 @@
 //! - `decode` parses client messages, and `encode` builds the messages to clients.
 //! - [`PusherFormat`] notifies an application of what happens in its channels.
 //! - `http_api` serves Pusher's HTTP API, `auth` verifies its request signatures, and `schema` has its JSON types.
+//! - `resume` lets a page get the events that it has missed.
 //! - `health` has the health checks of Reverb and soketi.
 //! - `event_data`: the mapping between events and publications. `user_id`: IDs that are numbers.
 #![forbid(unsafe_code)]
@@ -20,6 +21,7 @@ mod encode;
 mod event_data;
 mod health;
 mod http_api;
+mod resume;
 mod schema;
 mod user_id;
 mod webhooks;

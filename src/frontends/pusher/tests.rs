@@ -21,6 +21,7 @@ mod harness;
 mod limits;
 mod members;
 mod other_servers;
+mod resume;
 mod users;
 
 fn pusher_config() -> GatewayConfig {

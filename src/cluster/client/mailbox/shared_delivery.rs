@@ -60,7 +60,7 @@ pub struct FrameCache {
 
 impl FrameCache {
     /// The number of indexes.
-    pub const CAPACITY: usize = 29;
+    pub const CAPACITY: usize = 30;
 
     /// Returns the frame at `index`. Only the first caller runs `encode`; concurrent callers wait for it.
     ///

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::assignments::Assignments;
-use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel};
+use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel, Resume};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_delivery::event::Recover;
@@ -14,6 +14,7 @@ use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
 
 use super::control::ConnectionMetadata;
 use super::refusal::hook_unsupported;
+use super::subscription::can_recover;
 use super::{
     ClientSubscription, CommandRefusal, Context, Effects, NewSubscription, Phase, RefusalCode,
     Session, Start, SubscriptionKind, SubscriptionState, limit_refusal, namespace_of,
@@ -79,14 +80,14 @@ impl Session {
             }
             ClientAction::Subscribe(granted) => {
                 requested_channel = Some(granted.channel.clone());
-                self.subscribe_granted(granted, ctx, effects)
+                self.subscribe_granted(*granted, ctx, effects)
             }
             ClientAction::Publish(publication) => {
                 let allowed = self.quota.count_publication(publication.channel.as_str());
                 allowed
                     .map_err(|exceeded| limit_refusal(ErrorCode::TooManyRequests, exceeded))
                     .and_then(|()| {
-                        self.request_builder(ctx).publish_from_dialect(publication, &*dialect)
+                        self.request_builder(ctx).publish_from_dialect(publication, &**dialect)
                     })
                     .and_then(|outbound| {
                         self.requests.send(outbound, &ctx.rules.client_limits, effects)
@@ -115,7 +116,7 @@ impl Session {
     /// Subscribes the client to an authorized channel. If it is already subscribed, confirms the subscription again.
     fn subscribe_granted(
         &mut self,
-        GrantedChannel { channel, grant, wants_last_publication: last_publication, is_signed }: GrantedChannel,
+        GrantedChannel { channel, grant, wants_last_publication, is_signed, resume }: GrantedChannel,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
@@ -131,7 +132,8 @@ impl Session {
             }
             return Ok(());
         }
-        namespace_of(&channel, ctx)?;
+
+        let namespace = namespace_of(&channel, ctx)?;
         if !is_signed && ctx.subscribe_backend(&channel).is_some() {
             return Err(hook_unsupported("subscribe_hook"));
         }
@@ -144,18 +146,32 @@ impl Session {
         }
         ctx.check_memory(grant.bytes())?;
         self.subscriptions.check_can_add(&channel, &Assignments::default(), ctx)?;
+
+        let from = match self.start_resuming(resume) {
+            // A position must not open a history that the namespace doesn't offer for recovery.
+            Recover::From(_) if !can_recover(Some(&grant), &namespace) => Recover::Unknown,
+            from => from,
+        };
         let grant = grant.tracked(&ctx.rules.memory).into_non_default();
-        let start = if last_publication { Start::Last } else { Start::Client };
+        let start = if wants_last_publication { Start::Last } else { Start::Client };
         if self.quota.count_subscription(channel.as_str()).is_ok() {
-            self.start_server_side(&channel, grant, Recover::No, start, ctx, effects);
+            self.start_server_side(&channel, grant, from, start, ctx, effects);
             return Ok(());
         }
         // The client wouldn't ask again, so the session retries until the rate limit allows the subscription.
-        let params = self.server_side_params(&channel, grant.as_deref(), Recover::No, start, ctx);
+        let params = self.server_side_params(&channel, grant.as_deref(), from, start, ctx);
         let state = SubscriptionState::NotReady { params: Box::new(params) };
         self.subscriptions.all.insert(channel, ClientSubscription::server_side(state, grant));
         effects.needs_retry = true;
         Ok(())
+    }
+
+    /// Records that the client tracks its positions, if it does. Returns from where it recovers.
+    fn start_resuming(&mut self, resume: Option<Resume>) -> Recover {
+        let Some(Resume { from, previous }) = resume else { return Recover::No };
+        let dialect = self.dialect.as_mut().expect("a dialect has parsed the request");
+        Arc::make_mut(dialect).start_resuming(self.info.client, previous);
+        from
     }
 
     /// Associates the client with a user. The client gets the `confirmation` once it receives the user's messages.

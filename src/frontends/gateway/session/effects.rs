@@ -8,7 +8,8 @@ use smallvec::SmallVec;
 
 use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
 use super::{Context, DeliveryOptions, PendingReplay, SubscriptionKind};
-use crate::dialect::{Dialect, Rejection};
+use crate::dialect::Rejection;
+use crate::dialect::client::DialectClient;
 use crate::scratch::ScratchBuffer;
 use crate::wire::WireFormat;
 use orbweb_centrifuge::{ClientReply, Content, PublicationFields, Push};
@@ -112,7 +113,7 @@ pub(crate) struct Effects {
     /// The client's transport and encoding.
     pub(crate) wire: WireFormat,
     /// Encodes the messages if the client uses another protocol.
-    dialect: Option<Arc<dyn Dialect>>,
+    dialect: Option<Arc<DialectClient>>,
     /// Encoded messages for the client, to send in one frame.
     pub(crate) replies: ScratchBuffer,
     /// The shared suffixes of large replies, each with the offset in `replies` at which it belongs.
@@ -147,7 +148,7 @@ const SUFFIX_BYTES_MIN: usize = 4096;
 
 impl Effects {
     /// Creates empty effects for a client with this wire format and dialect.
-    pub(crate) fn new(wire: WireFormat, dialect: Option<Arc<dyn Dialect>>) -> Self {
+    pub(crate) fn new(wire: WireFormat, dialect: Option<Arc<DialectClient>>) -> Self {
         Self { wire, dialect, ..Self::default() }
     }
 
@@ -182,13 +183,7 @@ impl Effects {
 
     pub(super) fn push(&mut self, push: &Push<'_>) {
         if let Some(dialect) = &self.dialect {
-            let message = match push {
-                Push::Subscribe { channel, result } => {
-                    dialect.encode_subscribed(channel, Some(result.publications))
-                }
-                other => dialect.encode_push(other),
-            };
-            return self.push_raw(&message);
+            return self.push_raw(&dialect.encode(push));
         }
         self.wire.format().push(&mut self.replies, push);
     }

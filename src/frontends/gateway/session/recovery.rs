@@ -45,6 +45,17 @@ pub(crate) struct PendingReplay {
     pub(crate) is_complete: bool,
 }
 
+impl PendingReplay {
+    /// A replay for a client that has everything up to this position.
+    pub(super) fn empty(position: Position) -> Self {
+        Self { position, up_to: position.offset, is_complete: true }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.position.offset >= self.up_to
+    }
+}
+
 /// The earlier publications that a new subscription gets.
 #[derive(Debug)]
 pub(super) struct Recovery {

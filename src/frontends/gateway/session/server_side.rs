@@ -8,7 +8,7 @@ use orbweb_delivery::event::{Recover, Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::Subscribed;
 
-use super::recovery::Recovery;
+use super::recovery::{PendingReplay, Recovery};
 use super::subscribe::REPLACED;
 use super::subscription::{can_recover, has_expiry};
 use super::{
@@ -29,9 +29,11 @@ pub(super) struct ServerSideResult {
 impl ServerSideResult {
     /// Notifies the client of a subscription that has started after the connect reply.
     fn push(&self, effects: &mut Effects) {
-        let Recovery { position, ref publications, .. } = self.recovery;
+        let Recovery { position, was_recovering, recovered, ref publications, .. } = self.recovery;
         let result = SubscribeResult {
             position,
+            was_recovering,
+            recovered,
             data: &self.data,
             publications,
             ..SubscribeResult::default()
@@ -202,11 +204,19 @@ impl Session {
         let user = std::mem::take(&mut subscribed.user);
         let recovery = params.recovery(subscribed, &channel, &self.info.user, ctx);
 
+        // Such a client first waits for the member list. The shard extends the replay by what is published meanwhile.
+        let resumes_later =
+            self.dialect.as_ref().is_some_and(|it| it.resumes() && it.has_members(&channel));
+        let replay = match (recovery.replay, recovery.reached) {
+            (None, Some(position)) if resumes_later => Some(PendingReplay::empty(position)),
+            (replay, _) => replay,
+        };
+
         effects.subscribed.push(NewSubscription {
             channel: channel.clone(),
             kind: SubscriptionKind::ServerSide,
             delivery_options: params.delivery_options.clone(),
-            replay: recovery.replay,
+            replay,
         });
         subscription.state = SubscriptionState::Active;
         let data = subscription.data(&user);

@@ -1,4 +1,6 @@
 //! A shard's connections, in a slab whose entries are reused.
+use std::sync::Arc;
+
 use slab::Slab;
 
 use super::subscriptions::HubSubscriber;
@@ -80,7 +82,9 @@ impl<S> Connections<S> {
             let key = connection.key;
             let Some(dialect) = &mut connection.session.dialect else { continue };
             match dialects.and_then(|dialects| dialects.dialect(dialect.id())) {
-                Some(reloaded) if reloaded.prefixes() == dialect.prefixes() => *dialect = reloaded,
+                Some(reloaded) if reloaded.prefixes() == dialect.prefixes() => {
+                    Arc::make_mut(dialect).dialect = reloaded;
+                }
                 Some(_) => {
                     to_close.push((key, DisconnectCode::ForceReconnect, "the app has changed"))
                 }

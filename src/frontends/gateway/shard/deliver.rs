@@ -48,7 +48,7 @@ impl<S: Socket> Shard<S> {
                         _ => Some((&without_epoch, drop_policy)),
                     })
                 };
-                self.members.record_event(channel, message, position.is_some());
+                self.members.record_event(channel, message, *position);
                 self.replays.record_delivery(channel, *position);
                 self.await_receipts(channel, *position);
                 if subscribers > 0 {
@@ -105,6 +105,7 @@ impl<S: Socket> Shard<S> {
                     self.close(key, DisconnectCode::InsufficientState, "");
                 }
                 self.invalidate_subscriptions(channel, |kind| kind != SubscriptionKind::ServerSide);
+                self.close_pending_members(channel, |_| true);
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::rules::Rules;
 use crate::session::NewSubscription;
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::ClientId;
+use orbweb_protocol::ids::{ClientId, Position};
 use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::peer::{Query, Response};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
@@ -25,7 +25,7 @@ use list::MemberList;
 pub(super) struct PendingMember {
     pub(super) key: ConnectionKey,
     pub(super) subscription: NewSubscription,
-    /// Messages to send after the list. Empty unless the client requested the channel's last publication.
+    /// Messages to send after the list. Empty unless the client resumes, or wants the channel's last publication.
     pub(super) trailing: Vec<u8>,
 }
 
@@ -125,22 +125,32 @@ impl MemberLists {
         self.update_list(channel, |list| list.apply(info, true)).unwrap_or(false)
     }
 
-    /// Records a publication that pending members would miss. They are guaranteed only the last one that is stored in
-    /// the history.
+    /// Records a publication that pending members would miss. Those that resume get it in their replay. The others are
+    /// guaranteed only the last one that is stored in the history.
     pub(super) fn record_event(
         &mut self,
         channel: &Channel,
         message: &Arc<Message>,
-        is_stored: bool,
+        position: Option<Position>,
     ) {
-        if self.waiting == 0 || !is_stored {
+        let Some(position) = position else { return };
+        if self.waiting == 0 {
             return;
         }
-        let watched =
-            self.channels.get_mut(channel).filter(|it| !it.pending_members.waiting.is_empty());
-        if let Some(watched) = watched {
-            watched.pending_members.last_event = Some(message.clone());
+
+        let Some(watched) = self.channels.get_mut(channel) else { return };
+        let PendingMembers { waiting, last_event } = &mut watched.pending_members;
+        if !waiting.is_empty() {
+            *last_event = Some(message.clone());
         }
+        for replay in waiting.iter_mut().filter_map(|it| it.subscription.replay.as_mut()) {
+            replay.up_to = position.offset;
+        }
+    }
+
+    /// The clients that are waiting for a channel's list.
+    pub(super) fn pending(&self, channel: &Channel) -> &[PendingMember] {
+        self.channels.get(channel).map_or(&[], |watched| &watched.pending_members.waiting)
     }
 
     /// Removes a connection's subscription. The list is dropped with its last subscriber. Returns the client if its

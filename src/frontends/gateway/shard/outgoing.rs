@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::dialect::Dialect;
+use crate::dialect::client::{encode_skipped, encode_with_position};
 use crate::scratch::ScratchBuffer;
 use crate::session::Session;
 use crate::wire::WireFormat;
@@ -21,7 +22,9 @@ const FIELDS_BYTES: usize = 256;
 const DELTA_INDEX: usize = 3 * WireFormat::COUNT;
 /// The index of the frame for clients that use a dialect.
 const TRANSLATED_INDEX: usize = DELTA_INDEX + 1;
-const _: () = assert!(TRANSLATED_INDEX < FrameCache::CAPACITY);
+/// The index of the frames for those of them that resume.
+const RESUMING_INDEX: usize = TRANSLATED_INDEX + 1;
+const _: () = assert!(RESUMING_INDEX < FrameCache::CAPACITY);
 
 /// A push that is encoded and framed when the first client needs it. All clients that need the same frame share it,
 /// across shards.
@@ -34,16 +37,20 @@ pub(super) struct OutgoingPush<'a> {
     /// The frames for clients without delta compression or a dialect.
     plain: Encodings,
     delta: OnceCell<Box<DeltaEncodings>>,
-    translated: OnceCell<Translated>,
+    translated: OnceCell<Box<Translated>>,
 }
 
 /// The push for clients that use a dialect.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Translated {
-    /// Empty if their dialect has no such push.
-    frame: Bytes,
     /// The connection to exclude.
     except: Option<ClientId>,
+    /// Like the other frames, it is empty if the dialect has no such push.
+    plain: OnceCell<Bytes>,
+    /// For clients that resume.
+    with_position: OnceCell<Bytes>,
+    /// For the excluded client, if it resumes.
+    skipped: OnceCell<Bytes>,
 }
 
 /// The push for clients that use delta compression.
@@ -109,6 +116,15 @@ impl Encodings {
     }
 }
 
+/// Frames the messages that a dialect has encoded.
+fn dialect_frames(messages: &[u8]) -> Bytes {
+    match messages {
+        [] => Bytes::new(),
+        _ if messages.contains(&b'\n') => WireFormat::Dialect.frames(messages),
+        _ => text(messages),
+    }
+}
+
 /// Gets bytes from the cache that shards share, or builds them.
 fn get_or_encode_shared(
     shared: Option<&FrameCache>,
@@ -154,30 +170,33 @@ impl<'a> OutgoingPush<'a> {
         self.plain.frame(&self.push, self.size_hint, wire, self.shared, 0)
     }
 
-    /// The frame for a client that uses a dialect; `None` if it doesn't get the push. The first such client triggers
-    /// the translation. The sessions of the others are read only if a connection is excluded.
+    /// The frames for a client that uses a dialect; `None` if it gets nothing. The first client that needs them triggers
+    /// the translation.
     pub(super) fn translated(&self, session: &Session) -> Option<&Bytes> {
-        let Translated { frame, except } = match self.translated.get() {
-            Some(translated) => translated,
-            None => {
-                let dialect = session.dialect.as_deref()?;
-                self.translated.get_or_init(|| self.translate(dialect))
-            }
-        };
-        let is_recipient = except.is_none_or(|except| except != session.info.client);
-        (is_recipient && !frame.is_empty()).then_some(frame)
-    }
+        let client = session.dialect.as_deref()?;
+        let dialect: &dyn Dialect = &**client;
+        let translated = self.translated.get_or_init(|| {
+            let except = self.message().and_then(|message| dialect.excluded_client(message));
+            Box::new(Translated { except, ..Translated::default() })
+        });
+        let is_excluded =
+            translated.except.is_some_and(|it| it == session.info.client || client.has_had(it));
 
-    fn translate(&self, dialect: &dyn Dialect) -> Translated {
-        let make = || match &self.push {
-            // Dialects have no stream positions.
-            Push::Subscribe { .. } => Bytes::new(),
-            push => Some(dialect.encode_push(push))
-                .filter(|it| !it.is_empty())
-                .map_or_else(Bytes::new, |it| text(&it)),
+        let frames = match (client.resumes(), is_excluded) {
+            (false, true) => return None,
+            (false, false) => translated.plain.get_or_init(|| {
+                let make = || dialect_frames(&dialect.encode_push(&self.push));
+                get_or_encode_shared(self.shared, TRANSLATED_INDEX, make)
+            }),
+            (true, false) => translated.with_position.get_or_init(|| {
+                let make = || dialect_frames(&encode_with_position(dialect, &self.push));
+                get_or_encode_shared(self.shared, RESUMING_INDEX, make)
+            }),
+            (true, true) => translated
+                .skipped
+                .get_or_init(|| dialect_frames(&encode_skipped(dialect, &self.push))),
         };
-        let except = self.message().and_then(|message| dialect.excluded_client(message));
-        Translated { frame: get_or_encode_shared(self.shared, TRANSLATED_INDEX, make), except }
+        (!frames.is_empty()).then_some(frames)
     }
 
     /// The frame for delta subscribers whose previous payload is `base`. All recipients of this push that have a base

@@ -11,6 +11,7 @@ use crate::ws;
 use orbweb_centrifuge::Push;
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::message::ClientInfo;
 
 impl<S: Socket> Shard<S> {
@@ -33,6 +34,18 @@ impl<S: Socket> Shard<S> {
         });
     }
 
+    /// Closes the connections of the matching clients that wait for a channel's list, so that they subscribe again.
+    pub(super) fn close_pending_members(
+        &mut self,
+        channel: &Channel,
+        predicate: impl Fn(&PendingMember) -> bool,
+    ) {
+        let pending = self.members.pending(channel).iter().filter(|it| predicate(it));
+        for key in pending.map(|it| it.key).collect::<Vec<_>>() {
+            self.close(key, DisconnectCode::InsufficientState, "");
+        }
+    }
+
     /// Activates the pending members of a channel. Existing subscribers are notified of the new users.
     /// The new subscribers get the full list.
     pub(super) fn activate_members(&mut self, channel: &Channel) {
@@ -47,7 +60,7 @@ impl<S: Socket> Shard<S> {
         let last_event =
             last_event.as_ref().map(|message| publication_push(channel, message, None, false));
         let mut list = None;
-        for PendingMember { key, subscription, trailing } in waiting {
+        for PendingMember { key, mut subscription, trailing } in waiting {
             let Some(connection) = self.connections.get_open(key) else { continue };
             let (wire, session) = (connection.wire, &connection.session);
             let Some(dialect) = &session.dialect else { continue };
@@ -56,9 +69,12 @@ impl<S: Socket> Shard<S> {
             let list = list.get_or_insert_with(encode).clone();
             let trailing = match &last_event {
                 _ if trailing.is_empty() => None,
-                None => Some(wire.frames(&trailing)),
-                Some(last_event) => last_event.translated(session).cloned(),
+                Some(last_event) if !dialect.resumes() => last_event.translated(session).cloned(),
+                _ => Some(wire.frames(&trailing)),
             };
+
+            subscription.replay.take_if(|replay| replay.is_empty());
+            self.replays.replace(key, channel, subscription.replay);
             self.subscriptions.insert(key.index, wire, subscription);
             for frame in std::iter::once(list).chain(trailing) {
                 self.push_reply(key, frame);

@@ -8,6 +8,7 @@ use orbweb_runtime::tasks;
 
 use super::{Accepted, Shard, SharedShard, Transport, WeakShard};
 use crate::connection::{Connection, ConnectionKey};
+use crate::dialect::client::DialectClient;
 use crate::refusals::Cause;
 use crate::session::Context;
 use crate::socket::Socket;
@@ -48,7 +49,8 @@ impl<S: Socket> Shard<S> {
             let address = self.forwarding.add(key, client, &rules.node);
             connection.session.address = Some(Box::new(address));
         }
-        connection.session.dialect = handshake.as_ref().map(|it| it.dialect.clone());
+        connection.session.dialect =
+            handshake.as_ref().map(|it| DialectClient::new(it.dialect.clone()).into());
         connection.arm_timer(&mut self.wheel, rules);
         spawn_reader(&self.weak_self, connection);
         self.stats.connections.add(1);

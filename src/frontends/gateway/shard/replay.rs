@@ -79,6 +79,7 @@ impl<S: Socket> Shard<S> {
 
     /// Ends the replays in a channel whose stream continues in another epoch. Their clients start again.
     pub(super) fn restart_replays(&mut self, channel: &Channel) {
+        self.close_pending_members(channel, |it| it.subscription.replay.is_some());
         if self.replays.has_channel(channel) {
             let subscribers = self.subscriptions.hub.subscribers(channel).iter();
             let replaying = subscribers.filter(|(_, subscriber)| subscriber.is_replaying);
