@@ -112,6 +112,8 @@ orbweb_protocol::rules! {
     OverflowIsGap = "overflow-is-gap",
     /// Nor are they delivered when the branch to which they were appended is merged into another one.
     PassOnRepeats = "pass-on-repeats",
+    /// A branch that is merged a second time adds no publication that the history has evicted in between.
+    MergeOnce = "merge-once",
     /// A client that has seen a publication on a fork doesn't get the one with the same idempotency key.
     SeenKeyIsSeen = "seen-key-is-seen",
     /// A client can't resume if the stream has forgotten which publications it saw on a fork.

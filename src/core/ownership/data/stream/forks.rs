@@ -420,6 +420,15 @@ impl Stream {
         self.enforce_gap_limit();
     }
 
+    /// Whether the winning branch has appended a fork's publication in an earlier merge, and has evicted it since. Call
+    /// this only for a publication that it doesn't retain. If the branch has evicted nothing since the fork diverged,
+    /// the publication is still detached on the winner's node.
+    pub(super) fn has_evicted_merged(&self, winner: &BranchState, position: Position) -> bool {
+        winner.has_merged(position)
+            && self.trace_back(position, |_, _| ()).is_none_or(|at| at < self.dropped_up_to)
+            && !is_disabled(Rule::MergeOnce)
+    }
+
     /// Whether a position is on a branch that diverged from this one before that position. Also true if that branch is
     /// no longer tracked.
     fn is_on_fork(&self, position: Position) -> bool {

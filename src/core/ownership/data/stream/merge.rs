@@ -136,12 +136,17 @@ impl Stream {
         self.forks.add_merged(winner);
         let both = self.forks.clone();
 
-        let outcome = self.merge_branch(snapshot, now);
+        let mut outcome = self.merge_branch(snapshot, now);
         if outcome == MergeOutcome::Incomplete {
             self.forks = unmerged_forks;
             return outcome;
         }
         self.forks.union(both);
+
+        // A former replica keeps its branch until that expires, and each new owner pulls it again.
+        if let MergeOutcome::Diverged(missing) = &mut outcome {
+            missing.retain(|(_, it)| !self.has_evicted_merged(winner, it.publication.position()));
+        }
 
         // Without its gaps, the stream would report a client as recovered that has missed a publication.
         if !theirs_wins || matches!(outcome, MergeOutcome::Diverged(_)) {

@@ -74,7 +74,7 @@ impl Model {
         self.claim(side);
         let replicas: Vec<_> =
             others.iter().map(|it| snapshot(&self.sides[*it].stream, 0)).collect();
-        let Side { stream, term } = &mut self.sides[side];
+        let stream = &mut self.sides[side].stream;
 
         let mut detached = Vec::new();
         for replica in replicas {
@@ -82,6 +82,11 @@ impl Model {
                 detached.extend(missing.into_iter().map(|(_, entry)| entry));
             }
         }
+        self.append_again(side, detached);
+    }
+
+    fn append_again(&mut self, side: usize, mut detached: Vec<Entry>) {
+        let Side { stream, term } = &mut self.sides[side];
         detached.sort_by_key(|entry| entry.publication.position());
         let mut known: BTreeSet<_> = stream.entries().map(|entry| entry.operation).collect();
         detached.retain(|entry| {
@@ -166,11 +171,33 @@ fn a_repeat_that_another_side_has_appended_is_a_gap_when_that_side_is_merged() {
         model.publish(0);
     }
 
-    // Both branches have evicted the stale side's publication. The other one appends it again, and loses the merge.
+    // Both branches have evicted the stale side's publication. The other one finds it detached on a follower, appends it
+    // again, and loses the merge.
     model.split(other, 0);
-    model.merge(other, &[stale]);
+    let detached = model.sides[stale].stream.entries().last().cloned();
+    model.append_again(other, detached.into_iter().collect());
     model.claim(0);
     model.publish(0);
     model.merge(0, &[other]);
     assert_eq!(model.resume(), None);
+}
+
+#[test]
+fn a_former_replica_adds_nothing_that_was_merged_and_evicted() {
+    let former = 1;
+    let mut model = Model::new(3);
+    model.publish(former);
+    model.claim(0);
+    model.publish(0);
+    model.merge(0, &[former]);
+    for _ in 0..3 {
+        model.publish(0);
+    }
+    let end = model.sides[0].stream.position();
+
+    // A new owner pulls the former replica. Then that node takes the slot over itself.
+    for (side, other) in [(0, former), (former, 0)] {
+        model.merge(side, &[other]);
+        assert_eq!(model.sides[side].stream.position(), end);
+    }
 }
