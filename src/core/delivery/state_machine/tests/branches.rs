@@ -46,6 +46,25 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
     }
 }
 
+#[test]
+fn two_sides_that_claim_the_same_term_give_their_publications_different_positions() {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, one, other] = mesh.roles();
+    mesh.machines.remove(&owner);
+    mesh.partitioned = vec![one];
+    for node in [one, other] {
+        mesh.set_view_on(&[node], &[node], &[]);
+    }
+    mesh.run(12_000);
+
+    let positions = [one, other].map(|node| {
+        mesh.publish(node, "1");
+        resume(&mut mesh, node, Recover::No).position.expect("a position")
+    });
+    assert_eq!(positions[0].epoch.epoch.term, positions[1].epoch.epoch.term);
+    assert_ne!(positions[0], positions[1]);
+}
+
 /// The events while the only replica of a stream is away for so long that its positions are lost.
 #[derive(Clone, Copy, Debug)]
 struct Absence {

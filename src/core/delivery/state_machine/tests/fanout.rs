@@ -253,9 +253,14 @@ fn an_owner_that_took_over_while_a_node_was_presumed_dead_reports_a_gap() {
 
     let machine = stall(&mut mesh, third);
     mesh.idle(DEPARTURE_TTL_MS + 1_000);
-    mesh.kill(owner);
-    mesh.idle(1_000);
+
+    // After a stall of its own, the owner claims its slots again.
+    let returning = stall(&mut mesh, owner);
+    resume(&mut mesh, returning);
+    mesh.start_request(successor, news(), subscription());
+    mesh.run(3_000);
     publish(&mut mesh, successor, "missed");
+    assert_eq!(received(&mesh, successor), ["missed"]);
 
     resume(&mut mesh, machine);
     assert_eq!(received(&mesh, third), [""; 0]);
