@@ -410,10 +410,10 @@ impl World {
                     lost.push(*client);
                 }
                 // SDKs receive this only for server-side subscriptions. Here every second client has one.
-                DeliveryBody::PositionAdvanced(position) if client.0.is_multiple_of(2) => {
+                DeliveryBody::PositionAdvanced { position, .. } if client.0.is_multiple_of(2) => {
                     subscriber.set_position(Some(*position), self.now);
                 }
-                DeliveryBody::PositionAdvanced(_)
+                DeliveryBody::PositionAdvanced { .. }
                 | DeliveryBody::Join(_)
                 | DeliveryBody::Leave(_)
                 | DeliveryBody::Record(_)

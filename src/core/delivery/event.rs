@@ -244,7 +244,13 @@ pub enum DeliveryBody {
     /// All local subscribers have advanced to this position without a delivery: they already received the publications
     /// in between at other positions. Clients that learn epochs from publications get this epoch with the next
     /// publication. Clients that learn epochs by resubscribing are asked to resubscribe.
-    PositionAdvanced(Position),
+    PositionAdvanced {
+        /// The subscribers' new position.
+        position: Position,
+        /// The position of a publication that was delivered just before the skipped ones. An SDK that hasn't learned the
+        /// new position would recover them from there.
+        last_delivered: Option<Position>,
+    },
     /// A client has subscribed, on any node. A client whose info has changed leaves and joins again.
     Join(ClientInfo),
     /// A client unsubscribed or disconnected.

@@ -302,7 +302,9 @@ impl Mesh {
                 let done = RequestKind::ControlDone { remote_id, connections };
                 queue.push_back((node, shard_response(ShardId(0), channel, done)));
             }
-            DeliveryBody::PositionAdvanced(position) => self.advanced_positions.push(position),
+            DeliveryBody::PositionAdvanced { position, .. } => {
+                self.advanced_positions.push(position)
+            }
             DeliveryBody::Publication { message, new_epoch_after, include_epoch, .. } => {
                 self.new_epochs += usize::from(new_epoch_after.is_some() || include_epoch);
                 let text = String::from_utf8_lossy(&message.data).into_owned();

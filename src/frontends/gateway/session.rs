@@ -71,6 +71,7 @@ use requests::PendingRequests;
 pub(super) use subscription::SubscriptionKind;
 use subscription::{ClientSubscription, SubscribeParams, SubscriptionState};
 use subscriptions::ClientSubscriptions;
+pub(super) use subscriptions::Skip;
 
 /// The protocol state of one connection.
 #[derive(Debug)]

@@ -111,6 +111,7 @@ impl Subscriptions {
         let Some(position) = subscribed.position.filter(|_| subscribed.recovered) else {
             return self.drop_subscribers(slot, channel, queries, context);
         };
+        let last_delivered = subscribed.publications.last().map(Publication::position);
         for publication in subscribed.publications {
             deliver_next(interest, &channel, publication, context);
         }
@@ -121,7 +122,8 @@ impl Subscriptions {
         };
         // The owner has skipped publications that were already delivered here at other positions.
         interest.epoch_unannounced |= previous.epoch != position.epoch;
-        deliver_to(interest, channel, DeliveryBody::PositionAdvanced(position), context);
+        let body = DeliveryBody::PositionAdvanced { position, last_delivered };
+        deliver_to(interest, channel, body, context);
     }
 
     /// Closes all local subscriptions to a channel. Their clients resubscribe and recover.

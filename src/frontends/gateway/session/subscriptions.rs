@@ -34,14 +34,14 @@ pub(crate) struct ClientSubscriptions {
     racing: Option<Box<RacingAttempts>>,
 }
 
-/// After a merge, a stream may end with publications that a client has seen on its own branch. The reply omits them, so
+/// After a merge, a stream may end with publications that a client has seen on its own branch. The owner omits them, so
 /// the client's SDK stays at the position before them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Skip {
-    /// The position that the SDK has after the reply.
-    from: Position,
+pub(crate) struct Skip {
+    /// The position that the SDK has.
+    pub(crate) from: Position,
     /// The position that the client has really reached.
-    to: Position,
+    pub(crate) to: Position,
 }
 
 impl Skip {
@@ -61,7 +61,7 @@ struct RacingAttempts {
     duplicates: Vec<(u64, u32)>,
     /// Client attempts that the server aborted before their reply arrived.
     aborted: BTreeSet<u64>,
-    /// The publications that the last reply for a subscription has omitted at its end.
+    /// The publications that the last reply or catch-up of a subscription has omitted at its end.
     skips: BTreeMap<Channel, Skip>,
 }
 
@@ -262,8 +262,8 @@ impl ClientSubscriptions {
         None
     }
 
-    /// Records what the reply for a subscription has omitted at its end.
-    pub(super) fn set_skip(&mut self, channel: &Channel, skip: Option<Skip>) {
+    /// Records what the reply or a catch-up of a subscription has omitted at its end.
+    pub(crate) fn set_skip(&mut self, channel: &Channel, skip: Option<Skip>) {
         match (skip, &mut self.racing) {
             (Some(skip), racing) => {
                 racing.get_or_insert_default().skips.insert(channel.clone(), skip);

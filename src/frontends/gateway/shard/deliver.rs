@@ -16,7 +16,7 @@ use super::outgoing::OutgoingPush;
 use super::subscriptions::{HubSubscriber, ShardSubscriptions};
 use super::{Shard, large_channels};
 use crate::connection::{Connection, ConnectionKey, WriteOutcome};
-use crate::session::SubscriptionKind;
+use crate::session::{Skip, SubscriptionKind};
 use crate::socket::Socket;
 use crate::wire::WireFormat;
 
@@ -58,7 +58,10 @@ impl<S: Socket> Shard<S> {
                     self.queue.latency.track(sample, size_class, &self.queue.large_channels);
                 }
             }
-            DeliveryBody::PositionAdvanced(position) => {
+            DeliveryBody::PositionAdvanced { position, last_delivered } => {
+                if let Some(from) = *last_delivered {
+                    self.record_skip(channel, Skip { from, to: *position });
+                }
                 self.restart_replays(channel);
                 let push = position_push(channel, Some(*position));
                 self.fan_out(channel, Some(*position), |it| {
@@ -139,6 +142,17 @@ impl<S: Socket> Shard<S> {
         });
         self.invalidate_subscriptions(channel, |kind| kind == SubscriptionKind::Resubscribing);
         subscribers
+    }
+
+    /// Records a skip for the clients that learn their position only from the next publication.
+    fn record_skip(&mut self, channel: &Channel, skip: Skip) {
+        let subscribers = self.subscriptions.hub.subscribers(channel);
+        let is_epoch_aware = |kind| kind == SubscriptionKind::EpochAware;
+        for key in self.connections.subscriber_keys(subscribers, is_epoch_aware) {
+            if let Some(connection) = self.connections.get_open(key) {
+                connection.session.subscriptions.set_skip(channel, Some(skip));
+            }
+        }
     }
 
     /// Executes a control command on the user's connections, and reports the affected connections to the state

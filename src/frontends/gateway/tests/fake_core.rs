@@ -260,7 +260,23 @@ impl FakeCore {
         let channel_state = state.channels.entry(channel.clone()).or_default();
         channel_state.include_epoch = true;
         let epoch = channel_state.epoch;
-        state.deliver(&channel, DeliveryBody::PositionAdvanced(Position { epoch, offset }));
+        let position = Position { epoch, offset };
+        state.deliver(&channel, DeliveryBody::PositionAdvanced { position, last_delivered: None });
+    }
+
+    /// Ends a catch-up: the stream continues with a publication that the subscribers have seen on another branch.
+    pub(crate) fn skip_publication(&self, channel: &str) {
+        let channel = Channel::parse(channel).expect("a channel");
+        let mut state = self.state();
+        let stream = state.channels.entry(channel.clone()).or_default();
+        let last = stream.last_position();
+
+        let skipped =
+            Publication { epoch: last.epoch, offset: last.offset + 1, message: Arc::default() };
+        let position = skipped.position();
+        stream.publications.push(skipped);
+        let body = DeliveryBody::PositionAdvanced { position, last_delivered: Some(last) };
+        state.deliver(&channel, body);
     }
 
     /// Notifies the subscribers that the channel's stream can't be continued from their positions.

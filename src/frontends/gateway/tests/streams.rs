@@ -236,6 +236,25 @@ async fn each_kind_of_subscription_learns_a_new_position_without_a_publication()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_that_resubscribes_does_not_get_what_a_catch_up_has_skipped() {
+    run(config(), async |harness| {
+        let mut client = harness.connect_as("u", "js").await;
+        let epoch = subscribe(&mut client, json!({})).await["subscribe"]["epoch"].take();
+        harness.core.publish("chat:x", "1", true);
+        assert_eq!(client.message().await["push"]["pub"]["offset"], 1);
+
+        harness.core.skip_publication("chat:x");
+        harness.core.lose_stream("chat:x");
+        assert_eq!(client.message().await["push"]["unsubscribe"]["code"], 2500);
+        let position = json!({"recover": true, "epoch": epoch, "offset": 1});
+        let result = subscribe(&mut client, position).await["subscribe"].take();
+        assert_eq!((&result["recovered"], &result["offset"]), (&json!(true), &json!(2)));
+        assert_eq!(result["publications"], Value::Null);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_stream_forces_a_resubscribe() {
     run(config(), async |harness| {
         let mut client = harness.connect_as("u", "js").await;

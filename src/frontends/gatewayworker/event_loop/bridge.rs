@@ -92,7 +92,7 @@ impl EventLoop {
                     new_epoch_after.is_none(),
                 );
             }
-            DeliveryBody::PositionAdvanced(position) if has_readers => {
+            DeliveryBody::PositionAdvanced { position, .. } if has_readers => {
                 self.deliver_to_readers(channel, None, *position, false);
             }
             DeliveryBody::Publication { message, .. } if !is_from_php(message) => {
@@ -108,7 +108,7 @@ impl EventLoop {
             DeliveryBody::StreamLost => bridge.resubscribe(channel),
             // These clients have no positions, tokens or presence events, and no channels other than their groups.
             DeliveryBody::Publication { .. }
-            | DeliveryBody::PositionAdvanced(_)
+            | DeliveryBody::PositionAdvanced { .. }
             | DeliveryBody::Join(_)
             | DeliveryBody::Leave(_)
             | DeliveryBody::Record(_) => {}
