@@ -172,7 +172,7 @@ pub struct GrantedChannel {
 /// The request of a client that tracks its positions.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Resume {
-    /// What it has received in its previous subscription to the channel.
+    /// Its position at the end of its previous subscription to the channel.
     pub from: Recover,
     /// Its earlier connections. A publication that excludes one of them isn't for this one either.
     pub previous: Vec<ClientId>,

@@ -11,7 +11,7 @@
  *
  * @typedef {{ event: string, channel?: string, data: { epoch?: string, offset?: number, next?: number } }} PusherMessage
  *
- * What the page has received of one channel.
+ * The position of the page in one channel.
  * @typedef {object} ChannelPosition
  * @property {string} [epoch] Missing if the position is unknown.
  * @property {number} [offset]
