@@ -43,7 +43,7 @@ impl Missed {
         }
     }
 
-    /// Records from when on the node is presumed dead.
+    /// Records the time from which the node is presumed dead.
     pub(super) fn presume_dead(&mut self, at: Millis) {
         self.presumed_dead_at.get_or_insert(at);
     }

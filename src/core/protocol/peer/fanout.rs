@@ -23,7 +23,7 @@ pub enum MissedChannels {
     Listed(BTreeSet<Channel>),
     /// They are too many to list, so any channel may be among them.
     Any,
-    /// The owner took these slots over without knowing the node's subscribers, so any of their channels may be.
+    /// Any channel in these slots: the owner took them over without knowing the node's subscribers.
     InSlots(BTreeSet<Slot>),
 }
 

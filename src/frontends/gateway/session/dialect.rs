@@ -166,7 +166,7 @@ impl Session {
         Ok(())
     }
 
-    /// Records that the client tracks its positions, if it does. Returns from where it recovers.
+    /// Records that the client tracks its positions, if it does. Returns the start of its recovery.
     fn start_resuming(&mut self, resume: Option<Resume>) -> Recover {
         let Some(Resume { from, previous }) = resume else { return Recover::No };
         let dialect = self.dialect.as_mut().expect("a dialect has parsed the request");

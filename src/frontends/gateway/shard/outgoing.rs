@@ -45,7 +45,7 @@ pub(super) struct OutgoingPush<'a> {
 struct Translated {
     /// The connection to exclude.
     except: Option<ClientId>,
-    /// Like the other frames, it is empty if the dialect has no such push.
+    /// For clients that don't resume. Each of the three frames is empty if the dialect has no such push.
     plain: OnceCell<Bytes>,
     /// For clients that resume.
     with_position: OnceCell<Bytes>,
