@@ -30,6 +30,8 @@ const SEEDS: &[u64] = &[
     2_850_736_541,
     // A node resumes in a minority, with responses that the majority has sent before the partition.
     3_176_878_639,
+    // An owner leaves just after a split brain, and its successor's follower has a small table that has diverged.
+    2_452_968_767,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 8;

@@ -220,7 +220,7 @@ impl Ownership {
             }
             PeerFrame::Promise(response) => self.handle_promise(from, response, now, out),
             PeerFrame::Pull { claim, pull, slots } => {
-                self.record_divergence(from, &slots);
+                self.count_pull(from, &slots);
                 let cx = &mut self.node.context(now, out);
                 self.pulls.served.start(from, PullId { claim, pull }, slots, &self.slots, cx);
             }

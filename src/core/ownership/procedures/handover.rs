@@ -3,7 +3,10 @@
 //! announces these slots to all nodes. They keep sending it their requests for these, and no node claims them.
 //!
 //! Any other owner holds a large slot in the same way, if its preferred owner has returned with an outdated replica.
-use std::collections::{BTreeMap, BTreeSet};
+//!
+//! A slot is held only for a copy that can succeed. A node with commits of its own refuses every snapshot until the
+//! preferred owner has merged them, and that needs the claim.
+use std::collections::BTreeMap;
 
 use crate::cluster::ranges::ranges;
 use crate::mutant::{Rule, is_disabled};
@@ -21,6 +24,9 @@ const INTERVAL_MS: u64 = 1_000;
 const TIMEOUT_MS: u64 = 3 * INTERVAL_MS;
 /// How long after a view change a preferred owner waits for the list that belongs to the new view.
 const FIRST_LIST_TIMEOUT_MS: u64 = 500;
+/// How many pulls a follower gets for the copy of a held slot. It may need one for the recent changes, one for the whole
+/// table and one for the changes since, and one may be lost.
+const PULLS_MAX: u8 = 4;
 
 /// The slots that an owner holds.
 #[derive(Debug)]
@@ -40,8 +46,6 @@ pub(crate) struct Handovers {
     pulled_at: Millis,
     /// When this node last promised a large slot to another node.
     pub(super) promised_at: Millis,
-    /// The owned slots of which a node has commits that this one lacks. Only its claim merges them, so they aren't held.
-    diverged: BTreeSet<(Slot, Incarnation)>,
 }
 
 impl Handovers {
@@ -109,22 +113,27 @@ impl Ownership {
         !table.is_taken_over_in(promised) && !is_released && now < list_deadline
     }
 
-    /// Records of which owned slots a pulling node has commits that this node lacks.
-    pub(crate) fn record_divergence(&mut self, from: Incarnation, pulled: &[SlotPositions]) {
+    /// Counts a follower's pull of owned slots. If its table has commits that this node lacks, no pull can succeed.
+    pub(crate) fn count_pull(&mut self, from: Incarnation, pulled: &[SlotPositions]) {
         for SlotPositions { slot, table, .. } in pulled {
-            if let Some((known, data)) = table.as_deref().zip(self.slots.data(*slot))
-                && self.slots.owns(*slot)
-                && data.values.lacks_commits_of(known)
-            {
-                self.handovers.diverged.insert((*slot, from));
+            let Some(mut owned) = self.slots.owned(*slot) else { continue };
+            let tables = table.as_deref().zip(owned.data());
+            let has_diverged =
+                tables.is_some_and(|(known, data)| data.values.lacks_commits_of(known));
+
+            let follower = owned.log_mut().and_then(|log| log.followers.get_mut(&from));
+            let Some(follower) = follower else { continue };
+            if has_diverged {
+                follower.pulls = u8::MAX;
+            } else if !is_disabled(Rule::LimitHandoverPulls) {
+                follower.pulls = follower.pulls.saturating_add(1);
             }
         }
     }
 
     /// Drops expired lists, and sends this node's own if it is due. Call this at each tick and view change.
     pub(crate) fn check_handovers(&mut self, now: Millis, out: &mut Output) {
-        let Handovers { owners, pulled_at, diverged, .. } = &mut self.handovers;
-        diverged.retain(|(slot, node)| self.slots.owns(*slot) && self.node.cluster.is_live(*node));
+        let Handovers { owners, pulled_at, .. } = &mut self.handovers;
         if self.pulls.has_open() {
             *pulled_at = now;
         }
@@ -167,7 +176,7 @@ impl Ownership {
         logs.filter_map(|(slot, log)| {
             let needed = if self.node.large_slots.contains(&slot) { usize::MAX } else { 1 };
             let mut replicas = cluster.designated_replicas(slot).take(needed);
-            replicas.any(|node| self.is_getting_replica(node, slot, log)).then_some(slot)
+            replicas.any(|node| is_getting_replica(node, log)).then_some(slot)
         })
     }
 
@@ -178,14 +187,8 @@ impl Ownership {
         self.node.large_slots.iter().copied().filter(move |slot| {
             let state = &self.slots[*slot];
             let next = state.remote_preferred_owner(&self.node).filter(|_| may_hold);
-            next.zip(state.log())
-                .is_some_and(|(next, log)| self.is_getting_replica(next, *slot, log))
+            next.zip(state.log()).is_some_and(|(next, log)| is_getting_replica(next, log))
         })
-    }
-
-    /// Whether a node will become a full replica of an owned slot. One that has diverged refuses every snapshot.
-    fn is_getting_replica(&self, node: Incarnation, slot: Slot, log: &Log) -> bool {
-        !log.is_full_replica(node) && !self.handovers.diverged.contains(&(slot, node))
     }
 
     /// Records which slots an owner holds. Claims those that it has released, and redirects the requests for the others.
@@ -206,4 +209,10 @@ impl Ownership {
             }
         }
     }
+}
+
+/// Whether a node isn't a full replica of an owned slot yet, and can still become one.
+fn is_getting_replica(node: Incarnation, log: &Log) -> bool {
+    let follower = log.followers.get(&node);
+    follower.is_none_or(|follower| !follower.is_full_replica() && follower.pulls <= PULLS_MAX)
 }

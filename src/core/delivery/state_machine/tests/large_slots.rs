@@ -353,6 +353,32 @@ fn the_writes_of_both_sides_of_a_split_brain_are_merged() {
     assert_eq!([owner, follower].map(|it| mesh.values_on(it)), [SIZES[0] + 2; 2]);
 }
 
+/// The other side's table is small, so its pulls don't show that it has diverged.
+#[test]
+fn a_drain_ends_although_a_next_replica_refuses_every_snapshot() {
+    let mut mesh = Mesh::new();
+    let [first, second, third, fourth] = four_nodes(&mut mesh);
+    mesh.request(first, run([set(0)]));
+    mesh.partitioned = vec![first, fourth];
+    for side in [[first, fourth], [second, third]] {
+        mesh.set_view_on(&side, &side, &[]);
+    }
+    mesh.run(6_000);
+    assert!(matches!(mesh.request(first, run([set(SIZES[0])])), Reply::Values(_)));
+    mesh.fill_slot(second, SIZES[0]);
+
+    mesh.machines.remove(&first);
+    let mut writer = Writer::new(mesh, third);
+    writer.links.inject(second, Event::Leave);
+    writer.set_cluster_state(&[third, fourth], &[second]);
+    writer.links.run(60_000);
+
+    let mesh = writer.links.mesh;
+    assert_eq!(mesh.drained, [second]);
+    assert!(mesh.owns_alice(third));
+    assert_eq!([third, fourth].map(|it| mesh.values_on(it)), [SIZES[0] + 1; 2]);
+}
+
 #[test]
 fn the_disk_has_the_writes_that_are_made_during_a_compaction() {
     let mut mesh = Mesh::new();

@@ -29,6 +29,8 @@ pub(crate) struct FollowerProgress {
     /// The index of the last change that was sent to it.
     pub(crate) sent: u64,
     pub(crate) sync: SyncState,
+    /// The pulls that it has started since it last acknowledged a snapshot; the maximum if it refuses all snapshots.
+    pub(crate) pulls: u8,
     /// The timer for the next acknowledgement.
     pub(crate) ack_timer: ResponseTimer,
     /// The wait since the unacknowledged changes were last retransmitted. Its delay is 0 while the follower is responsive.
@@ -125,6 +127,7 @@ impl Log {
             acked: from,
             sent: from,
             sync,
+            pulls: 0,
             ack_timer: ResponseTimer::start(now),
             retry: Backoff::default(),
             delivered_after: from,

@@ -164,10 +164,11 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) {
         let follower = self.log_mut().and_then(|log| log.followers.get_mut(&from));
-        if let Some(FollowerProgress { sync, .. }) = follower
+        if let Some(FollowerProgress { sync, pulls, .. }) = follower
             && sync.snapshot_id() == Some(snapshot.number)
         {
             *sync = SyncState::Full { snapshot_id: snapshot.number };
+            *pulls = 0;
             self.try_commit(cx);
             self.assign_followers(cx.now, cx.node);
         }
