@@ -79,6 +79,7 @@ pub(super) fn join(
         identity: stored.map(|stored| stored.members.identity).unwrap_or_default(),
         is_renamed: stored.is_some_and(|stored| stored.former_name.is_some()),
         is_unattached: config.join.is_empty(),
+        has_reused_address: false,
     };
     let peers_config = PeersConfig {
         provenance,

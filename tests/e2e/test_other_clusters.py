@@ -1,7 +1,7 @@
 """Two clusters with the same name and secret merge only on purpose."""
 
 import pytest
-from harness import Cluster, cluster
+from harness import Cluster, cluster, eventually
 from harness.advice import restart, setting
 from harness.node import Node
 
@@ -45,6 +45,26 @@ async def test_a_seed_that_was_a_member_asks_for_no_merge_but_another_address_do
         ours.nodes += theirs.nodes
         await ours.settled()
         assert sorted(await bridge.members()) == sorted(["bridge", "n2", "n3", "other1", name])
+
+
+async def test_a_node_that_restarts_empty_waits_for_a_frozen_seed_although_another_cluster_answers() -> None:
+    async with cluster(3, start=False) as ours, cluster(0, secret=ours.secret) as theirs:
+        for node in ours:
+            node.join = [seed.mesh_address for seed in ours]
+            node.launch()
+        await theirs.add("other1")
+        await ours.settled()
+        ours[0].kill()
+        await start_at_address_of(ours[0], theirs, "n1")
+        await stay_apart(ours, theirs)
+
+        ours[1].kill()
+        ours[2].pause()
+        ours[1].args += setting("log.level=info,orbweb::peers=debug")
+        ours[1].launch()
+        await eventually(lambda: "has yet to join a cluster" in ours[1].log or REFUSAL in ours[1].log)
+        ours[2].resume()
+        await stay_apart(ours, theirs)
 
 
 async def test_disks_remember_a_seed_that_its_member_has_left() -> None:

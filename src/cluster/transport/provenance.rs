@@ -48,9 +48,12 @@ impl Mesh {
 
         let is_new = cluster.is_none() || stored.identity.cluster.is_none() && !self.was_linked();
         let has_tried_seeds = stored.is_unattached || self.age_ms() >= SEED_TIMEOUT_MS;
+        let is_reused =
+            |ours| self.history.borrow().is_reused(ours, self.config.advertise, self.age_ms());
         Provenance {
             identity: Identity { cluster, ..stored.identity },
             is_unattached: is_new && has_tried_seeds,
+            has_reused_address: cluster.is_some_and(is_reused),
             // A node that has moved must not give way when its old machine boots again.
             is_renamed: stored.is_renamed && !admission.is_name_accepted,
         }

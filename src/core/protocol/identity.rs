@@ -18,6 +18,9 @@ use crate::membership::MemberAddress;
 use crate::mutant::{Rule, is_disabled};
 pub use history::AddressHistory;
 
+/// How long a new node waits for its other seeds before it joins a cluster at a reused address. They may be gone.
+const REUSED_SEED_WAIT_MS: u64 = 60_000;
+
 /// The identity of a cluster. A node that serves without one creates it. Nodes that are in one cluster adopt the
 /// smallest, which is the oldest. So a seed that restarts empty doesn't change it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -71,6 +74,9 @@ pub struct Provenance {
     pub is_renamed: bool,
     /// Whether it has started empty, and its seeds haven't led it to a cluster.
     pub is_unattached: bool,
+    /// Whether another cluster is looking for a member at its address. Release 0.6 doesn't say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_reused_address: bool,
 }
 
 /// The nodes that this node links with when it dials. Only the dialler decides, because only it knows where it has the
@@ -134,6 +140,7 @@ impl Admission {
 
         let is_seed = self.seeds.contains(&address);
         match (ours, theirs.identity.cluster) {
+            (_, Some(other)) if is_seed && self.may_be_misled(other, answer, history) => false,
             (Some(ours), _) if is_seed => self.admits_at_seed(ours, answer, history),
             // A member that has restarted empty is known by its name.
             (Some(_), _) => theirs.is_unattached && self.has_lost(&peer.name, address),
@@ -142,6 +149,27 @@ impl Admission {
             (None, Some(_)) => self.has_lost(&peer.name, address),
             (None, None) => true,
         }
+    }
+
+    /// Whether this node has started empty, and its `join` may mean the cluster that had the address before. That
+    /// cluster would be at the other seeds, which may only be slow.
+    fn may_be_misled(
+        &self,
+        other: ClusterId,
+        answer: &Answer<'_>,
+        history: &AddressHistory,
+    ) -> bool {
+        let Answer { me, own, address, theirs, now_ms, .. } = *answer;
+        let is_new = own.identity.cluster.is_none_or(|ours| {
+            ours.is_founded_by(me) && history.own_member(ours, address).is_none()
+        });
+        let has_other_seed = self.seeds.iter().any(|seed| !history.has_belonged_to(other, *seed));
+
+        theirs.has_reused_address
+            && is_new
+            && has_other_seed
+            && now_ms < REUSED_SEED_WAIT_MS
+            && !is_disabled(Rule::WaitAtReusedSeed)
     }
 
     /// Whether to link with a seed that isn't in this cluster.

@@ -31,8 +31,8 @@ macro_rules! rules {
 rules! {
     /// The Redis databases that aren't sharded lie in one slot each.
     WholeDatabases = "whole-databases",
-/// A backup fails if keys may have moved between slots while it was taken.
-BackupNoticesConversion = "backup-notices-conversion",
+    /// A backup fails if keys may have moved between slots while it was taken.
+    BackupNoticesConversion = "backup-notices-conversion",
     /// A merge by key gives a value table a version that only copies of the result have.
     MergesAreVersioned = "merges-are-versioned",
     /// A history remembers more epochs than its fingerprint covers.
@@ -47,6 +47,8 @@ BackupNoticesConversion = "backup-notices-conversion",
     MemberAddressMergesNothing = "member-address-merges-nothing",
     /// A new node doesn't join a cluster at a seed that another cluster reports as its own.
     JoinUndisputedSeeds = "join-undisputed-seeds",
+    /// A new node waits for its other seeds if one says that another cluster has had its address.
+    WaitAtReusedSeed = "wait-at-reused-seed",
     /// A node merges no two clusters that have both had a member at one of its seeds.
     SharedSeedMergesNothing = "shared-seed-merges-nothing",
     /// A node with a copy of a running node's disk is refused.

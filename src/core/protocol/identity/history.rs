@@ -17,6 +17,8 @@ const IDENTITIES_MAX: usize = 16;
 /// How long a hello binds a node that has no cluster: as long as a handshake may take. If no link has resulted, the
 /// sender may be gone, and the node must be free to join another cluster.
 const BINDING_MS: u64 = 5_000;
+/// How long an address counts as reused after another cluster has reported it. That cluster dials it every few seconds.
+const REUSE_TTL_MS: u64 = 60_000;
 
 /// The addresses that a node has seen itself, or has read in hellos. Times are the node's uptime.
 #[derive(Debug, Default)]
@@ -89,6 +91,18 @@ impl AddressHistory {
     /// Whether any cluster is known to have had a member at this address.
     pub fn knows(&self, address: SocketAddr) -> bool {
         self.members.contains_key(&address)
+    }
+
+    /// Whether another cluster than this node's has recently reported the address as that of a member.
+    pub fn is_reused(&self, ours: ClusterId, address: SocketAddr, now_ms: u64) -> bool {
+        let mut clusters = self.members.get(&address).into_iter().flatten();
+        clusters.any(|(cluster, sighting)| {
+            *cluster != ours && !self.has_had(*cluster) && now_ms < sighting.at_ms + REUSE_TTL_MS
+        })
+    }
+
+    pub(super) fn has_belonged_to(&self, cluster: ClusterId, address: SocketAddr) -> bool {
+        self.members.get(&address).is_some_and(|clusters| clusters.contains_key(&cluster))
     }
 
     pub(super) fn has_had(&self, cluster: ClusterId) -> bool {

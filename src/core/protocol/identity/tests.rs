@@ -119,6 +119,10 @@ fn seeds_that_have_restarted_empty_and_founded_a_cluster_are_taken_back() {
     let mut dialler = Dialler::new(of_cluster(Some(1)), &[member("b", 1), member("c", 2)]);
     assert!(dialler.admits("b", 1, founded_by(Incarnation(1))));
     assert!(dialler.admits("b", 2, founded_by(Incarnation(1))), "containers swap addresses");
+
+    let mut founder = Dialler::new(founded_by(ME), &[member("b", 1)]);
+    let dialled_before = Provenance { has_reused_address: true, ..founded_by(Incarnation(1)) };
+    assert!(founder.admits("b", 1, dialled_before));
 }
 
 #[test]
@@ -146,6 +150,35 @@ fn a_new_node_joins_the_cluster_that_its_seeds_have_belonged_to() {
     let cluster = ours.identity.cluster.unwrap();
     let reported = dialler.history.to_report(cluster, &dialler.admission);
     assert_eq!(reported, [member("b", 1), member("c", 2)], "the next new node learns it, too");
+}
+
+#[test]
+fn a_node_knows_for_a_minute_that_another_cluster_has_had_its_address() {
+    let [ours, other] = [Some(1), Some(2)].map(of_cluster);
+    let mut node = Dialler::new(ours, &[]);
+    node.hear(&member("c", 2), ours, &[member("x", 1), member("y", 3)]);
+    node.hear(&member("d", 4), other, &[member("b", 1)]);
+
+    let cluster = ours.identity.cluster.unwrap();
+    assert!(node.history.is_reused(cluster, host(1), 59_000));
+    assert!(!node.history.is_reused(cluster, host(1), 60_000));
+    assert!(!node.history.is_reused(cluster, host(3), 0));
+}
+
+#[test]
+fn a_new_node_waits_for_its_other_seeds_if_one_has_a_reused_address() {
+    let reused = Provenance { has_reused_address: true, ..of_cluster(Some(2)) };
+    for own in [of_cluster(None), founded_by(ME)] {
+        let mut dialler = Dialler::new(own, &[]);
+        dialler.now_ms = 59_000;
+        assert!(!dialler.admits("x", 1, reused));
+        dialler.now_ms = 60_000;
+        assert!(dialler.admits("x", 1, reused), "the other seeds are gone");
+
+        let mut meant = Dialler::new(own, &[]);
+        meant.hear(&member("x", 1), reused, &[member("y", 2), member("z", 3)]);
+        assert!(meant.admits("x", 1, reused), "all its seeds belong to that cluster");
+    }
 }
 
 #[test]
