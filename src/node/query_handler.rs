@@ -106,8 +106,7 @@ impl QueryHandler {
         let (missing, claiming) = self.engine_handle.call(inspect).await?;
         let slots = MissingSlots::from_missing(missing);
 
-        // A claim that is just starting must keep waiting for its responses. Otherwise the event is needed even if no
-        // slot waits: slots whose replicas have restarted empty refuse older tokens until they get it.
+        // A claim that is just starting must keep waiting for its responses.
         if slots.is_some() || claiming == 0 {
             self.engine.push(Event::AbandonValues).await.ok()?;
         }
@@ -115,6 +114,13 @@ impl QueryHandler {
             missing_values::log_given_up(slots);
         }
         Some(slots.unwrap_or_default())
+    }
+
+    /// Also accepts older tokens again. Slots whose replicas have restarted empty refuse those, although they don't wait.
+    async fn give_up_values_and_revocations(&self) -> Option<MissingSlots> {
+        let slots = self.give_up_values().await?;
+        self.engine.push(Event::AbandonRevocations).await.ok()?;
+        Some(slots)
     }
 
     async fn forget(&self, name: NodeName) -> ForgetResponse {
@@ -146,7 +152,12 @@ impl QueryHandler {
             }
             Some(ClusterQuery::RedisClients) => serde_json::to_vec(&self.redis.named_clients()),
             Some(ClusterQuery::KillScripts) => serde_json::to_vec(&kill_long_scripts()),
-            Some(ClusterQuery::GiveUpValues) => serde_json::to_vec(&self.give_up_values().await),
+            Some(ClusterQuery::GiveUpValues) => {
+                serde_json::to_vec(&self.give_up_values_and_revocations().await)
+            }
+            Some(ClusterQuery::GiveUpOnlyValues) => {
+                serde_json::to_vec(&self.give_up_values().await)
+            }
             Some(ClusterQuery::Forget { node }) => serde_json::to_vec(&self.forget(node).await),
             Some(ClusterQuery::Recover) => {
                 if let Some(membership) = &self.membership {

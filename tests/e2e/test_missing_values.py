@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import websockets
 from harness import API_KEY, Cluster, Node, backup, eventually, token
+from harness.advice import advises
 from harness.layouts import SHARDED
 from harness.node import orbweb
 from harness.redis import RedisClient, RedisError, redis_cluster
@@ -132,6 +133,24 @@ async def test_older_tokens_can_be_accepted_again_after_the_replicas_have_restar
         await eventually(lambda: outcomes_are(c[0], {None}), what="all users get in")
 
 
+async def test_no_revoked_token_gets_in_after_a_recovery() -> None:
+    async with redis_cluster(3, peers=True, args=("--set", "partition=majority")) as c:
+        await c.wait_healthy()
+        for user in USERS:
+            await c[0].call("invalidate_user_tokens", user=user)
+        for node in c.nodes[1:]:
+            node.kill()
+        await advises(c[0], "there is no quorum without")
+
+        assert "the cluster serves" in await run(c[0], "recover", "--yes")
+        await eventually(lambda: outcomes_are(c[0], {109, 3500}), what="SDKs are asked for new tokens")
+
+        async def all_get_in_with_new_tokens() -> bool:
+            return await outcomes(c[0], iat=int(time.time())) == {None}
+
+        await eventually(all_get_in_with_new_tokens)
+
+
 async def outcomes(node: Node, **claims: int) -> set[int | None]:
     """The error and close codes with which the users' connects end. `None` means success."""
 
@@ -198,8 +217,8 @@ async def send(node: Node, commands: list[tuple[str | int, ...]]) -> list[Any]:
         return await client.pipeline(commands)
 
 
-async def run(node: Node, command: str) -> str:
-    done = await asyncio.to_thread(orbweb, command, "--node", node.http, "--api-key", API_KEY, check=False)
+async def run(node: Node, *command: str) -> str:
+    done = await asyncio.to_thread(orbweb, *command, "--node", node.http, "--api-key", API_KEY, check=False)
     return done.stdout + done.stderr
 
 

@@ -97,6 +97,8 @@ pub enum Event {
     /// An operator forces an unclean failover: values that only unreachable nodes have are given up. The slots resume
     /// with the data that is available.
     AbandonValues,
+    /// An operator accepts the tokens again that lost revocations may concern.
+    AbandonRevocations,
     /// A timer tick, which runs the work that is due. Sent every [`TICK_MS`].
     Tick,
 }

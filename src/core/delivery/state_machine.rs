@@ -130,6 +130,7 @@ impl StateMachine {
                 self.ownership.leave();
             }
             Event::AbandonValues => self.ownership.abandon_missing_values(now),
+            Event::AbandonRevocations => self.ownership.abandon_lost_revocations(),
             Event::Continue => {
                 self.ownership.continue_catch_ups(now, &mut out);
                 self.router.continue_search(&mut context(

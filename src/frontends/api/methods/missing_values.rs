@@ -15,7 +15,11 @@ pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "give_up_values",
     right: Manage,
     summary: "Lets all slots that wait for missing replicas resume without their latest values.",
-    params: &[],
+    params: &[&[optional(
+        "refuse_older_tokens",
+        Bool,
+        "Keeps refusing the tokens that lost revocations may concern.",
+    )]],
     result: GIVE_UP_RESULT,
     run: run!(context.give_up_values),
 }];
@@ -29,9 +33,14 @@ object! {
 }
 
 impl dyn NodeContext {
-    async fn give_up_values(&self, fields: Params<'_>) -> Result<GiveUpValuesResult, ApiError> {
+    async fn give_up_values(&self, mut fields: Params<'_>) -> Result<GiveUpValuesResult, ApiError> {
+        let query = match fields.optional("refuse_older_tokens")? {
+            Some(true) => ClusterQuery::GiveUpOnlyValues,
+            Some(false) | None => ClusterQuery::GiveUpValues,
+        };
         fields.reject_unknown()?;
-        let responses = self.query(ClusterQuery::GiveUpValues, QueryTarget::All).await;
+
+        let responses = self.query(query, QueryTarget::All).await;
         let (reports, missing) = responses.parse::<MissingSlots>();
         Ok(GiveUpValuesResult {
             slots: MissingSlots::sum(reports.iter().map(|(_, it)| it)),

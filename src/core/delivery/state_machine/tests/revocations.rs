@@ -131,7 +131,7 @@ fn an_operator_can_give_up_a_loss_for_good() {
     lose_replicas(&mut mesh, [owner, follower], rest[0]);
 
     for node in rest {
-        mesh.inject(node, Event::AbandonValues);
+        mesh.inject(node, Event::AbandonRevocations);
     }
     assert_eq!(connect(&mut mesh, rest[0]), Ok(0));
     mesh.run(1_000);
@@ -149,6 +149,11 @@ fn an_operator_can_give_up_missing_revocations() {
 
     for node in rest {
         mesh.inject(node, Event::AbandonValues);
+    }
+    assert!(loss_age_ms(&mut mesh, rest[0]) < 6_000, "older tokens stay refused");
+
+    for node in rest {
+        mesh.inject(node, Event::AbandonRevocations);
     }
     assert_eq!(connect(&mut mesh, rest[0]), Ok(0));
 }

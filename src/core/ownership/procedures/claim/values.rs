@@ -308,9 +308,7 @@ impl Ownership {
             if !must_serve && are_still_missing(&mut missing, cluster) {
                 abandoned.insert(slot, missing);
             }
-            if !force {
-                owned.state.values.loss = values.revocation_loss(slot, is_complete, registry, now);
-            }
+            owned.state.values.loss = values.revocation_loss(slot, is_complete, registry, now);
 
             // A set that has served only caches isn't registered.
             owned.state.values.set = None;
@@ -332,6 +330,10 @@ impl Ownership {
         }
         let NodeState { abandoned, pending, .. } = &mut self.node;
         pending.to_reconcile.extend(std::mem::take(abandoned).into_keys());
+    }
+
+    /// Accepts the tokens again that the owned slots refuse because they have lost revocations.
+    pub fn abandon_lost_revocations(&mut self) {
         for mut owned in self.slots.all_owned() {
             owned.give_up_revocations(&mut self.node);
         }
