@@ -9,7 +9,7 @@ use crate::node::maintenance::persistence::member_names;
 use orbweb_api::cluster_query::ForgetResponse;
 use orbweb_api::{MissingMember, QuorumReport};
 use orbweb_membership::absent::Standing;
-use orbweb_membership::{Command, MemberState, Snapshot};
+use orbweb_membership::{Command, MemberState, SeedSettings, Snapshot};
 use orbweb_ownership::serving::{Decision, WaitReason};
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::membership::NameHash;
@@ -21,7 +21,7 @@ const LOG_TARGET: &str = "orbweb::node::query_handler";
 pub(super) struct MembershipControl {
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(super) commands: mpsc::Sender<Command>,
-    pub(super) bootstrap_expect: Option<u16>,
+    pub(super) seed_settings: watch::Receiver<SeedSettings>,
 }
 
 impl MembershipControl {
@@ -46,9 +46,13 @@ impl MembershipControl {
 
         let is_recovering =
             snapshot.me().is_some_and(|me| me.metadata.state == MemberState::Recovering);
-        let expected = if quorum.needs_majority { self.bootstrap_expect } else { None };
-        let lacks_nodes = expected
-            .filter(|it| !quorum.members.are_agreed && snapshot.members.len() < usize::from(*it));
+        let expected = if quorum.needs_majority {
+            self.seed_settings.borrow().bootstrap_expect()
+        } else {
+            None
+        };
+        let lacks_nodes =
+            expected.filter(|it| !quorum.members.are_agreed && snapshot.members.len() < *it);
         // A recovery wouldn't help a node that `degraded` keeps from serving.
         let lacks_members =
             quorum.is_blocked && quorum.decision != Decision::Wait(WaitReason::TooFewReplicas);
@@ -63,7 +67,7 @@ impl MembershipControl {
         };
         QuorumReport {
             majority: quorum.needs_majority,
-            bootstrap_expect: expected.map(u32::from),
+            bootstrap_expect: expected.map(|nodes| nodes as u32),
             members: counted.len() as u32,
             counted: counted.contains_key(&NameHash::of(&snapshot.me.name)),
             missing,

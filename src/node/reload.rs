@@ -15,6 +15,7 @@ use orbweb_config::{Config, SettingOrigin};
 use orbweb_gateway::socket::Listener;
 use orbweb_hooks::Hooks;
 use orbweb_hooks::webhooks::WebhookEndpoint;
+use orbweb_membership::SeedSettings;
 use orbweb_ports::PortSettings;
 use orbweb_runtime::log::{SetLevel, resolve_warning};
 
@@ -123,7 +124,12 @@ impl Reloader {
         let gateway_config = reloadable_gateway_config(next, name, keys, backend_handles)?;
         let hooks = gateway_config.hooks.clone();
         let webhooks = self.changed_webhooks(next, node)?;
+        let seeds = self.changed_seeds(next, node)?;
         node.gateway.reload(gateway_config).await?;
+
+        if let Some((membership, seeds)) = node.membership.as_ref().zip(seeds) {
+            membership.reload(seeds).await;
+        }
         if let Some(endpoints) = webhooks {
             node.backends.webhook_endpoints.send_replace(endpoints);
         }
@@ -139,6 +145,22 @@ impl Reloader {
         node.gateway.set_routes(routes(next, &api));
         node.backends.api.store(api);
         Ok(())
+    }
+
+    /// The new `join` and `bootstrap_expect`; `None` if they are unchanged, or if the node has no port for peers.
+    fn changed_seeds<L: Listener>(
+        &self,
+        next: &Config,
+        node: &Node<L>,
+    ) -> anyhow::Result<Option<SeedSettings>> {
+        let Some(membership) = &node.membership else { return Ok(None) };
+        if next.join == self.applied.join && next.bootstrap_expect == self.applied.bootstrap_expect
+        {
+            return Ok(None);
+        }
+
+        let join = next.join.iter().map(ToString::to_string).collect();
+        Ok(Some(membership.prepare_reload(join, next.bootstrap_expect.map(usize::from))?))
     }
 
     /// The new receivers of webhooks; `None` if they are unchanged, because replacing them repeats requests in flight.
@@ -205,6 +227,9 @@ impl ChangedSettings {
             changes(initial, next).into_iter().filter(|(key, _)| !is_reloadable(key))
         {
             append_setting(&mut changed_settings.needs_restart, &key, &value);
+        }
+        if initial.mesh_address().is_none() && !next.join.is_empty() {
+            append_setting(&mut changed_settings.needs_restart, "join", "first seeds");
         }
         if !webhook_namespaces(next).is_subset(&webhook_namespaces(initial)) {
             append_setting(&mut changed_settings.needs_restart, "pusher.apps", "new webhooks");

@@ -505,7 +505,7 @@ fn start_diagnostics<L: Listener>(
         membership: node.membership.as_ref().map(|it| MembershipControl {
             snapshots: it.snapshots(),
             commands: it.commands(),
-            bootstrap_expect: shared.config.bootstrap_expect,
+            seed_settings: it.seed_settings(),
         }),
     });
     let sources = event_log::Sources {

@@ -60,6 +60,7 @@ pub mod view_tracker;
 pub use cluster_state_builder::ClusterStateBuilder;
 pub use config::{FailureDetector, MembershipConfig, StoredMembers};
 pub use metadata::MemberState;
+pub use seeds::SeedSettings;
 pub use snapshot::Snapshot;
 
 #[cfg(test)]
@@ -102,6 +103,8 @@ pub enum Command {
     Recover,
     /// Gossips this text as the `layout` of this node's metadata.
     AnnounceLayout(String),
+    /// A reload has this value for `bootstrap_expect`.
+    SetBootstrapExpect(Option<usize>),
 }
 
 /// A handle to the running membership task. Dropping it stops the task.
@@ -113,6 +116,7 @@ pub struct Membership {
     gateways: watch::Sender<Vec<SocketAddrV4>>,
     local_health: watch::Sender<standby::LocalHealth>,
     commands: mpsc::Sender<Command>,
+    seed_settings: watch::Sender<SeedSettings>,
     stop: DropGuard,
     task: JoinHandle<()>,
 }
@@ -131,8 +135,8 @@ impl Membership {
         linked: watch::Receiver<Vec<NodeId>>,
         probe_results: mpsc::Receiver<ProbeResult>,
     ) -> Result<Self, MembershipError> {
-        let seed_list = config.validate()?;
-        let known_seeds = seeds::Seeds::before_lookup(&seed_list, &config);
+        let seed_settings = watch::Sender::new(SeedSettings::new(config.clone())?);
+        let known_seeds = seeds::Seeds::before_lookup(&seed_settings.borrow());
         let state = match known_seeds.has_remote {
             _ if config.starts_recovering => MemberState::Recovering,
             true => MemberState::Joining,
@@ -147,10 +151,9 @@ impl Membership {
         let stop = CancellationToken::new();
         let gossip_task = gossip::GossipTask::new(gossip::GossipContext {
             seeds: seeds::spawn_resolver(
-                seed_list,
+                seed_settings.subscribe(),
                 known_seeds,
                 state.subscribe(),
-                &config,
                 stop.clone(),
             ),
             transport: transport::ChannelTransport::new(gossip_out, gossip_in),
@@ -173,9 +176,40 @@ impl Membership {
             gateways,
             local_health,
             commands,
+            seed_settings,
             stop: stop.drop_guard(),
             task,
         })
+    }
+
+    /// Validates new values of `join` and `bootstrap_expect`. They take effect with [`Self::reload`].
+    pub fn prepare_reload(
+        &self,
+        join: Vec<String>,
+        bootstrap_expect: Option<usize>,
+    ) -> Result<SeedSettings, MembershipError> {
+        let mut config = self.seed_settings.borrow().config.clone();
+        config.seeds = join;
+        config.policy.bootstrap_expect = bootstrap_expect;
+        SeedSettings::new(config)
+    }
+
+    /// Dials other seeds from now on. The members, and the addresses that they have had, stay.
+    pub async fn reload(&self, mut settings: SeedSettings) {
+        // A joining node without seeds would go up before it has its data, and a single node that gets seeds would stop
+        // serving until they answer.
+        let snapshot = self.snapshots.borrow().clone();
+        let has_cluster = snapshot.members.len() > 1 || *self.state.borrow() >= MemberState::Up;
+        settings.has_remote = has_cluster.then_some(snapshot.has_seeds);
+
+        let command = Command::SetBootstrapExpect(settings.bootstrap_expect());
+        let _stopped = self.commands.send(command).await;
+        self.seed_settings.send_replace(settings);
+    }
+
+    /// Subscribes to the settings that a reload can change.
+    pub fn seed_settings(&self) -> watch::Receiver<SeedSettings> {
+        self.seed_settings.subscribe()
     }
 
     /// Subscribes to membership snapshots.

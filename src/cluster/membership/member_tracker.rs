@@ -87,8 +87,6 @@ pub struct MemberTracker {
     disk: Option<DiskId>,
     /// The layout that this node gossips.
     layout: Option<String>,
-    /// Whether only the seeds indicate the size of a new cluster.
-    counts_seeds: bool,
     absent: AbsentMembers,
     address_lookup: AddressLookup,
     /// When the last snapshot was built.
@@ -121,7 +119,6 @@ impl MemberTracker {
             links: LinkReport::default(),
             view_tracker: ViewTracker::new(config.id.incarnation),
             versions: VersionTracker::new(config.protocol_min),
-            counts_seeds: config.policy.needs_majority && config.policy.bootstrap_expect.is_none(),
             layout: None,
             quorum: config.quorum(),
             disk: config.stored_identity().disk,
@@ -170,6 +167,7 @@ impl MemberTracker {
     pub fn execute(&mut self, command: Command, live: &[Arc<LiveMember>]) {
         match command {
             Command::AnnounceLayout(layout) => self.layout = Some(layout),
+            Command::SetBootstrapExpect(nodes) => self.quorum.set_bootstrap_expect(nodes),
             Command::Saved(membership) => self.quorum.record_saved(membership),
             Command::Forget(name) => {
                 self.absent.forget(|absent| *absent == name);
@@ -364,7 +362,7 @@ impl MemberTracker {
         members: &[Arc<LiveMember>],
         seeds: &Seeds,
     ) -> Vec<String> {
-        if !self.counts_seeds {
+        if !self.quorum.counts_seeds() {
             return Vec::new();
         }
         let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));

@@ -1,5 +1,7 @@
 //! Resolves the addresses of the configured seeds. Host names are resolved periodically, because a seed may start late
 //! or move. IP addresses are used as they are.
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::MembershipError;
 use super::config::{MembershipConfig, Resolver, Seed};
 use super::metadata::MemberState;
 use orbweb_runtime::tasks;
@@ -24,6 +27,29 @@ pub const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 /// The timeout of one DNS lookup. The system's resolver has its own timeouts, and this one must not end a lookup that
 /// would succeed: each silent name server costs 5 s for each search domain, and there may be two before a working one.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The validated settings with which a node finds its cluster.
+#[derive(Clone, Debug)]
+pub struct SeedSettings {
+    seeds: Vec<Seed>,
+    pub(super) config: MembershipConfig,
+    /// Overrides [`Seeds::has_remote`], if the node had its cluster before it got these settings.
+    pub(super) has_remote: Option<bool>,
+}
+
+impl SeedSettings {
+    pub(super) fn new(config: MembershipConfig) -> Result<Self, MembershipError> {
+        Ok(Self { seeds: config.validate()?, config, has_remote: None })
+    }
+
+    /// How many nodes that remember nothing may start a cluster.
+    pub fn bootstrap_expect(&self) -> Option<usize> {
+        self.config.policy.bootstrap_expect
+    }
+}
+
+/// The last addresses of each host name that has resolved.
+type Lookups = BTreeMap<String, Vec<SocketAddr>>;
 
 /// The seed addresses resolved so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -54,21 +80,18 @@ impl Seeds {
     }
 
     /// The seeds before any name has been resolved.
-    pub(super) fn before_lookup(seeds: &[Seed], config: &MembershipConfig) -> Self {
-        let resolved = seeds.iter().map(|seed| match seed {
-            Seed::Address(address) => Some(vec![*address]),
-            Seed::Name(_) => None,
-        });
-        Self::from_lookups(seeds.iter().zip(resolved), config)
+    pub(super) fn before_lookup(settings: &SeedSettings) -> Self {
+        Self::from_lookups(settings, &Lookups::new())
     }
 
-    /// Combines the lookup results of all seeds. `None` means not resolved yet.
-    fn from_lookups<'a>(
-        resolved: impl Iterator<Item = (&'a Seed, Option<Vec<SocketAddr>>)>,
-        config: &MembershipConfig,
-    ) -> Self {
+    fn from_lookups(settings: &SeedSettings, lookups: &Lookups) -> Self {
+        let config = &settings.config;
         let mut seeds = Self::default();
-        for (seed, lookup_result) in resolved {
+        for seed in &settings.seeds {
+            let lookup_result = match seed {
+                Seed::Address(address) => Some(vec![*address]),
+                Seed::Name(name) => lookups.get(name).cloned(),
+            };
             if lookup_result.is_none() {
                 seeds.unresolved.push(seed.to_string());
             }
@@ -83,52 +106,66 @@ impl Seeds {
     }
 }
 
-/// Spawns the task that resolves the host names, if there are any. The receiver always has the latest addresses.
-/// `state` is this node's state.
+/// Spawns the task that follows the settings, and resolves their host names. The receiver always has the latest
+/// addresses. `state` is this node's state.
 pub(super) fn spawn_resolver(
-    seeds: Vec<Seed>,
+    mut settings: watch::Receiver<SeedSettings>,
     known: Seeds,
     state: watch::Receiver<MemberState>,
-    config: &MembershipConfig,
     stop: CancellationToken,
 ) -> watch::Receiver<Seeds> {
     let (tx, rx) = watch::channel(known);
-    if seeds.iter().any(|seed| matches!(seed, Seed::Name(_))) {
-        let config = config.clone();
-        tasks::spawn_background("seeds", async move {
-            stop.run_until_cancelled(resolve_loop(seeds, config, state, tx)).await;
-        });
-    }
+    tasks::spawn_background("seeds", async move {
+        let mut lookups = Lookups::new();
+        loop {
+            let current = settings.borrow_and_update().clone();
+            lookups.retain(|name, _| current.seeds.contains(&Seed::Name(name.clone())));
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                Ok(()) = settings.changed() => {}
+                () = resolve_loop(&current, &mut lookups, &state, &tx) => {}
+            }
+        }
+    });
     rx
 }
 
+/// Never returns. Cancel-safe.
 async fn resolve_loop(
-    seeds: Vec<Seed>,
-    config: MembershipConfig,
-    state: watch::Receiver<MemberState>,
-    tx: watch::Sender<Seeds>,
+    settings: &SeedSettings,
+    lookups: &mut Lookups,
+    state: &watch::Receiver<MemberState>,
+    tx: &watch::Sender<Seeds>,
 ) {
-    let mut resolved: Vec<Option<Vec<SocketAddr>>> = vec![None; seeds.len()];
-    let mut failed = vec![false; seeds.len()];
+    let SeedSettings { seeds, config, .. } = settings;
+    let has_names = seeds.iter().any(|seed| matches!(seed, Seed::Name(_)));
+    let mut failed = BTreeSet::new();
     let mut alone_since = None;
     loop {
-        let lookups = seeds.iter().map(|seed| resolve(seed, &config.resolver));
-        let results = futures_util::future::join_all(lookups).await;
-        for (index, results) in results.into_iter().enumerate() {
-            let failed_before = std::mem::replace(&mut failed[index], results.is_err());
-            match results {
-                Ok(addresses) => resolved[index] = Some(addresses),
+        let results = seeds.iter().map(|seed| resolve(seed, &config.resolver));
+        let results = futures_util::future::join_all(results).await;
+        for (seed, result) in seeds.iter().zip(results) {
+            let Seed::Name(name) = seed else { continue };
+            match result {
+                Ok(addresses) => {
+                    failed.remove(name);
+                    lookups.insert(name.clone(), addresses);
+                }
                 // Keep the last result: a DNS outage must not remove a seed.
-                Err(error) if !failed_before => {
-                    tracing::warn!(seed = %seeds[index], %error, "seed.unresolved");
+                Err(error) if failed.insert(name) => {
+                    tracing::warn!(%seed, %error, "seed.unresolved")
                 }
                 Err(_) => {}
             }
         }
-        let mut known = Seeds::from_lookups(seeds.iter().zip(resolved.iter().cloned()), &config);
-        if known.has_remote {
+
+        let mut known = Seeds::from_lookups(settings, lookups);
+        if let Some(has_remote) = settings.has_remote {
+            known.has_remote = has_remote;
+        } else if known.has_remote {
             alone_since = None;
-        } else {
+        } else if has_names {
             let since = alone_since.get_or_insert_with(Instant::now);
             known.has_remote = since.elapsed() < BOOTSTRAP_DELAY;
         }
@@ -137,6 +174,10 @@ async fn resolve_loop(
             *seeds = known;
             changed
         });
+
+        if !has_names {
+            return pending().await;
+        }
         let is_up = *state.borrow() >= MemberState::Up;
         sleep(if is_up { LOOKUP_INTERVAL } else { STARTUP_LOOKUP_INTERVAL }).await;
     }

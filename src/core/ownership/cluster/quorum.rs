@@ -225,6 +225,16 @@ impl Quorum {
         }
     }
 
+    /// Applies a new value of that setting. It has no effect once the members are agreed.
+    pub fn set_bootstrap_expect(&mut self, nodes: Option<usize>) {
+        self.policy.bootstrap_expect = nodes;
+    }
+
+    /// Whether only the seeds indicate the size of a new cluster.
+    pub fn counts_seeds(&self) -> bool {
+        self.policy.needs_majority && self.policy.bootstrap_expect.is_none()
+    }
+
     /// The state to gossip.
     pub fn state(&self) -> QuorumState {
         // Other nodes would take any set for a vote.
