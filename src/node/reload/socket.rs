@@ -2,6 +2,7 @@
 //! command needs no address and no key from a configuration that has just changed, or is invalid.
 use std::future::pending;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net;
 use std::time::Duration;
 
@@ -18,12 +19,26 @@ use orbweb_runtime::tasks;
 /// An error such as too many open files would repeat at once.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
+/// Containers on the host's network share the names of sockets, and each has a process 1. So the name also has the PID
+/// namespace.
 fn address(pid: u32) -> io::Result<net::SocketAddr> {
+    match std::fs::metadata("/proc/self/ns/pid") {
+        Ok(namespace) => abstract_address(&format!("{}/{pid}", namespace.ino())),
+        Err(_) => address_without_namespace(pid),
+    }
+}
+
+/// The address of a node of release 0.6, or of one without `/proc`.
+fn address_without_namespace(pid: u32) -> io::Result<net::SocketAddr> {
+    abstract_address(&pid.to_string())
+}
+
+fn abstract_address(process: &str) -> io::Result<net::SocketAddr> {
     // Only Linux has abstract names, which leave no file behind.
     if !cfg!(target_os = "linux") {
         return Err(io::ErrorKind::Unsupported.into());
     }
-    socket_address(format!("@orbweb/{pid}/reload").as_ref())
+    socket_address(format!("@orbweb/{process}/reload").as_ref())
 }
 
 /// The node's end. Without a listener, the command fails, and SIGHUP still works.
@@ -68,7 +83,10 @@ pub(in crate::node) fn respond(mut caller: UnixStream, result: &ReloadResult) {
 
 /// Makes the node with this process id reload its configuration.
 pub async fn request_reload(pid: u32) -> anyhow::Result<ReloadResult> {
-    let stream = address(pid).and_then(|address| net::UnixStream::connect_addr(&address));
+    let connect = |address| net::UnixStream::connect_addr(&address);
+    let stream = address(pid)
+        .and_then(connect)
+        .or_else(|_| address_without_namespace(pid).and_then(connect));
     let stream = stream.with_context(|| format!("process {pid} is no running node of release 0.6 or later on Linux; SIGHUP reloads any node"))?;
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;
