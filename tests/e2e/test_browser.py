@@ -101,6 +101,17 @@ async def test_a_page_reconnects_to_another_node_when_its_node_dies():
             await alice.screenshot(path=SCREENSHOTS / "demo-moved.png")
 
 
+async def test_a_recovered_message_is_not_recovered_again() -> None:
+    async with cluster(1, args=["--dev"]) as c, browsers(("alice", c[0])) as (alice,):
+        await eventually(lambda: alice.evaluate("ROOM in client.positions"))
+        for text in ("first", "second"):
+            await alice.evaluate("client.socket.onclose = client.socket.onmessage = null; client.socket.close()")
+            await c[0].call("publish", channel="chat:lobby", data={"text": text})
+            await alice.evaluate("client.connect()")
+            await expect(alice.locator("#messages")).to_contain_text(text)
+        await expect(alice.locator("#messages .message")).to_have_count(2)
+
+
 async def test_a_page_receives_publications_without_an_sdk() -> None:
     """When its node dies, an `EventSource` reconnects automatically to another node behind the same address. It
     receives each missed publication once."""

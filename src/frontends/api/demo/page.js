@@ -93,9 +93,12 @@ class Client {
     this.socket = socket;
     this.resetPingTimeout(10);
     socket.onopen = () => this.handshake();
-    socket.onmessage = (event) => {
+    socket.onmessage = async (event) => {
       this.resetPingTimeout(this.ping);
-      event.data.split("\n").filter(Boolean).forEach((line) => this.handleReply(JSON.parse(line)));
+      for (const line of event.data.split("\n").filter(Boolean)) {
+        this.handleReply(JSON.parse(line));
+        await null; // lets the caller handle a reply before the pushes that follow it
+      }
     };
     socket.onclose = (event) => { if (socket === this.socket) this.handleClose(event); };
   }
@@ -119,8 +122,9 @@ class Client {
 
   handleSubscribed(channel, reply) {
     const missed = reply.publications || [];
-    missed.forEach((publication) => this.handlers.publication(channel, publication));
+    // The reply has the position before its publications, and each of them advances it.
     if (reply.recoverable) this.positions[channel] = { epoch: reply.epoch, offset: reply.offset || 0 };
+    missed.forEach((pub) => this.handlePush({ channel, pub }));
     this.handlers.subscribed(channel, reply, missed.length);
   }
 
@@ -287,7 +291,9 @@ const handlers = {
     refreshPresence().catch(() => {});
     if (reply.was_recovering) return;
     client.call("history", { channel, limit: 50 }).then(({ publications }) => {
-      (publications || []).forEach((publication) => handlers.publication(channel, publication));
+      // Later ones arrive through the subscription.
+      const earlier = (publications || []).filter(({ offset }) => !reply.recoverable || offset <= (reply.offset || 0));
+      earlier.forEach((publication) => handlers.publication(channel, publication));
     }, () => {});
   },
   publication(channel, { data, info, time }) {
