@@ -52,8 +52,8 @@ class Operator:
         assert bool(done.returncode) == fails, output
         return output
 
-    def get_certificate(self, directory: str = "later", age_days: int = 0) -> None:
-        new = "openssl req -x509 -days 90 -newkey ed25519 -nodes -subj /CN=chat.example.org"
+    def get_certificate(self, directory: str = "later", age_days: int = 0, name: str = "chat.example.org") -> None:
+        new = f"openssl req -x509 -days 90 -newkey ed25519 -nodes -subj / -addext 'subjectAltName=DNS:{name}'"
         self.run(f"faketime -f -{age_days}d {new} -keyout privkey.pem -out fullchain.pem", directory)
 
     def files(self, pattern: str = "127.*/*") -> dict[pathlib.Path, bytes]:
@@ -94,6 +94,17 @@ def test_a_wrong_certificate_changes_nothing(operator: Operator, age_days: int, 
     operator.get_certificate(age_days=age_days)
     assert reason in operator.run(f"{mistake}\n{RENEW}", fails=True)
     assert operator.files() == before
+
+
+def test_a_certificate_must_share_a_name_with_the_installed_one(operator: Operator) -> None:
+    before = operator.files()
+    operator.get_certificate(name="shop.example.org")
+    assert "another site, chat.example.org" in operator.run(RENEW, fails=True)
+    assert operator.files() == before
+
+    for name in ("*.example.org", "www.example.com,DNS:chat.example.org"):
+        operator.get_certificate(name=name)
+        operator.run(RENEW)
 
 
 def test_a_renewal_continues_after_a_host_that_is_down(operator: Operator) -> None:
