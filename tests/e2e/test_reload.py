@@ -1,9 +1,12 @@
 """A node reloads its configuration while clients are connected."""
 
+import asyncio
+import pathlib
 import signal
 
 import pytest
 from harness import API_KEY, SdkError, cluster, connect, eventually, token
+from harness.node import BINARY
 
 
 async def test_a_running_node_applies_reloadable_settings_and_survives_an_invalid_file():
@@ -37,3 +40,17 @@ async def test_a_running_node_applies_reloadable_settings_and_survives_an_invali
         await alice.publish("chat:room", 2)
         await alice.events.next("publication", channel="chat:room", data=2)
         assert len(alice.events.seen("connected")) == 1
+
+
+@pytest.mark.hosts
+async def test_a_reload_in_a_container_on_the_network_of_the_host_reaches_only_its_node() -> None:
+    async with cluster(0, mesh=False, prefix=["unshare", "--pid", "--kill-child", "--mount-proc"]) as c:
+        staging, shop = await c.add(), await c.add()
+        for node in c:
+            node.config_path.write_text(node.config_path.read_text().replace(API_KEY, "another-key-0123456789"))
+
+        children = pathlib.Path(f"/proc/{shop.pid}/task/{shop.pid}/children")
+        inside = (await asyncio.to_thread(children.read_text)).strip()
+        command = await asyncio.create_subprocess_exec("nsenter", "-t", inside, "--pid", "--mount", BINARY, "reload", "1")
+        assert await command.wait() == 0
+        assert [await it.get_status_code("/api/status", **{"X-API-Key": API_KEY}) for it in (staging, shop)] == [200, 401]
