@@ -80,6 +80,7 @@ pub use reload::socket::request_reload;
 use reload::socket::{ReloadSocket, respond};
 pub use reload::{ChangedSettings, ConfigSource, ReloadResult, Reloader};
 pub use restart::Invocation;
+use restart::RestartCheck;
 
 use crate::node::maintenance::persistence::{Persistence, member_names};
 use crate::node::maintenance::service_status::ServiceStatus;
@@ -155,11 +156,14 @@ async fn serve<L: Listener>(
     handover::store_listeners(&process.handover, &process.notifier).await;
     tasks::spawn_background("systemd notifier", process.notifier.clone().run(node.vitals()));
     let drain_state = node.context.drain_state();
+    let mut restart_check = RestartCheck::new(process.invocation.clone(), node.context.faults());
     let restarts = loop {
         let request = tokio::select! {
             request = process.signals.next() => request,
             caller = reload_socket.accept() => {
-                respond(caller, &reloader.reload(&node).await);
+                let result = reloader.reload(&node).await;
+                restart_check.repeat_if_failed().await;
+                respond(caller, &result);
                 continue;
             }
             () = drain_state.requested() => SignalRequest::Leave,
@@ -169,9 +173,10 @@ async fn serve<L: Listener>(
         match request {
             SignalRequest::Leave => break false,
             SignalRequest::Reload => {
-                process.notifier.reload(async { drop(reloader.reload(&node).await) }).await
+                process.notifier.reload(async { drop(reloader.reload(&node).await) }).await;
+                restart_check.repeat_if_failed().await;
             }
-            SignalRequest::Restart => match process.invocation.check().await {
+            SignalRequest::Restart => match restart_check.run().await {
                 Ok(()) => break true,
                 Err(error) => tracing::error!(error = format!("{error:#}"), "node.not_restarted"),
             },

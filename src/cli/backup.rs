@@ -5,11 +5,13 @@ pub(super) mod contents;
 mod partial_file;
 pub(super) mod pipe;
 pub(super) mod progress;
+mod report;
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
@@ -24,6 +26,7 @@ use orbweb_protocol::backup::file::{Block, Header, Writer};
 use orbweb_protocol::time::wall_time;
 use partial_file::PartialFile;
 use progress::Progress;
+use report::Reporter;
 
 /// The file is written, but the cluster may have lost data that is missing in it.
 const EXIT_INCOMPLETE: u8 = 3;
@@ -33,9 +36,12 @@ pub(super) struct BackupFlags {
     /// The file to write; it must not exist, unless it is a pipe. `-` is standard output
     #[arg(id = "backup_file", value_name = "FILE")]
     file: PathBuf,
-    /// Send the nodes the result, so that a failure is a finding until the next success
+    /// Send the nodes the result, so that a failed or overdue backup is a finding
     #[arg(long, env = "ORBWEB_BACKUP_REPORT")]
     report: bool,
+    /// With --report: the interval between runs, or 0s for the last run [default: 24h]
+    #[arg(long, value_name = "DURATION", env = "ORBWEB_BACKUP_EVERY", value_parser = humantime::parse_duration)]
+    every: Option<Duration>,
     #[command(flatten)]
     cluster: ClusterFlags,
 }
@@ -51,16 +57,17 @@ struct Written {
 }
 
 pub(super) fn backup(flags: &BackupFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
+    let reporter = flags
+        .report
+        .then(|| Reporter::start(flags.cluster.api_client(env)?, flags.every))
+        .transpose()?;
     let result = write(flags, env, out);
 
-    if flags.report {
-        let error = match &result {
+    if let Some(reporter) = reporter {
+        reporter.finish(match &result {
             Ok(written) => written.data_loss.clone(),
             Err(error) => Some(format!("{error:#}")),
-        };
-        if let Err(error) = flags.cluster.report_backup(env, error) {
-            print_sanitized(&format!("warning: not all nodes know the result: {error:#}"));
-        }
+        });
     }
     Ok(result?.exit_code())
 }

@@ -4,8 +4,10 @@ mod local;
 pub(super) mod permissions;
 
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use clap::Args;
 use serde_json::json;
 
@@ -16,6 +18,9 @@ use orbweb_api::problems::{Finding, Severity, Topic, findings, topics};
 use orbweb_api::{BlockedPath, ClosedPorts};
 use orbweb_config::ProcessEnv;
 use orbweb_runtime::sanitize::single_line;
+
+/// The configuration of the node that the package and the systemd unit run.
+const SERVICE_FILE: &str = "/etc/orbweb/orbweb.toml";
 
 #[derive(Args, Debug)]
 pub(super) struct DoctorFlags {
@@ -93,18 +98,27 @@ fn indent_lines(text: &str) -> String {
 }
 
 pub(super) fn doctor(flags: &DoctorFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
-    let mut reporter = Reporter { out, problems: 0 };
-    match flags.target.is_node_without_config() {
-        true => {
-            reporter.skip("configuration", "because only --node was given: add --config FILE")?
-        }
-        false => {
-            let mut problems = local::check_configuration(flags.target.file(), env);
-            problems.extend(permissions::check_data_dir(flags.target.file(), env));
-            reporter.report("configuration", "a node starts with it", &problems)?;
-        }
+    let mut target = flags.target.clone();
+    if target.is_unspecified(env) && Path::new(SERVICE_FILE).exists() {
+        std::fs::File::open(SERVICE_FILE).with_context(|| {
+            format!("cannot read {SERVICE_FILE}: run this as root, or add --node URL")
+        })?;
+        writeln!(out, "info   configuration: reading {SERVICE_FILE}")?;
+        target = target.with_file(Path::new(SERVICE_FILE));
     }
-    check_cluster(flags, env, &mut reporter)?;
+
+    let mut reporter = Reporter { out, problems: 0 };
+    if target.is_node_without_config() {
+        reporter.skip("configuration", "because only --node was given: add --config FILE")?;
+    } else if target.is_unspecified(env) {
+        reporter.skip("configuration", "because no file was given: add --config FILE")?;
+    } else {
+        let mut problems = local::check_configuration(target.file(), env);
+        problems.extend(permissions::check_data_dir(target.file(), env));
+        reporter.report("configuration", "a node starts with it", &problems)?;
+    }
+    check_cluster(&target, env, &mut reporter)?;
+
     let summary = match reporter.problems {
         0 => "no problems found".to_owned(),
         1 => "1 problem found".to_owned(),
@@ -116,12 +130,12 @@ pub(super) fn doctor(flags: &DoctorFlags, env: &ProcessEnv, out: &mut dyn Write)
 
 /// Queries the node about itself and the others, and runs the cluster checks.
 fn check_cluster(
-    flags: &DoctorFlags,
+    target: &TargetFlags,
     env: &ProcessEnv,
     reporter: &mut Reporter<'_>,
 ) -> anyhow::Result<()> {
     // Without a valid configuration, the node's address is unknown.
-    let Ok(client) = flags.target.api_client(env) else {
+    let Ok(client) = target.api_client(env) else {
         return Ok(
             reporter.skip("node", "because its address can't be read from the configuration")?
         );
@@ -138,8 +152,7 @@ fn check_cluster(
             )?);
         }
     };
-    let hint =
-        "docs/reference/health.md explains each reason under Readiness; most resolve on their own";
+    let hint = "wait if it has just started; otherwise follow the findings below";
     let reasons = readiness
         .reasons
         .iter()

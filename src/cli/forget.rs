@@ -31,12 +31,16 @@ pub(super) fn forget(flags: &ForgetFlags, env: &ProcessEnv, out: &mut dyn Write)
     } else if result.forgotten_by.is_empty() {
         problems
             .push(format!("no node is missing {name}: `orbweb status` lists the missing nodes"));
+    } else if result.blocked {
+        problems.push(format!(
+            "{name} still counts, because only a quorum can remove a member: start the other nodes, or run `orbweb recover`"
+        ));
     } else {
         writeln!(out, "{name} was forgotten by {}", result.forgotten_by.join(", "))?;
     }
     if !result.seed_of.is_empty() {
         let nodes = result.seed_of.join(", ");
-        writeln!(out, "its address is still dialed: remove it from `join` on {nodes}")?;
+        writeln!(out, "its address is still dialed: remove it from `join` on {nodes}, and reload")?;
     }
     if !result.missing.is_empty() {
         problems.push(format!("no response from {}: run this again", result.missing.join(", ")));

@@ -41,7 +41,7 @@ pub(super) fn members(
     {
         let members = quorum.members;
         match quorum.majority {
-            true => writeln!(out, "quorum: {} of {members} members", members / 2 + 1)?,
+            true => writeln!(out, "quorum: {} of {members} members are needed", members / 2 + 1)?,
             false => writeln!(
                 out,
                 "quorum: `copies` nodes, or what `degraded` allows of {members} members"
@@ -49,7 +49,7 @@ pub(super) fn members(
         }
     }
     for warning in findings(&nodes).iter().filter(|it| it.rule == "no_quorum") {
-        writeln!(out, "warning: {}", single_line(&warning.text))?;
+        writeln!(out, "{}: {}", warning.severity.as_str(), single_line(&warning.text))?;
     }
     Ok(if nodes.iter().any(NodeReport::is_blocked) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -157,7 +157,7 @@ fn write_nodes(nodes: &[NodeReport], out: &mut dyn Write) -> anyhow::Result<()> 
         )?;
     }
     for finding in findings(nodes) {
-        writeln!(out, "{}: {}", finding.label(), single_line(&finding.text))?;
+        writeln!(out, "{}: {}", finding.severity.as_str(), single_line(&finding.text))?;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The HTTP API client with which commands query a node, and the flags that select that node.
 use std::io::Read;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -30,7 +31,7 @@ const TLS_ONLY_PREFIX: &str = "this port speaks only TLS";
 /// The start of the root page of the client listener.
 const WELCOME_PAGE_PREFIX: &str = "This is a node of Orbweb";
 
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub(super) struct TargetFlags {
     #[command(flatten)]
     file: ConfigFlag,
@@ -66,6 +67,18 @@ impl TargetFlags {
     /// configuration.
     pub(super) fn is_node_without_config(&self) -> bool {
         self.node.is_some() && self.file.config.is_none()
+    }
+
+    /// Whether no flag and no variable describes a node.
+    pub(super) fn is_unspecified(&self, env: &ProcessEnv) -> bool {
+        let has_variables = env.environment.iter().any(|(name, value)| {
+            name.starts_with("ORBWEB_") && name != "ORBWEB_API_KEY" && !value.trim().is_empty()
+        });
+        self.node.is_none() && self.file.config.is_none() && !has_variables
+    }
+
+    pub(super) fn with_file(&self, file: &Path) -> Self {
+        Self { file: ConfigFlag { config: Some(file.to_owned()) }, ..self.clone() }
     }
 
     /// Returns the flag with the location of the configuration.

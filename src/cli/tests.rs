@@ -244,7 +244,7 @@ NAME    INCARNATION  STATE   SERVING  SLOTS   UNDER-REPLICATED  LINKS  PROTOCOL 
 n1      1a2b3c4d     up      full     5461+3  0                 2      1             1200   1h 2m 5s  0.1.0    http://n1:8000, 10.0.0.1:7400
 node-2  1a2b3c4d     up      full     5461+3  0                 2      1 (1), 2 (1)  1200   1h 2m 5s  0.1.0    http://node-2:8000, 10.0.0.1:7400
 n3      1a2b3c4d     silent  full     5461+3  0                 2      -             1200   1h 2m 5s  0.1.0    http://n3:8000, 10.0.0.1:7400
-warning: n3 doesn't respond
+critical: n3 doesn't respond
 warning: nodes disagree on the view, so some have lost contact: n1 / node-2
 "
     );
@@ -285,11 +285,11 @@ fn status_warns_of_missing_replicas() {
     let address = fake_node(&[ready(), ("/api/status", 200, json!({"result": {"nodes": nodes}}))]);
     let (_, text) =
         orbweb(&format!("status --node {address} --api-key right")).expect("a response");
-    let (_, warnings) = text.split_once("warning: ").expect("a warning");
+    let (_, warnings) = text.split_once("critical: ").expect("a warning");
     assert_eq!(
         warnings,
         "n4 disappeared without leaving the cluster: restart it, or run `orbweb forget n4`\n\
-         warning: n3 may have the only replica of data in 5 slots: don't stop it yet\n\
+         critical: n3 may have the only replica of data in 5 slots: don't stop it yet\n\
          warning: n1 is degraded: it acknowledges with fewer replicas\n\
          warning: n1 has too few replicas of 7 slots: add nodes\n\
          warning: n2 has too few replicas of 9 slots: repairing 9 slots\n\

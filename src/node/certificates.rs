@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::credentials::{read, read_certificates};
 use orbweb_config::LinkTls;
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_transport::Peers;
 use orbweb_transport::identity::{Renewal, WarningThrottle};
 
@@ -19,7 +20,7 @@ pub(super) mod clients;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Polls the certificate files. Returns immediately if the certificates are derived from the secret.
-pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
+pub(super) async fn watch_files(tls: LinkTls, peers: Peers, faults: Faults) {
     let (mut warning_throttle, mut last_error) = (WarningThrottle::default(), None);
     while tls.cert.is_some() {
         let error = reload(&tls, &peers).await.err().map(|error| format!("{error:#}"));
@@ -28,9 +29,8 @@ pub(super) async fn watch_files(tls: LinkTls, peers: Peers) {
         {
             tracing::warn!(error, "certificate.not_renewed");
         }
-        if error.is_some() {
-            orbweb_runtime::log::renew_warning("certificate.not_renewed");
-        }
+        let problem = error.clone().or_else(|| peers.certificate_problem());
+        faults.update_for(Fault::CertificateUnusable, "tls", problem);
         last_error = error;
         peers.check_certificates(&mut warning_throttle);
         sleep(POLL_INTERVAL).await;

@@ -97,7 +97,8 @@ pub(super) fn join(
     let bound = mesh.socket.local_addr()?;
     let (peers, GossipQueues { outgoing, incoming }) =
         Peers::start(peers_config, mesh.socket, mesh.runtime, events)?;
-    let certificate_watcher = super::certificates::watch_files(config.tls.clone(), peers.clone());
+    let certificate_watcher =
+        super::certificates::watch_files(config.tls.clone(), peers.clone(), shared.faults.clone());
     tasks.spawn_background("certificate", certificate_watcher);
     // Unix time, so that a later incarnation with the same name has a higher generation.
     let generation = (shared.clocks.wall)().as_micros() as u64;

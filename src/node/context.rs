@@ -33,6 +33,7 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::WallClock;
+use orbweb_runtime::faults::Faults;
 use orbweb_runtime::memory::{Headroom, MemoryBudget};
 use orbweb_runtime::metrics::{ProcessMetrics, register};
 use orbweb_runtime::pending_calls::PendingCalls;
@@ -207,7 +208,7 @@ impl LocalNodeContext {
     async fn fetch_reports(&self, others: &[NodeId]) -> BTreeMap<Incarnation, NodeReport> {
         let decode = |report: Bytes| match serde_json::from_slice::<NodeReport>(&report) {
             Ok(mut report) => {
-                self.self_check.record_arrival_time(&mut report);
+                self.self_check.receive(&mut report);
                 Some(report)
             }
             Err(error) => {
@@ -500,6 +501,10 @@ impl NodeContext for LocalNodeContext {
 
     fn drain_state(&self) -> DrainState {
         self.drain_state.clone()
+    }
+
+    fn faults(&self) -> Faults {
+        self.self_check.faults.clone()
     }
 
     fn tracer(&self) -> Tracer {

@@ -24,6 +24,7 @@ use orbweb_gatewayworker::{
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_protocol::ids::{Incarnation, NodeName};
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_transport::{DirectLink, DirectLinkConfig};
 
 /// The maximum number of new direct links that wait to be picked up.
@@ -120,7 +121,13 @@ impl GatewayWorkerSetup {
         let (cluster, gateways) = match &node.membership {
             Some(membership) => {
                 let (nodes, cluster) = watch::channel(Cluster::default());
-                let sync_task = sync_cluster(membership.snapshots(), nodes, address, peer_gateways);
+                let sync_task = sync_cluster(
+                    membership.snapshots(),
+                    nodes,
+                    address,
+                    peer_gateways,
+                    shared.faults.clone(),
+                );
                 node.tasks.spawn_critical("gatewayworker nodes", sync_task);
                 (cluster, membership.gateways_sender())
             }
@@ -130,8 +137,10 @@ impl GatewayWorkerSetup {
             ),
         };
         for (files, certificate) in self.certificates {
-            node.tasks
-                .spawn_critical("gatewayworker certificate", files.watch(certificate, pending));
+            node.tasks.spawn_critical(
+                "gatewayworker certificate",
+                files.watch(certificate, shared.faults.clone(), pending),
+            );
         }
         let (admission_control, memory) = (node.gateway.admission_control(), shared.memory.clone());
         let bridge = self.bridge;
@@ -252,6 +261,7 @@ async fn sync_cluster(
     cluster: watch::Sender<Cluster>,
     address: SocketAddrV4,
     peer_gateways: watch::Sender<BTreeSet<Incarnation>>,
+    faults: Faults,
 ) {
     let mut unreachable = BTreeSet::new();
     loop {
@@ -265,6 +275,8 @@ async fn sync_cluster(
                 tracing::warn!(%peer, %address, "gatewayworker.gateway_hidden");
             }
             unreachable = now_unreachable;
+            let hidden = unreachable.first().map(|(peer, address)| format!("{address} at {peer}"));
+            faults.update(Fault::GatewayHidden, hidden);
             cluster.send_if_modified(|cluster| replace_if_changed(cluster, current));
             peer_gateways
                 .send_if_modified(|peer_gateways| replace_if_changed(peer_gateways, same_address));

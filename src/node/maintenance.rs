@@ -1,9 +1,11 @@
 //! Background maintenance of a running node. These tasks and policies connect membership, the state machines, the
 //! links, memory and the disk. The node starts them.
+pub(crate) mod backup_record;
 pub mod cluster_state_task;
 pub(crate) mod engine_load;
 pub(crate) mod evacuation;
 pub mod event_log;
+pub(crate) mod fault_monitor;
 pub mod join;
 pub(super) mod layout_gossip;
 pub(crate) mod local_health;

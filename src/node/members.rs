@@ -39,7 +39,7 @@ impl MembershipControl {
             let since =
                 name.as_ref().and_then(|name| snapshot.absent.get(name)).map_or(0, |it| it.since.0);
             let missing_s = uptime.saturating_sub(Duration::from_millis(since)).as_secs();
-            MissingMember { id: format!("{:08x}", id.0), name: name.clone(), missing_s }
+            MissingMember { id: MissingMember::id_of(*id), name: name.clone(), missing_s }
         });
         let mut missing: Vec<MissingMember> = missing.collect();
         missing.sort_by(|left, right| left.name.cmp(&right.name));

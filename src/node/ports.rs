@@ -24,6 +24,7 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_ports::{PortListener, PortProtocol, PortService, PortTls, Ports, RedisAddresses};
 use orbweb_protocol::time::WallClock;
 use orbweb_redis::{LocalRedis, RedisContext, RedisService};
+use orbweb_runtime::faults::Faults;
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_workerman::{ChannelService, GlobalDataService};
 
@@ -42,6 +43,7 @@ pub(super) struct PortDependencies<'a> {
     pub(super) node_context: Arc<dyn NodeContext>,
     pub(super) cluster_state: Arc<ArcSwap<ClusterState>>,
     pub(super) memory: MemoryBudget,
+    pub(super) faults: Faults,
     pub(super) store: Store,
     pub(super) bus: Bus,
     pub(super) wall: WallClock,
@@ -102,7 +104,9 @@ impl PortSockets {
         let unserved = self.listeners.iter().filter_map(PortListener::time_unserved).min();
         if let Some((files, certificate)) = self.certificate {
             let ports = deps.ports.clone();
-            let watcher = async move { files.watch(certificate, || ports.reloaded()).await };
+            let faults = deps.faults.clone();
+            let watcher =
+                async move { files.watch(certificate, faults, || ports.reloaded()).await };
             tasks.spawn_background("redis certificate", watcher);
         }
         let mut unassigned =

@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::members::MembershipControl;
 use super::port_probe::PortProbe;
+use crate::node::maintenance::backup_record::SharedBackupRecord;
 use crate::node::maintenance::event_log::EventLog;
 use crate::node::maintenance::missing_values;
 use crate::node::maintenance::stats_collector::StatsCollector;
 use crate::node::maintenance::token_keys::JwksKeys;
+use orbweb_api::BackupRecord;
 use orbweb_api::cluster_query::{
     ClusterQuery, FindResponse, ForgetResponse, SubscribedClient, UserIncident,
 };
@@ -24,8 +26,10 @@ use orbweb_gateway::{GatewayStats, SubscriberLister};
 use orbweb_ports::{PortProtocol, Ports};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
+use orbweb_protocol::time::WallClock;
 use orbweb_redis::LocalRedis;
 use orbweb_redis::script::kill_long_scripts;
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory};
 
 /// The maximum size of a query in bytes: two names in which every character may be escaped.
@@ -48,6 +52,9 @@ pub(super) struct QueryHandler {
     pub(super) ports: Ports,
     pub(super) redis: LocalRedis,
     pub(super) jwks: Arc<JwksKeys>,
+    pub(super) faults: Faults,
+    pub(super) backup: SharedBackupRecord,
+    pub(super) wall_clock: WallClock,
     /// `None` on a standalone node.
     pub(super) membership: Option<MembershipControl>,
 }
@@ -113,6 +120,7 @@ impl QueryHandler {
         if let Some(slots) = &slots {
             missing_values::log_given_up(slots);
         }
+        self.faults.clear(Fault::ReplicasLost);
         Some(slots.unwrap_or_default())
     }
 
@@ -121,6 +129,14 @@ impl QueryHandler {
         let slots = self.give_up_values().await?;
         self.engine.push(Event::AbandonRevocations).await.ok()?;
         Some(slots)
+    }
+
+    fn record_backup(&self, error: Option<String>, every_s: Option<u64>) {
+        if let Some(error) = &error {
+            tracing::error!(error, "backup.failed");
+        }
+        let started = BackupRecord::started((self.wall_clock)(), every_s);
+        self.backup.merge(started.ended(error, self.backup.get().as_ref()));
     }
 
     async fn forget(&self, name: NodeName) -> ForgetResponse {
@@ -165,11 +181,12 @@ impl QueryHandler {
                 }
                 serde_json::to_vec(&true)
             }
-            Some(ClusterQuery::BackupResult { error }) => {
-                match error {
-                    Some(error) => tracing::error!(error, "backup.failed"),
-                    None => orbweb_runtime::log::resolve_warning("backup.failed"),
-                }
+            Some(ClusterQuery::BackupStarted { every_s }) => {
+                self.backup.merge(BackupRecord::started((self.wall_clock)(), every_s));
+                serde_json::to_vec(&true)
+            }
+            Some(ClusterQuery::BackupResult { error, every_s }) => {
+                self.record_backup(error, every_s);
                 serde_json::to_vec(&true)
             }
             None => Ok(UNKNOWN_QUERY_RESPONSE.to_vec()),

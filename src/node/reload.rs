@@ -17,7 +17,8 @@ use orbweb_hooks::Hooks;
 use orbweb_hooks::webhooks::WebhookEndpoint;
 use orbweb_membership::SeedSettings;
 use orbweb_ports::PortSettings;
-use orbweb_runtime::log::{SetLevel, resolve_warning};
+use orbweb_runtime::faults::Fault;
+use orbweb_runtime::log::SetLevel;
 
 pub(super) mod socket;
 
@@ -52,8 +53,17 @@ impl Reloader {
     /// node keeps its current configuration.
     pub async fn reload<L: Listener>(&mut self, node: &Node<L>) -> ReloadResult {
         let result = self.try_reload(node).await.map_err(|error| format!("{error:#}"));
+
+        let faults = node.context.faults();
+        faults.update(Fault::NotReloaded, result.as_ref().err());
         match &result {
-            Ok(_) => resolve_warning("config.not_reloaded"),
+            Ok(ChangedSettings { needs_restart, .. }) => {
+                faults.update(
+                    Fault::NeedsRestart,
+                    (!needs_restart.is_empty()).then_some(needs_restart),
+                );
+                faults.clear_refusals();
+            }
             Err(error) => tracing::error!(%error, "config.not_reloaded"),
         }
         result
@@ -210,9 +220,7 @@ impl ChangedSettings {
     fn log(&self) {
         let Self { changed, needs_restart } = self;
         tracing::info!(%changed, "config.reloaded");
-        if needs_restart.is_empty() {
-            resolve_warning("config.needs_restart");
-        } else {
+        if !needs_restart.is_empty() {
             tracing::warn!(%needs_restart, "config.needs_restart");
         }
     }

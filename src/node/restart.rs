@@ -12,6 +12,7 @@ use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep};
 
 use super::handover;
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::log;
 use orbweb_runtime::sanitize::single_line;
 
@@ -91,6 +92,34 @@ impl Invocation {
         let mut command = Command::new(&self.program);
         command.args(&self.args);
         command
+    }
+}
+
+/// Checks whether a restart would work. A failure is a fault until the check passes.
+pub(super) struct RestartCheck {
+    invocation: Invocation,
+    faults: Faults,
+    has_failed: bool,
+}
+
+impl RestartCheck {
+    pub(super) fn new(invocation: Invocation, faults: Faults) -> Self {
+        Self { invocation, faults, has_failed: false }
+    }
+
+    pub(super) async fn run(&mut self) -> anyhow::Result<()> {
+        let result = self.invocation.check().await;
+        self.has_failed = result.is_err();
+        self.faults
+            .update(Fault::NotRestarted, result.as_ref().err().map(|error| format!("{error:#}")));
+        result
+    }
+
+    /// An operator who has corrected the file may only reload it.
+    pub(super) async fn repeat_if_failed(&mut self) {
+        if self.has_failed {
+            let _is_a_fault = self.run().await;
+        }
     }
 }
 

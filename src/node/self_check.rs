@@ -7,6 +7,8 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use ring::hmac;
 
 use super::config_changes::{changes, compare_namespace};
+use super::shared::SharedHandles;
+use crate::node::maintenance::backup_record::SharedBackupRecord;
 use orbweb_api::{Diagnostics, LinkDiagnostics, NodeReport};
 use orbweb_client::store::ClusterConditions;
 use orbweb_config::settings::find_setting;
@@ -14,6 +16,8 @@ use orbweb_config::{Config, Namespace, SecretString};
 use orbweb_gateway::ConnectionLimits;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_protocol::time::WallClock;
+use orbweb_runtime::faults::{Fault, Faults};
+use orbweb_transport::identity::Validity;
 use orbweb_transport::{DialFailure, LinkStatus, Peers};
 
 /// The maximum number of unreachable addresses to report. The first few are enough for a diagnosis.
@@ -21,6 +25,8 @@ const UNREACHABLE_MAX: usize = 8;
 
 /// The source of this node's diagnostics.
 pub(super) struct SelfCheck {
+    pub(super) faults: Faults,
+    backup: SharedBackupRecord,
     wall: WallClock,
     clients_max: u64,
     /// The connection limit that the open file limit allows, at most `clients_max`.
@@ -31,17 +37,16 @@ pub(super) struct SelfCheck {
 }
 
 impl SelfCheck {
-    /// `client_files_max` is the number of files available to clients. `certificate` is that of the client listener.
-    pub(super) fn new(
-        config: &Config,
-        client_files_max: usize,
-        certificate: Option<Arc<Certificate>>,
-        wall: WallClock,
-    ) -> Self {
+    /// `certificate` is that of the client listener.
+    pub(super) fn new(shared: &SharedHandles, certificate: Option<Arc<Certificate>>) -> Self {
+        let config = &shared.config;
         let clients_max = config.client.connections_max;
-        let limits = ConnectionLimits::for_file_limit(client_files_max, clients_max as usize);
+        let limits =
+            ConnectionLimits::for_file_limit(shared.client_files_max, clients_max as usize);
         Self {
-            wall,
+            faults: shared.faults.clone(),
+            backup: shared.backup.clone(),
+            wall: shared.clocks.wall,
             clients_max: clients_max.into(),
             clients_effective_max: limits.connections_max as u64,
             certificate,
@@ -56,10 +61,14 @@ impl SelfCheck {
         self.api_keys_fingerprint.store(api_keys_fingerprint(config).map(Arc::new));
     }
 
-    /// Records the arrival time in another node's report, so that the two clocks can be compared.
-    pub(super) fn record_arrival_time(&self, report: &mut NodeReport) {
+    /// Records the arrival time in another node's report, so that the two clocks can be compared, and learns
+    /// what that node knows about backups.
+    pub(super) fn receive(&self, report: &mut NodeReport) {
         if let Some(diagnostics) = &mut report.checkup {
             diagnostics.heard_ms = Some(self.now_ms());
+            if let Some(record) = &diagnostics.backup {
+                self.backup.merge(record.clone());
+            }
         }
     }
 
@@ -71,29 +80,27 @@ impl SelfCheck {
         conditions: &ClusterConditions,
         largest_database: Option<(u8, u64)>,
     ) -> Diagnostics {
-        let with_setting = |setting: &'static str| {
-            move |(certificate, seconds_left): (&str, i64)| {
-                (format!("{setting} ({certificate})"), seconds_left)
-            }
-        };
-        let link_certificates = peers.map(Peers::certificate_expiries).unwrap_or_default();
-        let client_certificates =
-            self.certificate.as_ref().map(|it| it.seconds_left()).unwrap_or_default();
-        let client_certificates =
-            client_certificates.into_iter().map(with_setting("client.tls.cert"));
+        let now = (self.wall)();
+        let certificates = self.certificates(peers);
+        let fresh = certificates.iter().filter(|(_, validity)| !validity.expires_soon(now));
+
+        let backup = self.backup.get();
+        self.faults.update(Fault::BackupFailed, backup.as_ref().and_then(|it| it.error.as_ref()));
+
         Diagnostics {
             clock_ms: self.now_ms(),
             heard_ms: None,
-            logged: orbweb_runtime::log::current_warnings(),
+            faults: self.faults.current(),
+            backup,
             cross_slot: conditions.cross_slot_in_layout(),
             layout: conditions.layout().as_deref().cloned(),
             largest_database,
             clients_max: self.clients_max,
             clients_reachable: self.clients_effective_max,
-            certificates: link_certificates
+            fresh_certificates: fresh.map(|(name, _)| name.clone()).collect(),
+            certificates: certificates
                 .into_iter()
-                .map(with_setting("tls.cert"))
-                .chain(client_certificates)
+                .map(|(name, validity)| (name, validity.seconds_left(now)))
                 .collect(),
             links: links.iter().map(link_diagnostics).collect(),
             lifelines: peers.map_or(0, Peers::liveness_connection_count),
@@ -101,6 +108,16 @@ impl SelfCheck {
             settings: BTreeMap::clone(&self.fingerprints.load()),
             api_keys_fingerprint: self.api_keys_fingerprint.load_full().as_deref().cloned(),
         }
+    }
+
+    /// The certificates that were loaded from files, with their names for operators.
+    fn certificates(&self, peers: Option<&Peers>) -> Vec<(String, Validity)> {
+        let for_peers = peers.into_iter().flat_map(Peers::certificate_validity);
+        let for_clients = self.certificate.iter().flat_map(|it| it.validity());
+        let named = |setting: &'static str| {
+            move |it: Validity| (format!("{setting} ({})", it.certificate), it)
+        };
+        for_peers.map(named("tls.cert")).chain(for_clients.map(named("client.tls.cert"))).collect()
     }
 
     fn now_ms(&self) -> u64 {

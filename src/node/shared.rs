@@ -5,6 +5,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Notify, mpsc};
 
 use super::clock::Clocks;
+use crate::node::maintenance::backup_record::SharedBackupRecord;
 use orbweb_client::bus::Bus;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_client::store::ClusterConditions;
@@ -16,6 +17,7 @@ use orbweb_gateway::Threads;
 use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::NodeId;
+use orbweb_runtime::faults::Faults;
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::timer::Timer;
 use orbweb_storage::cluster_clock::ClusterClock;
@@ -48,5 +50,7 @@ pub(super) struct SharedHandles {
     pub(super) cluster_clock: Arc<ClusterClock>,
     /// Wakes the task that writes to the disk.
     pub(super) disk_wakeup: Arc<Notify>,
+    pub(super) faults: Faults,
+    pub(super) backup: SharedBackupRecord,
     pub(super) tracer: Tracer,
 }

@@ -15,6 +15,7 @@ use orbweb_config::Config;
 use orbweb_config::secret::masked_url;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::time::WallClock;
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::http_client::Request;
 use orbweb_runtime::log::LogThrottle;
 
@@ -35,11 +36,12 @@ pub(super) fn start(
     config: &Config,
     node: &NodeId,
     wall: WallClock,
+    faults: Faults,
 ) -> (Tracer, Option<impl Future<Output = ()> + use<>>) {
     let Some(url) = config.traces.url.clone() else { return (Tracer::default(), None) };
     let (tracer, spans) = Tracer::new(config.traces.one_in, node.incarnation, config.slots, wall);
     let stats = tracer.stats().unwrap_or_default();
-    (tracer, Some(export_loop(spans, url, node.name.clone(), stats)))
+    (tracer, Some(export_loop(spans, url, node.name.clone(), stats, faults)))
 }
 
 /// Exports spans until all tracers are dropped. Spans that the collector doesn't accept are lost.
@@ -48,6 +50,7 @@ async fn export_loop(
     url: String,
     node: NodeName,
     stats: Arc<TraceStats>,
+    faults: Faults,
 ) {
     let (mut batch, mut unlogged, mut log_throttle) = (Vec::new(), 0, LogThrottle::default());
     while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
@@ -60,6 +63,7 @@ async fn export_loop(
         let body = Arc::new(request_body(&node, &batch));
         let count = batch.drain(..).len() as u64;
         let Err(ExportFailure { spans, error }) = export_with_retries(&url, body).await else {
+            faults.clear(Fault::TracesNotSent);
             continue;
         };
         // Guards against a collector that reports more rejected spans than it received.
@@ -67,6 +71,7 @@ async fn export_loop(
         stats.lost.add(lost);
         unlogged += lost;
         let error = format!("{error:#}");
+        faults.set(Fault::TracesNotSent, &error);
         if log_throttle.record(&error).is_some() {
             tracing::warn!(spans = std::mem::take(&mut unlogged), %error, "traces.not_sent");
         }

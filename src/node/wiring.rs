@@ -27,6 +27,7 @@ use super::traces;
 use super::{Backends, Node, cluster_refusal_error};
 use crate::node::maintenance::engine_load::EngineLoadMonitor;
 use crate::node::maintenance::event_log::{self, EventLog};
+use crate::node::maintenance::fault_monitor::FaultMonitor;
 use crate::node::maintenance::memory_monitor::MemoryMonitor;
 use crate::node::maintenance::persistence::{LoadedData, Persistence, PersistenceHandles};
 use crate::node::maintenance::stats_collector::StatsCollector;
@@ -53,6 +54,7 @@ use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_redis::{RemoteRunner, publish_expired_keys};
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::metrics::register;
 use orbweb_runtime::timer::Timer;
@@ -100,7 +102,7 @@ pub(super) async fn start<L: Listener>(
     let (shared, Receivers { mailbox, calls, notifications }) =
         create_shared(config, &environment, &mut tasks);
     let Environment { listener, admin, local_address, mesh, ports, storage, .. } = environment;
-    let (data, loaded_data) = open_data_dir(&shared, storage)?.unzip();
+    let (data, loaded_data) = open_data_dir(&shared, storage, &mut tasks)?.unzip();
 
     // The engine needs all shards and the links.
     let (mut shards, clients) = ShardMailboxes::for_clients(shared.config.client.threads());
@@ -153,6 +155,7 @@ pub(super) async fn start<L: Listener>(
         node.gatewayworker = Some(setup.serve(&shared, &mut node, forwarder.clone())?);
     }
     start_memory_monitor(&shared, &mut node);
+    start_fault_monitor(&shared, &mut node);
     serve_peers(&mut node, notifications, context, forwarder, fatal_errors);
     cluster::start_serving(&shared, &mut node, loaded_data).await?;
     tracing::info!(node = %shared.id, clients = %local_address, "node.listening");
@@ -171,7 +174,8 @@ fn create_shared<L>(
     let (engine_handle, calls) = EngineHandle::new();
     let (notifications, notifications_rx) = mpsc::channel(NOTIFICATIONS_LEN);
     let id = NodeId { name: config.name.clone(), incarnation: Incarnation(rand::random()) };
-    let (tracer, exporter) = traces::start(&config, &id, clocks.wall);
+    let faults = Faults::default();
+    let (tracer, exporter) = traces::start(&config, &id, clocks.wall, faults.clone());
     if let Some(exporter) = exporter {
         tasks.spawn_critical("traces", exporter);
     }
@@ -199,6 +203,8 @@ fn create_shared<L>(
         conditions: Arc::default(),
         cluster_clock: Arc::default(),
         disk_wakeup: Arc::default(),
+        faults,
+        backup: Default::default(),
         tracer,
         config,
     };
@@ -219,6 +225,7 @@ fn client_url(config: &Config, local_address: SocketAddr, mesh: Option<&MeshSock
 fn open_data_dir(
     shared: &SharedHandles,
     storage: Arc<dyn Storage>,
+    tasks: &mut TaskSet,
 ) -> anyhow::Result<Option<(Arc<Persistence>, LoadedData)>> {
     let handles = PersistenceHandles {
         engine_sender: shared.engine.clone(),
@@ -229,6 +236,18 @@ fn open_data_dir(
         timer: shared.timer,
     };
     let opened = Persistence::open(&shared.config, storage, handles)?;
+
+    if opened.as_ref().is_some_and(|(_, loaded_data)| loaded_data.has_lost_records) {
+        // Release 0.6 has the subject `false` for a torn write, which loses nothing.
+        shared.faults.update_for(
+            Fault::DataDamaged,
+            "true",
+            Some("the node has started without some records"),
+        );
+    }
+    if let Some(data_dir) = &shared.config.data_dir {
+        tasks.spawn_background("backup record", shared.backup.persist(data_dir));
+    }
     Ok(opened.map(|(persistence, loaded_data)| (Arc::new(persistence), loaded_data)))
 }
 
@@ -337,7 +356,12 @@ fn spawn_engine(
     };
     tasks.spawn_critical("engine", engine.run());
     let (busy_time, threads) = (shared.engine_busy_time.clone(), shared.threads);
-    let monitor = EngineLoadMonitor { busy_time, threads, cores: core_count() };
+    let monitor = EngineLoadMonitor {
+        busy_time,
+        threads,
+        cores: core_count(),
+        faults: shared.faults.clone(),
+    };
     tasks.spawn_critical("engine load", monitor.run());
     Ok((progress_rx, events))
 }
@@ -350,8 +374,7 @@ fn create_context(
     data: &Option<Arc<Persistence>>,
     certificate: &Option<Arc<Certificate>>,
 ) -> anyhow::Result<Arc<LocalNodeContext>> {
-    let SharedHandles { config, client_files_max, clocks, .. } = shared;
-    let self_check = SelfCheck::new(config, *client_files_max, certificate.clone(), clocks.wall);
+    let self_check = SelfCheck::new(shared, certificate.clone());
     let mesh = peers.clone().zip(membership.as_ref().map(Membership::snapshots));
     let disk = data.as_ref().map(|data| data.health.clone());
     let context = LocalNodeContext::new(shared, mesh, disk, Arc::new(self_check));
@@ -373,7 +396,11 @@ fn watch_certificate(
     tasks: &mut TaskSet,
 ) {
     if let Some(certificate) = certificate {
-        let watcher = clients::watch_files(shared.config.client.tls.clone(), certificate.clone());
+        let watcher = clients::watch_files(
+            shared.config.client.tls.clone(),
+            certificate.clone(),
+            shared.faults.clone(),
+        );
         tasks.spawn_critical("client certificate", watcher);
     }
 }
@@ -389,7 +416,8 @@ fn serve_backends(
 ) -> anyhow::Result<Backends> {
     let SharedHandles { config, id, engine, clocks, .. } = shared;
     let metrics = ApiMetrics::register(&mut *node_context.registry_mut()?);
-    let hook_stats = HookStats::register(&mut *node_context.registry_mut()?);
+    let hook_stats =
+        HookStats::register(&mut *node_context.registry_mut()?).with_faults(shared.faults.clone());
     let hooks = Hooks::new(config, &hook_stats)?;
     let local_events = LocalEvents::default();
     let endpoints = watch::Sender::new(webhook_recipients(config, &hooks));
@@ -407,7 +435,10 @@ fn serve_backends(
     let api = Arc::new(ArcSwap::new(api));
     if let Some(settings) = outbox_settings(config)? {
         let reader = OutboxReader::new(id.clone(), &settings, node_context.clone(), api.clone());
-        tasks.spawn_critical("outbox", outbox_table::run(settings, Arc::new(reader)));
+        tasks.spawn_critical(
+            "outbox",
+            outbox_table::run(settings, Arc::new(reader), shared.faults.clone()),
+        );
     }
     Ok(Backends { api, hook_stats, local_events, webhook_endpoints: endpoints })
 }
@@ -459,6 +490,7 @@ fn serve_ports(
         node_context: node_context.clone(),
         cluster_state: shared.cluster_state.clone(),
         memory: memory.clone(),
+        faults: shared.faults.clone(),
         store,
         bus: shared.bus.clone(),
         wall: shared.clocks.wall,
@@ -502,6 +534,9 @@ fn start_diagnostics<L: Listener>(
         ports: node.ports.clone(),
         redis: shared.local_redis.clone(),
         jwks: node.jwks.clone(),
+        faults: shared.faults.clone(),
+        backup: shared.backup.clone(),
+        wall_clock: shared.clocks.wall,
         membership: node.membership.as_ref().map(|it| MembershipControl {
             snapshots: it.snapshots(),
             commands: it.commands(),
@@ -525,6 +560,20 @@ fn start_memory_monitor<L: Listener>(shared: &SharedHandles, node: &mut Node<L>)
     let headroom_sender = node.membership.as_ref().map(Membership::headroom_sender);
     let monitor = MemoryMonitor::new(shared.memory.clone(), node.gateway.stats(), headroom_sender);
     node.tasks.spawn_critical("memory", monitor.run(shared.timer));
+}
+
+fn start_fault_monitor<L: Listener>(shared: &SharedHandles, node: &mut Node<L>) {
+    let monitor = FaultMonitor {
+        faults: shared.faults.clone(),
+        memory: shared.memory.clone(),
+        status: shared.status.clone(),
+        gateway: node.gateway.stats(),
+        ports: node.ports.clone(),
+        store: node.store.clone(),
+        conditions: shared.conditions.clone(),
+        jwks: node.jwks.clone(),
+    };
+    node.tasks.spawn_critical("faults", monitor.run(shared.timer));
 }
 
 /// Starts to handle the link traffic that isn't for the state machines.

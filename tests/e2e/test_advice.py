@@ -6,6 +6,7 @@ import collections
 import contextlib
 import functools
 import json
+import os
 import re
 import resource
 import signal
@@ -13,8 +14,8 @@ import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
-from harness import Cluster, Node, cluster, eventually
-from harness.advice import FEW_CLIENTS, WARNING_TTL_S, advises, ends_healthy, restart, run, setting
+from harness import API_KEY, Cluster, Node, cluster, eventually
+from harness.advice import FEW_CLIENTS, LOSS_TTL_S, advises, ends_healthy, reload, restart, run, setting
 from harness.hosts import Host, hosts
 from harness.hosts import run as run_as_root
 from harness.node import BINARY, free_port
@@ -70,7 +71,7 @@ async def nodes(*each: str, all_have: tuple[str, ...] = (), start: bool = True) 
             assert not +await in_metric(c[0])
             return True
 
-        await eventually(is_clear, WARNING_TTL_S, poll=0.5)
+        await eventually(is_clear, LOSS_TTL_S, poll=0.5)
 
 
 async def start_all(c: Cluster) -> None:
@@ -96,11 +97,12 @@ async def missing_nodes_and_not_serving(operator: Operator) -> None:
 async def standalone_degraded_and_under_replicated(operator: Operator) -> None:
     async with nodes("") as c:
         await c[0].call("value_set", key="key", value="value")
-        await operator.sees(c[0], "n1 is standalone", "start more nodes")
+        await operator.sees(c[0], "n1 is standalone")
+        assert (await run(c[0], "doctor"))[0] == 0
         second = await c.add()
         await ends_healthy(c[0])
         second.terminate()
-        await operator.sees(c[0], "n1 is degraded", "add nodes")
+        await operator.sees(c[0], "n1 is degraded", "add nodes", "start more nodes")
         await c.add()
 
 
@@ -214,13 +216,14 @@ async def bootstrap_expect(operator: Operator) -> None:
 async def certificates_after_a_move_to_an_own_ca(operator: Operator) -> None:
     tmp_path = operator.request.getfixturevalue("tmp_path")
 
-    def issue(name: str, words: str) -> None:
+    def issue(name: str, words: str, age_days: int = 0) -> None:
         key = f"-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name}"
-        subprocess.run(f"openssl req -x509 {key} {words}".split(), cwd=tmp_path, check=True, capture_output=True)
+        command = f"faketime -f -{age_days}d openssl req -x509 {key} {words}"
+        subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
 
     signed = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE"
     issue("ca", "-days 90")
-    issue("node", f"-days 3 {signed}")
+    issue("node", f"-days 30 {signed}", age_days=27)
     files = (f"tls.ca={tmp_path}/ca.pem", f"tls.cert={tmp_path}/node.pem", f"tls.key={tmp_path}/node.key")
     async with nodes("", "", "") as c:
         await c[0].call("value_set", key="key", value="kept")
@@ -230,7 +233,7 @@ async def certificates_after_a_move_to_an_own_ca(operator: Operator) -> None:
                 await restart(node, *settings)
         assert (await c[0].call("value_get", key="key"))["value"] == "kept"
         await operator.sees(c[0], "replace its file with a renewed one")
-        issue("node", f"-days 60 {signed}")
+        issue("node", f"-days 6 {signed}")
         for node in c:
             node.process.send_signal(signal.SIGHUP)
 
@@ -339,17 +342,69 @@ async def typo_in_a_reload(operator: Operator) -> None:
 
         c[1].config_path.write_text(f'drain_timeout = "40s"\n{valid}')
         assert (await run(c[1], "reload", pid))[0] == 3
-        await operator.sees(c[0], "config.needs_restart")
+        await operator.sees(c[0], "changed settings need a restart on n2 (drain_timeout")
         c[1].config_path.write_text(valid)
         assert await run(c[1], "reload", pid) == (0, "reloaded\n")
 
 
-async def failed_backup(operator: Operator) -> None:
+async def typo_in_a_restart(operator: Operator) -> None:
+    async with nodes("copies=1") as c:
+        valid = c[0].config_path.read_text()
+        c[0].config_path.write_text(f"{valid}histroy_size = 10\n")
+        c[0].process.send_signal(signal.SIGUSR2)
+        await operator.sees(c[0], "the next start would fail on n1", "histroy_size")
+        await reload(c[0], valid)
+
+
+async def removed_key(operator: Operator) -> None:
+    async with nodes("copies=1") as c:
+        without, old = c[0].config_path.read_text(), "old-key-0123456789abcdef"
+        with_old = without.replace(API_KEY, f'{API_KEY}", "{old}')
+        await reload(c[0], with_old)
+        await reload(c[0], without)
+        assert await c[0].get_status_code("/api/status", **{"X-API-Key": "a-guess"}) == 401
+        assert (await run(c[0], "doctor"))[0] == 0
+
+        assert await c[0].get_status_code("/api/status", **{"X-API-Key": old}) == 401
+        await operator.sees(c[0], "critical: a backend is locked out on n1")
+        await reload(c[0], with_old)
+        assert (await run(c[0], "doctor"))[0] == 0
+
+
+async def back_up(node: Node, file: str, *flags: str) -> int:
+    return (await run(node, "backup", "--report", f"{node.directory}/{file}", *flags))[0]
+
+
+async def failed_backup_and_a_rolling_restart(operator: Operator) -> None:
     async with nodes("", "") as c:
-        assert (await run(c[1], "backup", "--report", f"{c.directory}/missing/backup"))[0] == 1
-        await restart(c[1])
+        assert await back_up(c[1], "missing/backup") == 1
+        c.seed_with_all_peers()
+        for node in c:
+            await restart(node)
         await operator.sees(c[1], "the last scheduled backup has failed")
-        assert (await run(c[1], "backup", "--report", f"{c.directory}/backup"))[0] == 0
+        assert await back_up(c[1], "backup") == 0
+
+
+async def overdue_and_stopped_backups(operator: Operator) -> None:
+    async with nodes("DISK copies=1") as c:
+        # The job waits for a reader of the pipe.
+        os.mkfifo(pipe := c.directory / "pipe")
+        flags = ("--report", "--every", "1s", "--node", c[0].http, "--api-key", API_KEY)
+        job = await asyncio.create_subprocess_exec(BINARY, "backup", pipe, *flags)
+        try:
+            await operator.sees(c[0], "no backup has succeeded for")
+        finally:
+            job.terminate()
+        assert await job.wait() == 143
+        await operator.sees(c[0], "the job was stopped by SIGTERM")
+
+        assert await back_up(c[0], "monday", "--every", "1s") == 0
+        await operator.sees(c[0], "one is due every 1s")
+        [last_success] = re.findall(r"orbweb_backup_last_success_timestamp \d{10}", await c[0].metrics())
+        await restart(c[0])
+        await operator.sees(c[0], "one is due every 1s")
+        assert last_success in await c[0].metrics()
+        assert await back_up(c[0], "tuesday", "--every", "0s") == 0
 
 
 async def stopped_database(operator: Operator) -> None:
@@ -375,7 +430,7 @@ async def failures_that_the_log_level_hides(operator: Operator) -> None:
         database.sql("INSERT INTO orbweb_outbox (payload) VALUES ('{}')")
         await c[1].post("rpc", method="price", params={})
         assert await c[1].get_status_code("/api/status") == 401
-        await operator.sees(c[0], "valid requests are refused on n2", "hook.failed", "outbox.refused", "api.refused")
+        await operator.sees(c[0], "writes are refused", "a hook fails on n2", "rows of the outbox", "API calls were")
         assert "WARN" not in c[1].log
 
 
@@ -412,7 +467,10 @@ CASES = [
     case(late_detection, "view_mismatch"),
     case(missing_values, "missing_values"),
     case(typo_in_a_reload, "reload logged"),
-    case(failed_backup, "backup"),
+    case(typo_in_a_restart, "reload"),
+    case(removed_key, "refusing bad_requests"),
+    case(failed_backup_and_a_rolling_restart, "backup"),
+    case(overdue_and_stopped_backups, "backup"),
     case(stopped_database, "outbox"),
     case(failures_that_the_log_level_hides, "refusing dependency data_loss bad_requests"),
 ]

@@ -123,7 +123,7 @@ async def test_a_single_node_reports_that_it_is_standalone():
         assert await c[0].counter("orbweb_serving_standalone") == 1
         await c[0].wait_for_log("node.standalone")
         status = await asyncio.to_thread(orbweb, "status", "--node", c[0].http, "--api-key", API_KEY)
-        assert "warning: n1 is standalone: it acknowledges with fewer replicas" in status.stdout
+        assert "info: n1 is standalone: it acknowledges with fewer replicas" in status.stdout
 
 
 @pytest.mark.has_timing

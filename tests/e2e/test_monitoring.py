@@ -15,6 +15,7 @@ import pytest
 from harness import Cluster, assert_timing, cluster, connect, eventually, token
 from harness.node import free_port
 from harness.programs import program
+from harness.redis import RedisClient, open_redis
 
 ROOT = pathlib.Path(__file__).parents[2]
 MONITORING = ROOT / "docs" / "deploy" / "monitoring"
@@ -77,10 +78,10 @@ def dashboard() -> list[str]:
 
 @contextlib.asynccontextmanager
 async def with_a_disk() -> AsyncIterator[Cluster]:
-    """Starts two nodes. The first has a data directory, so it also exports disk metrics."""
+    """Starts two nodes. The first has a data directory and a Redis port, so it also exports their metrics."""
     # The default would be a finding on a machine that allows few open files.
     async with cluster(2, start=False, more=HOOK, args=["--set", "client.connections_max=100"]) as c:
-        c[0].args += ["--set", f"data_dir={c.directory}/data"]
+        open_redis(c[0]).args += ["--set", f"data_dir={c.directory}/data"]
         for node in c:
             node.launch()
         yield await c.wait_healthy()
@@ -92,6 +93,8 @@ async def test_prometheus_scrapes_every_metric_that_dashboard_and_alerts_use(tmp
         await alice.subscribe("chat:room")
         await c[0].call("publish", channel="chat:room", data=1)
         await alice.publish("chat:room", 2)
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as process:
+            await process.pipeline([("AUTH", "wrong")])
         async with prometheus(c, tmp_path) as server:
 
             async def has_scraped() -> bool:

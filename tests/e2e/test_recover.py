@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 from harness import Cluster, Node, cluster, eventually
-from harness.advice import FEW_CLIENTS, advises, ends_healthy, restart, run, setting
+from harness.advice import FEW_CLIENTS, advises, ends_healthy, reload, restart, run, setting
 from harness.node import BINARY, orbweb
 
 PAGE = (pathlib.Path(__file__).parents[2] / "docs/recipes/recover.md").read_text()
@@ -112,6 +112,8 @@ async def test_the_quorum_is_lost(settings: tuple[str, ...], disks: bool) -> Non
             await advises(c[0], "n4 ", "n5 ", "there is no quorum without n2, n3")
         code, said = await run(c[0], "members")
         assert code == 1 and "waits for a quorum: it is missing n2, n3" in said, said
+        code, said = await run(c[0], "forget", "n3")
+        assert code == 1 and "only a quorum can remove a member" in said, said
         code, said = await run(c[0], "recover", typed="no\n")
         assert code == 1 and "What may be lost" in said and "nothing was changed" in said, said
 
@@ -127,15 +129,18 @@ async def all_count(c: Cluster, members: str) -> bool:
     return all([members in (await run(node, "members"))[1] for node in c.running])
 
 
-@pytest.mark.parametrize("remedy", ["start", "recover"])
+@pytest.mark.parametrize("remedy", ["start", "reload", "recover"])
 async def test_a_new_cluster_has_too_few_nodes(remedy: str) -> None:
-    async with cluster(2, start=False, args=setting(FEW_CLIENTS, *MAJORITY)) as c:
+    async with cluster(2, start=False, args=setting(FEW_CLIENTS, MAJORITY[0]), more=MAJORITY[1]) as c:
         for node in c:
             node.launch()
         await advises(c[0], "2 of the 3 nodes of `bootstrap_expect` have started: start the others")
         assert await c[0].get_status_code("/readyz") == 503
         if remedy == "start":
             await c.add()
+        elif remedy == "reload":
+            for node in c:
+                await reload(node, node.config_path.read_text().replace(MAJORITY[1], "bootstrap_expect=2"))
         else:
             await follow(c[0], "nodes of `bootstrap_expect` have started")
         await ends_healthy(c[0])
@@ -220,7 +225,7 @@ async def test_a_node_that_never_reached_its_seed_waits_after_a_restart(stop_nod
         new = c.node(join=[c[0]], args=[*c[0].args, *setting(f"data_dir={c.directory}/new")])
         for _ in range(2):
             new.launch()
-            await eventually(lambda: new.get_status_code("/healthz"))
+            await new.wait_for_log("node.listening")
             assert "error" in await new.post("value_get", key=KEYS[0])
             stop_node(new)
             await new.exit_code()

@@ -40,6 +40,7 @@ async def test_a_lost_zone_is_reported_until_its_nodes_are_replaced_or_forgotten
 
         await c.add(args=("--set", "zone=b"))
         await eventually(lambda: status_has("zone b: n5", without="warning"))
+        await eventually(lambda: status_has("zone b: n5", without="critical"))
 
 
 async def test_zones_may_use_different_congestion_controls() -> None:

@@ -57,7 +57,7 @@ groups:
           summary: "{{ $labels.instance }} acknowledges with fewer replicas than configured"
           manual: docs/reference/alerts.md#orbwebdegraded
       - alert: OrbwebCopiesMissing
-        expr: orbweb_slot_under_replicated > 0
+        expr: orbweb_slot_under_replicated > 0 unless orbweb_serving_standalone == 1
         for: 10m
         labels: { severity: page }
         annotations:
@@ -189,6 +189,24 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to your backend's hook {{ $labels.hook }} fail"
           manual: docs/reference/alerts.md#orbwebhookfails
+      - alert: OrbwebBackendLockedOut
+        # Wrong keys alone may be a stranger's. Here they have taken the place of the publications of an hour ago.
+        expr: >
+          2 * sum by (job, namespace, cluster) (rate(orbweb_api_calls_total{code="101"}[10m]))
+          > (sum by (job, namespace, cluster) (rate(orbweb_api_calls_total{code="0", method=~"publish|broadcast|send"}[1h] offset 1h)) > 0.01)
+          unless sum by (job, namespace, cluster) (rate(orbweb_api_calls_total{code="0", method=~"publish|broadcast|send"}[10m])) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "your backend has stopped publishing, and API calls with a wrong key arrive instead"
+          manual: docs/reference/alerts.md#orbwebbackendlockedout
+      - alert: OrbwebWrongPassword
+        expr: 'rate(orbweb_port_refusals_total{reason="wrong_password"}[5m]) > 0.1'
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "processes keep sending {{ $labels.instance }} a wrong Redis password"
+          manual: docs/reference/alerts.md#orbwebwrongpassword
       - alert: OrbwebClientsRefused
         # A client with an invalid token counts as an opened connection before it is refused.
         expr: >
@@ -207,7 +225,10 @@ groups:
           summary: "{{ $labels.instance }} refuses more clients than it accepts"
           manual: docs/reference/alerts.md#orbwebclientsrefused
       - alert: OrbwebCertificateEnds
-        expr: 'min by (instance) ({__name__=~"orbweb_(link|gateway)_certificate_seconds_left"}) < 7 * 86400'
+        # Only the node knows whether a certificate is short-lived.
+        expr: >
+          min by (instance) ({__name__=~"orbweb_(link|gateway)_certificate_seconds_left"}) < 7 * 86400
+          unless on (instance) orbweb_findings{rule="certificates"} == 0
         for: 1h
         labels: { severity: ticket }
         annotations:

@@ -50,14 +50,8 @@ enum Failure {
 }
 
 impl ClusterFlags {
-    pub(super) fn report_backup(
-        &self,
-        env: &ProcessEnv,
-        error: Option<String>,
-    ) -> anyhow::Result<()> {
-        let params = error.map_or(json!({}), |error| json!({ "error": error }));
-        let result: Value = self.target.api_client(env)?.call("backup_result", &params)?;
-        result.get("missing").map_or(Ok(()), |nodes| Err(anyhow!("no response from {nodes}")))
+    pub(super) fn api_client(&self, env: &ProcessEnv) -> anyhow::Result<ApiClient> {
+        self.target.api_client(env)
     }
 
     /// Asks for the cluster's status. A wrong address or key fails at once.

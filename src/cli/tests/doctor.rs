@@ -103,6 +103,31 @@ fn one_slot_is_reported_in_the_singular() {
 }
 
 #[test]
+fn a_warning_that_an_older_node_has_logged_is_a_problem_only_if_users_are_affected() {
+    let mut nodes = healthy_cluster();
+    nodes[1]["checkup"]["logged"] = json!({
+        "client.refused:token_key": "a", "port.refused:tls": "b", "link.refused": "c", "client.refused:files": "d",
+    });
+    assert_eq!(doctor_problems(&nodes), ["capacity: no more clients can connect on n2 (d)"]);
+}
+
+#[test]
+fn a_member_that_one_node_knows_only_by_its_hash_gets_its_name_from_the_others() {
+    let unnamed = |name: &str| {
+        let hash = orbweb_protocol::membership::NameHash::of(&name.parse().expect("a name"));
+        json!({"id": orbweb_api::MissingMember::id_of(hash), "missing_s": 1})
+    };
+    let mut nodes = healthy_cluster();
+    let missing = ["n2", "n4"].map(unnamed);
+    nodes[0]["quorum"] = json!({"majority": false, "members": 4, "counted": true, "blocked": true, "missing": missing});
+    nodes[1]["missing"] = json!(["n4"]);
+    assert_eq!(doctor_problems(&nodes), ["quorum: there is no quorum without n4"]);
+
+    nodes[1]["state"] = "silent".into();
+    assert_eq!(doctor_problems(&nodes)[1], "quorum: there is no quorum without n2, n4");
+}
+
+#[test]
 fn different_replication_factors_are_reported() {
     let mut nodes = healthy_cluster();
     (nodes[0]["copies_set"], nodes[1]["copies_set"]) = (3.into(), 2.into());

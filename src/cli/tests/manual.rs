@@ -1,9 +1,9 @@
-//! Checks that the generated tables in docs/reference/configuration.md and commands.md match the code.
+//! Checks that the generated tables in docs/reference match the code.
 //! `ORBWEB_WRITE_MANUAL=1 cargo test manual` regenerates them.
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Command, CommandFactory as _};
 
 use crate::cli::Cli;
 use crate::cli::help::GROUPS;
@@ -48,6 +48,7 @@ fn the_tables_in_the_manual_match_the_code() {
     check_table("docs/reference/configuration.md", "channel options", &channel_options_table());
     check_table("docs/reference/configuration.md", "limits", &limits_table());
     check_table("docs/reference/configuration.md", "reloadable settings", &reloadable_table());
+    check_table("docs/reference/findings.md", "rules", &api::problems::manual());
     check_table("docs/reference/commands.md", "commands", &commands_tables());
 }
 
@@ -97,35 +98,10 @@ fn commands_tables() -> String {
 fn command_section(line: &str, command: &Command) -> String {
     let about = command.get_about().expect("a description");
     let mut text = format!("\n### `{line}`\n\n{about}.\n");
-    let is_listed = |flag: &&Arg| {
-        let is_common = ["help", "config", "node", "api_key"].contains(&flag.get_id().as_str());
-        !flag.is_hide_set() && !is_common
-    };
-    let rows: String = command.get_arguments().filter(is_listed).map(argument_row).collect();
-    if ["orbweb config check", "orbweb config show"].contains(&line) {
-        text += "It takes the options of [`orbweb serve`](#orbweb-serve).\n";
-    } else if !rows.is_empty() {
-        write!(text, "\n| argument | meaning |\n| --- | --- |\n{rows}").expect("a string");
-    }
     for inner in command.get_subcommands().filter(|inner| inner.get_name() != "help") {
         text += &command_section(&format!("{line} {}", inner.get_name()), inner);
     }
     text
-}
-
-fn argument_row(flag: &Arg) -> String {
-    let mut meaning = flag.get_help().expect("a description").to_string();
-    if flag.get_action().takes_values() {
-        let choices = flag.get_possible_values();
-        let choices: Vec<_> = choices.iter().map(|choice| choice.get_name()).collect();
-        if !choices.is_empty() {
-            write!(meaning, ": {}", choices.join(", ")).expect("a string");
-        }
-        if let Some(default) = flag.get_default_values().first() {
-            write!(meaning, " [default: {}]", default.display()).expect("a string");
-        }
-    }
-    format!("| `{}` | {} |\n", escape_cell(&flag.to_string()), escape_cell(&meaning))
 }
 
 fn settings_table() -> String {

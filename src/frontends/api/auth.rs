@@ -1,22 +1,71 @@
 //! Authentication and authorization for the server API: API keys and their rights.
 use std::borrow::Cow;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use axum::extract::Query;
 use axum::http::{HeaderMap, Uri, header};
+use tokio::time::Instant;
 
 use super::error::ApiError;
 use orbweb_config::{ApiKey, ApiRight};
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::tasks::lock;
 
-/// Logs calls whose key is missing or invalid, or lacks the required right.
-#[derive(Debug, Default)]
-pub(super) struct RefusedCallers(Mutex<LogThrottle>);
+/// For this long, a caller with a removed key is taken for a backend that was overlooked, and then for a stranger.
+const REMOVED_KEY_TTL: Duration = Duration::from_hours(24);
+/// Each refused call is compared with all removed keys.
+const REMOVED_KEYS_MAX: usize = 16;
+
+/// Reports calls whose key is missing or invalid, or lacks the required permission.
+pub(super) struct RefusedCallers {
+    throttle: Mutex<LogThrottle>,
+    faults: Faults,
+    /// The keys that reloads have removed, and when; the latest first.
+    removed_keys: Vec<(ApiKey, Instant)>,
+}
 
 impl RefusedCallers {
+    pub(super) fn new(faults: Faults) -> Self {
+        Self { throttle: Mutex::default(), faults, removed_keys: Vec::new() }
+    }
+
+    /// Its successor after a reload, which replaces the `old` keys.
+    pub(super) fn reconfigured(&self, old: &[ApiKey], new: &[ApiKey]) -> Self {
+        let known = old
+            .iter()
+            .map(|key| (key.clone(), Instant::now()))
+            .chain(self.removed_keys.iter().cloned());
+        let removed = known.filter(|(key, _)| new.iter().all(|it| it.hash != key.hash));
+        Self {
+            removed_keys: removed.take(REMOVED_KEYS_MAX).collect(),
+            ..Self::new(self.faults.clone())
+        }
+    }
+
+    /// Sets a fault if a refused request has a key that was valid until recently.
+    pub(super) fn check_for_removed_key(&self, uri: &Uri, headers: &HeaderMap) {
+        for (key, removed_at) in &self.removed_keys {
+            if removed_at.elapsed() < REMOVED_KEY_TTL
+                && find(std::slice::from_ref(key), uri, headers).is_ok()
+            {
+                let key = match key.name.as_str() {
+                    "" => "a key".to_owned(),
+                    name => format!("the key `{name}`"),
+                };
+                self.faults.set(
+                    Fault::RemovedKey,
+                    format_args!("it calls with {key} that a reload has removed"),
+                );
+            }
+        }
+    }
+
     pub(super) fn log(&self, error: &ApiError) {
-        let mut causes = lock(&self.0);
+        self.faults.set(Fault::CallsRefused, error);
+
+        let mut causes = lock(&self.throttle);
         if let Some(count) = causes.record(&error.to_string()) {
             tracing::warn!(count, %error, "api.refused");
         }

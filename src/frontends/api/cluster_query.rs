@@ -57,6 +57,13 @@ pub enum ClusterQuery {
     BackupResult {
         /// Why it has failed.
         error: Option<String>,
+        /// The interval between runs, in seconds.
+        every_s: Option<u64>,
+    },
+    /// Reports its start. The response is `true`.
+    BackupStarted {
+        /// The interval between runs, in seconds.
+        every_s: Option<u64>,
     },
 }
 

@@ -8,6 +8,7 @@ use super::cluster_query::{ClusterQuery, QueryResponses, QueryTarget};
 use super::drain::DrainState;
 use super::report::{KeyPlacement, NodeReport};
 use orbweb_client::traces::Tracer;
+use orbweb_runtime::faults::Faults;
 
 /// Gives access to the current state of a node and its cluster.
 #[async_trait]
@@ -43,6 +44,11 @@ pub trait NodeContext: Send + Sync + 'static {
     /// Returns the node's drain state. The default is one that no task acts on.
     fn drain_state(&self) -> DrainState {
         DrainState::default()
+    }
+
+    /// Returns the node's faults. The default is a set that no report reads.
+    fn faults(&self) -> Faults {
+        Faults::default()
     }
 
     /// Returns the tracer for publications. The default traces nothing.

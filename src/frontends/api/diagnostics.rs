@@ -1,9 +1,10 @@
 //! The diagnostics of a node for `orbweb doctor`, which extend its report for `orbweb status`. Everything here must be
 //! cheap to compute, because nodes also request each other's reports.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::BackupRecord;
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::value::ClusterLayout;
 
@@ -22,6 +23,9 @@ pub struct Diagnostics {
     pub clients_reachable: u64,
     /// Seconds until expiry, for each certificate that was loaded from a file.
     pub certificates: BTreeMap<String, i64>,
+    /// Those that aren't due for renewal. A short-lived one may have only hours left.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub fresh_certificates: BTreeSet<String>,
     /// The links to other nodes.
     pub links: Vec<LinkDiagnostics>,
     /// The number of liveness connections: TCP connections to other nodes that reveal a crash immediately.
@@ -43,9 +47,12 @@ pub struct Diagnostics {
     /// The layout of the keys, if the node knows one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layout: Option<ClusterLayout>,
-    /// The detail of each current warning of its log.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub logged: BTreeMap<String, String>,
+    /// The cause of each of its [faults](orbweb_runtime::faults).
+    #[serde(rename = "logged", skip_serializing_if = "BTreeMap::is_empty")]
+    pub faults: BTreeMap<String, String>,
+    /// What it knows about scheduled backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupRecord>,
 }
 
 /// One link, as seen by the reporting node.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::NodeContext;
-use crate::health_rules::RULES;
+use crate::health_rules::{RULES, Rule};
 use crate::problems::{Finding, findings};
+use crate::{BackupRecord, NodeContext};
 use orbweb_runtime::metrics::{Encoder, Metrics, gauge, labelled};
 
 /// `/metrics` needs no key, so its callers must not be able to flood the links.
@@ -26,23 +26,30 @@ impl FindingsCache {
             return metric.clone();
         }
 
-        let metric = Arc::new(FindingsMetric(findings(&context.cluster().await)));
+        let nodes = context.cluster().await;
+        let last_backup_ms = BackupRecord::of_cluster(&nodes).and_then(|it| it.succeeded_ms);
+        let metric = Arc::new(FindingsMetric { findings: findings(&nodes), last_backup_ms });
         *cached = Some((metric.clone(), Instant::now()));
         metric
     }
 }
 
-pub(crate) struct FindingsMetric(Vec<Finding>);
+pub(crate) struct FindingsMetric {
+    findings: Vec<Finding>,
+    last_backup_ms: Option<u64>,
+}
 
 impl Metrics for FindingsMetric {
     fn encode(&self, encoder: &mut Encoder<'_>) {
-        let series = RULES.iter().map(|(rule, severity, ..)| {
-            let count = self.0.iter().filter(|finding| finding.rule == *rule).count();
+        let series = RULES.iter().map(|Rule { name: rule, severity, .. }| {
+            let count = self.findings.iter().filter(|finding| finding.rule == *rule).count();
             ([("rule", *rule), ("severity", severity.as_str())], gauge(count))
         });
         orbweb_runtime::metrics! { encoder,
             /// Findings of each health rule in the whole cluster. Above 0: see orbweb doctor
             "orbweb_findings" => labelled(series),
+            /// Unix time in seconds at which the last scheduled backup of the cluster succeeded; 0 if none has
+            "orbweb_backup_last_success_timestamp" => gauge(self.last_backup_ms.unwrap_or(0) / 1_000),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The health rules of a cluster: each condition on the node reports, with its threshold, severity and messages.
+pub(super) mod faults;
 mod layout;
-mod logged;
 mod members;
 mod placement;
+mod table;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +12,10 @@ use std::time::Duration;
 use humantime::format_duration;
 use serde::{Deserialize, Serialize};
 
-use self::Condition::{Cluster, EachNode};
 use self::Severity::{Advice, Critical, Info, Warning};
-use self::logged::Kind;
+pub(super) use self::table::RULES;
 pub use self::topics::Topic;
+use super::BackupRecord;
 use super::diagnostics::Diagnostics;
 use super::report::{MissingSlots, NodeReport, NodeState, ServingState};
 
@@ -22,53 +23,10 @@ use super::report::{MissingSlots, NodeReport, NodeState, ServingState};
 const DISK_LAG_MAX_S: u64 = 10;
 /// A larger clock skew makes tokens expire early or late.
 const CLOCK_SKEW_MAX_MS: u64 = 2_000;
-/// A certificate that expires sooner is a problem: the operator should have renewed it by then.
+/// A certificate that expires sooner is a problem, unless it is short-lived and still fresh.
 const CERTIFICATE_VALIDITY_MIN_S: i64 = 7 * 86_400;
 /// The UDP packet size that every common path supports. A link discovers this within its first second.
 const PACKET_BYTES_MIN: u16 = 1_252;
-
-/// All rules, the most severe first.
-#[rustfmt::skip]
-pub(super) const RULES: &[Rule] = &[
-    ("unresponsive", Critical, topics::NODES, Cluster(unresponsive)),
-    ("no_quorum", Critical, topics::QUORUM, Cluster(members::no_quorum)),
-    ("missing_nodes", Critical, topics::NODES, Cluster(members::missing_nodes)),
-    ("missing_values", Critical, topics::VALUES, Cluster(missing_values)),
-    ("not_serving", Critical, topics::NODES, EachNode(not_serving)),
-    ("orphaned_replicas", Critical, topics::REPLICATION, EachNode(orphaned_replicas)),
-    ("disk_lag", Critical, topics::DISKS, EachNode(disk_lag)),
-    ("refusing", Critical, topics::CAPACITY, Cluster(|nodes| logged::problems(nodes, Kind::Refusing))),
-    ("outbox", Critical, topics::SERVICES, Cluster(|nodes| logged::problems(nodes, Kind::Outbox))),
-    ("reload", Critical, topics::SETTINGS, Cluster(|nodes| logged::problems(nodes, Kind::Reload))),
-    ("backup", Critical, topics::SERVICES, Cluster(|nodes| logged::problems(nodes, Kind::Backup))),
-    ("data_loss", Warning, topics::REPLICATION, Cluster(|nodes| logged::problems(nodes, Kind::DataLoss))),
-    ("impaired", Warning, topics::NODES, EachNode(placement::impaired)),
-    ("low_memory", Warning, topics::CAPACITY, EachNode(low_memory)),
-    ("large_database", Warning, topics::LAYOUT, Cluster(layout::large_database)),
-    ("degraded", Warning, topics::REPLICATION, EachNode(|node| fewer_replicas(node, ServingState::Degraded))),
-    ("under_replicated", Warning, topics::REPLICATION, EachNode(under_replicated)),
-    ("single_zone", Warning, topics::ZONES, Cluster(placement::single_zone)),
-    ("dial_failures", Warning, topics::LINKS, Cluster(dial_failures)),
-    ("certificates", Warning, topics::CERTIFICATES, Cluster(certificates)),
-    ("copies_mismatch", Warning, topics::REPLICATION, Cluster(copies_mismatch)),
-    ("settings_mismatch", Warning, topics::SETTINGS, Cluster(settings_mismatch)),
-    ("view_mismatch", Warning, topics::LINKS, Cluster(view_mismatch)),
-    ("dependency", Warning, topics::SERVICES, Cluster(|nodes| logged::problems(nodes, Kind::Dependency))),
-    ("logged", Warning, topics::LOGS, Cluster(|nodes| logged::problems(nodes, Kind::Other))),
-    ("cross_slot", Advice, topics::LAYOUT, Cluster(layout::cross_slot)),
-    ("uneven_zones", Advice, topics::ZONES, Cluster(placement::uneven_zones)),
-    ("missing_zones", Advice, topics::ZONES, Cluster(placement::missing_zones)),
-    ("missing_links", Advice, topics::LINKS, Cluster(missing_links)),
-    ("liveness_connections", Advice, topics::LIVENESS, EachNode(liveness_connections)),
-    ("path_mtu", Advice, topics::PATH_MTU, Cluster(path_mtu)),
-    ("clock_skew", Advice, topics::CLOCKS, Cluster(clock_skew)),
-    ("open_files", Advice, topics::OPEN_FILES, EachNode(open_files)),
-    ("bootstrap_expect", Advice, topics::QUORUM, Cluster(members::bootstrap_expect)),
-    ("version_mismatch", Advice, topics::VERSIONS, Cluster(version_mismatch)),
-    ("joining_or_leaving", Info, topics::NODES, EachNode(joining_or_leaving)),
-    ("standalone", Info, topics::REPLICATION, EachNode(|node| fewer_replicas(node, ServingState::Standalone))),
-    ("bad_requests", Info, topics::LOGS, Cluster(|nodes| logged::problems(nodes, Kind::BadRequests))),
-];
 
 /// The urgency of a problem, in ascending order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -85,7 +43,8 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub(super) fn as_str(self) -> &'static str {
+    /// Its name in the output of commands and in the metric.
+    pub fn as_str(self) -> &'static str {
         match self {
             Info => "info",
             Advice => "advice",
@@ -95,15 +54,23 @@ impl Severity {
     }
 }
 
-/// A health rule, which begins with its name.
-pub(super) type Rule = (&'static str, Severity, Topic, Condition);
+/// A health rule.
+pub(super) struct Rule {
+    pub(super) name: &'static str,
+    pub(super) severity: Severity,
+    pub(super) topic: Topic,
+    pub(super) title: &'static str,
+    pub(super) condition: Condition,
+}
 
-/// The function that finds the problems of a rule.
+/// Finds the problems of a rule. The text is its cause and remedy for the manual.
 pub(super) enum Condition {
     /// Checks each report on its own.
-    EachNode(fn(&NodeReport) -> Option<Problem>),
+    EachNode(fn(&NodeReport) -> Option<Problem>, &'static str),
     /// Checks all reports. The first is that of the queried node.
-    Cluster(fn(&[NodeReport]) -> Vec<Problem>),
+    Cluster(fn(&[NodeReport]) -> Vec<Problem>, &'static str),
+    /// Looks for faults that nodes report.
+    Faults(&'static [faults::Case]),
 }
 
 /// The messages about one violation of a rule.
@@ -185,6 +152,26 @@ fn disk_lag(node: &NodeReport) -> Option<Problem> {
     Some(Problem::new(description, remedy).with_text(warning))
 }
 
+fn backup(nodes: &[NodeReport]) -> Vec<Problem> {
+    let failures = faults::problems(nodes, faults::BACKUP);
+    if !failures.is_empty() {
+        return failures;
+    }
+    overdue_backup(nodes).into_iter().collect()
+}
+
+fn overdue_backup(nodes: &[NodeReport]) -> Option<Problem> {
+    let record = BackupRecord::of_cluster(nodes)?;
+    let (_, queried) = with_diagnostics(nodes).next()?;
+    let age = format_seconds(record.overdue_age_s(queried.clock_ms)?);
+
+    let every = format_seconds(record.every_s);
+    Some(Problem::new(
+        format!("no backup has succeeded for {age}, and one is due every {every}"),
+        "check the job and its timer, and run it again; give it `--every` if its schedule has changed",
+    ))
+}
+
 fn low_memory(node: &NodeReport) -> Option<Problem> {
     (node.memory_bytes? > node.memory_max_bytes? / 10 * 9).then(|| {
         Problem::new(format!("{} is almost out of memory", node.name), "add memory or nodes")
@@ -202,6 +189,11 @@ fn fewer_replicas(node: &NodeReport, serving: ServingState) -> Option<Problem> {
 }
 
 fn under_replicated(node: &NodeReport) -> Option<Problem> {
+    // Its operator has configured no other node.
+    if node.serving == ServingState::Standalone {
+        return None;
+    }
+
     let (name, count) = (&node.name, node.slots_under_replicated);
     let slots = format_slots(count)?;
     // With enough nodes, the other slots only wait until their replica sets are registered.
@@ -235,9 +227,12 @@ fn dial_failures(nodes: &[NodeReport]) -> Vec<Problem> {
 
 fn certificates(nodes: &[NodeReport]) -> Vec<Problem> {
     let remedy = "replace its file with a renewed one; the node reloads it without a restart";
-    let mut problems = Vec::new();
+    let mut problems = faults::problems(nodes, faults::CERTIFICATES);
     for (node, diagnostics) in with_diagnostics(nodes) {
-        let all = diagnostics.certificates.iter();
+        let all = diagnostics
+            .certificates
+            .iter()
+            .filter(|(name, _)| !diagnostics.fresh_certificates.contains(*name));
         for (certificate, &left_s) in all.filter(|(_, it)| **it < CERTIFICATE_VALIDITY_MIN_S) {
             let subject = format!("the certificate {certificate} of {}", node.name);
             let description = match u64::try_from(left_s) {

@@ -14,6 +14,7 @@ pub mod admin;
 mod admin_session;
 mod auth;
 mod backup;
+mod backup_record;
 mod call;
 pub mod cluster_query;
 mod commands;
@@ -51,6 +52,7 @@ mod tests;
 mod trace;
 mod welcome;
 
+pub use backup_record::BackupRecord;
 pub use call::BATCH_COMMANDS_MAX;
 pub use context::NodeContext;
 pub use diagnostics::{Diagnostics, LinkDiagnostics};

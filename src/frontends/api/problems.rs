@@ -2,7 +2,7 @@
 //! and the metric `orbweb_findings` all show the resulting list.
 use serde::{Deserialize, Serialize};
 
-use super::health_rules::{Condition, Problem, RULES};
+use super::health_rules::{Condition, Problem, RULES, Rule, faults};
 pub use super::health_rules::{Severity, Topic, format_slots};
 use super::report::NodeReport;
 use super::schema::*;
@@ -16,30 +16,21 @@ object! {
     topic: String = required(Text, "The check of `orbweb doctor` that it belongs to.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     node: Option<NodeName> = optional(Text, "The node, if the rule judges each node on its own.");
-    description: String = required(Text, "The problem.");
+    #[serde(default)]
+    title: String = required(Text, "The kind of problem, in a few words.");
+    description: String = required(Text, "Its cause, and the nodes that have it.");
     remedy: String = required(Text, "The action that solves it.");
     text: String = required(Text, "The finding in one line.");
-}
-
-impl Finding {
-    /// The word that precedes its line.
-    pub fn label(&self) -> &'static str {
-        match self.severity {
-            // A single node may be intended, so it raises no alert. But its data has no replica.
-            Severity::Info if self.rule != "standalone" => "info",
-            Severity::Advice => "advice",
-            Severity::Info | Severity::Warning | Severity::Critical => "warning",
-        }
-    }
 }
 
 /// Returns the findings of all rules, the most severe first.
 pub fn findings(nodes: &[NodeReport]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (rule, severity, topic, condition) in RULES {
+    for Rule { name, severity, topic, title, condition } in RULES {
         for (node, Problem { description, remedy, text }) in condition.check(nodes) {
             findings.push(Finding {
-                rule: (*rule).to_owned(),
+                rule: (*name).to_owned(),
+                title: (*title).to_owned(),
                 severity: *severity,
                 topic: topic.name.to_owned(),
                 node,
@@ -55,7 +46,7 @@ pub fn findings(nodes: &[NodeReport]) -> Vec<Finding> {
 /// The topics of all rules.
 pub fn topics() -> Vec<Topic> {
     let mut topics = Vec::new();
-    for (_, _, topic, _) in RULES {
+    for Rule { topic, .. } in RULES {
         if !topics.contains(topic) {
             topics.push(*topic);
         }
@@ -63,14 +54,31 @@ pub fn topics() -> Vec<Topic> {
     topics
 }
 
+/// The list of all rules for the manual, in Markdown.
+pub fn manual() -> String {
+    let section = |Rule { name, severity, title, condition, .. }: &Rule| {
+        let help = match condition {
+            Condition::EachNode(_, help) | Condition::Cluster(_, help) => {
+                format!("{}\n", help.replace(". ", ".\n"))
+            }
+            Condition::Faults(cases) => faults::table(cases),
+        };
+        format!("## {name}\n\n**{title}** ({}).\n{help}\n", severity.as_str())
+    };
+    RULES.iter().map(section).collect()
+}
+
 impl Condition {
     fn check(&self, nodes: &[NodeReport]) -> Vec<(Option<NodeName>, Problem)> {
+        let of_cluster =
+            |problems: Vec<Problem>| problems.into_iter().map(|it| (None, it)).collect();
         match self {
-            Self::EachNode(find) => {
+            Self::EachNode(find, _) => {
                 let check = |node: &NodeReport| find(node).map(|it| (Some(node.name.clone()), it));
                 nodes.iter().filter_map(check).collect()
             }
-            Self::Cluster(find) => find(nodes).into_iter().map(|problem| (None, problem)).collect(),
+            Self::Cluster(find, _) => of_cluster(find(nodes)),
+            Self::Faults(cases) => of_cluster(faults::problems(nodes, cases)),
         }
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::diagnostics::Diagnostics;
 use super::schema::*;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
+use orbweb_protocol::membership::NameHash;
 use orbweb_protocol::status::{MissingValues, Serving};
 
 object! {
@@ -200,6 +201,11 @@ object! {
 }
 
 impl MissingMember {
+    /// The `id` of the member with this hash.
+    pub fn id_of(hash: NameHash) -> String {
+        format!("{:08x}", hash.0)
+    }
+
     /// Merges the lists of all nodes, sorted by name.
     pub fn all(nodes: &[NodeReport]) -> Vec<Self> {
         let mut all: BTreeMap<&str, Self> = BTreeMap::new();
@@ -211,7 +217,20 @@ impl MissingMember {
                 known.clone_from(member);
             }
         }
-        let is_live = |it: &Self| nodes.iter().any(|node| Some(&node.name) == it.name.as_ref());
+
+        // A node that has just started knows some members only by their hashes.
+        let names = nodes
+            .iter()
+            .flat_map(|node| node.missing.iter().chain(&node.former_name).chain([&node.name]));
+        for name in names {
+            if let Some(member) = all.get_mut(Self::id_of(NameHash::of(name)).as_str()) {
+                member.name = Some(name.clone());
+            }
+        }
+
+        // A node that has died during the query still has a row.
+        let responding = || nodes.iter().filter(|node| node.state != NodeState::Silent);
+        let is_live = |it: &Self| responding().any(|node| Some(&node.name) == it.name.as_ref());
         let mut all: Vec<Self> = all.into_values().filter(|it| !is_live(it)).collect();
         all.sort_by(|left, right| left.name.cmp(&right.name));
         all
@@ -230,7 +249,7 @@ impl fmt::Display for MissingMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.name {
             Some(name) => name.fmt(f),
-            None => write!(f, "#{}", self.id),
+            None => write!(f, "a member of unknown name (#{})", self.id),
         }
     }
 }

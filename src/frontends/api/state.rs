@@ -94,11 +94,11 @@ impl Api {
             hooks,
             drain_state: context.drain_state(),
             tracer: context.tracer(),
+            refused_callers: RefusedCallers::new(context.faults()),
             context,
             metrics,
             memory,
             findings: FindingsCache::default(),
-            refused_callers: RefusedCallers::default(),
             wall_clock,
             welcome_text: welcome::text(config),
             sessions: AdminSessions::new(config.secret.as_ref()),
@@ -126,7 +126,7 @@ impl Api {
             metrics: self.metrics.clone(),
             findings: FindingsCache::default(),
             memory: self.memory.clone(),
-            refused_callers: RefusedCallers::default(),
+            refused_callers: self.refused_callers.reconfigured(&self.keys, &config.api.keys.all()),
             tracer: self.tracer.clone(),
             wall_clock: self.wall_clock,
             welcome_text: self.welcome_text.clone(),
@@ -152,7 +152,10 @@ impl Api {
 
     /// Returns the API key of a request. Requests without a valid key are counted and logged.
     pub(super) fn find_key(&self, uri: &Uri, headers: &HeaderMap) -> Result<&ApiKey, ApiError> {
-        auth::find(&self.keys, uri, headers).inspect_err(|error| self.record_unauthorized(error))
+        auth::find(&self.keys, uri, headers).inspect_err(|error| {
+            self.refused_callers.check_for_removed_key(uri, headers);
+            self.record_unauthorized(error);
+        })
     }
 
     /// Counts and logs an unauthorized request.

@@ -165,6 +165,7 @@ impl NodeContext for FakeContext {
             ]}),
             ClusterQuery::TokenKeys => json!(null),
             ClusterQuery::Leave
+            | ClusterQuery::BackupStarted { .. }
             | ClusterQuery::BackupResult { .. }
             | ClusterQuery::RedisClients
             | ClusterQuery::KillScripts

@@ -27,7 +27,6 @@ pub(super) async fn announce(register: SocketAddr, node: SocketAddrV4, secret: S
             tracing::warn!(%register, reason, "gatewayworker.not_registered");
             last_reason = Some(reason);
         }
-        orbweb_runtime::log::renew_warning("gatewayworker.not_registered");
         sleep(RECONNECT_DELAY).await;
     }
 }

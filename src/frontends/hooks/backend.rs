@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::health::HookHealth;
 use super::bulkhead::{Bulkhead, Bulkheads};
 use super::circuit_breaker::CircuitBreaker;
 use super::decision::Decision;
@@ -24,6 +25,8 @@ use orbweb_client::traces::TRACEPARENT;
 use orbweb_config::{Hook, OnFailure, SecretString};
 use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::tasks::{self, lock};
+
+mod health;
 
 /// Maximum number of concurrent calls to one hook. It is reached only if the backend responds in time.
 pub(super) const CONCURRENCY_MAX: usize = 256;
@@ -82,6 +85,7 @@ pub struct Backend {
     pending_bytes: AtomicUsize,
     pending_bytes_max: usize,
     metrics: HookMetrics,
+    health: HookHealth,
     logged_errors: Mutex<LogThrottle>,
 }
 
@@ -107,6 +111,7 @@ impl Backend {
                 hook.timeout.min(SDK_TIMEOUT) / FAST_DIVISOR,
                 hook.timeout.max(SDK_TIMEOUT) / 2,
             ),
+            health: HookHealth::new(&hook.name, stats.faults.clone()),
             permits: Semaphore::new(CONCURRENCY_MAX),
             pending_bytes: AtomicUsize::new(0),
             pending_bytes_max: usize::try_from(memory / MEMORY_DIVISOR)
@@ -157,7 +162,7 @@ impl Backend {
         if self.pending_bytes.fetch_add(size, Ordering::Relaxed) + size > self.pending_bytes_max {
             self.pending_bytes.fetch_sub(size, Ordering::Relaxed);
             // An error means that the client is gone.
-            let _gone = reply_tx.send(self.record_result(Err(HookError::QueueFull)));
+            let _gone = reply_tx.send(self.record_result(&call.client, Err(HookError::QueueFull)));
             return reply_rx;
         }
         let this = self.clone();
@@ -174,7 +179,7 @@ impl Backend {
                         Decision::parse(&response.body).map_err(HookError::InvalidResponse)?;
                     Ok(decision.with_trace(response.trace))
                 });
-                let _gone = reply_tx.send(this.record_result(decision));
+                let _gone = reply_tx.send(this.record_result(&call.client, decision));
             }
         });
         reply_rx
@@ -190,7 +195,8 @@ impl Backend {
         all_headers.extend(headers);
         let result =
             timeout(self.hook.timeout, self.transport.post(&all_headers, body, true)).await;
-        self.record_result(result.unwrap_or(Err(HookError::Timeout(self.hook.timeout)))).map(drop)
+        self.record_result("", result.unwrap_or(Err(HookError::Timeout(self.hook.timeout))))
+            .map(drop)
     }
 
     /// Waits for a permit and sends the call. Returns `None` if the caller went away while the call was queued.
@@ -258,7 +264,8 @@ impl Backend {
     }
 
     /// Counts the result of a call, and logs it if it is an error.
-    fn record_result<T>(&self, result: Result<T, HookError>) -> Result<T, HookError> {
+    fn record_result<T>(&self, client: &str, result: Result<T, HookError>) -> Result<T, HookError> {
+        self.health.record(client, result.as_ref().err());
         match &result {
             Ok(_) => &self.metrics.answered,
             Err(HookError::QueueFull | HookError::CircuitOpen | HookError::QueueTimeout(_)) => {

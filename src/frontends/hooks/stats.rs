@@ -6,6 +6,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use orbweb_runtime::faults::Faults;
 use orbweb_runtime::metrics::register;
 
 /// Upper bounds of the latency histogram's buckets, in seconds.
@@ -22,10 +23,17 @@ struct CallLabels {
     result: &'static str,
 }
 
+/// Where all hooks report their calls.
+#[derive(Clone, Debug, Default)]
+pub struct HookStats {
+    families: Families,
+    pub(super) faults: Faults,
+}
+
 orbweb_runtime::metrics! {
     /// The metrics of all hooks. The values have the types of `prometheus_client`, because each hook keeps clones.
     #[derive(Clone, Debug)]
-    pub struct HookStats {
+    struct Families {
         /// Hook calls by result. Any failed or unsent calls: your backend is down or slow, see hook.failed in the log.
         "orbweb_hook_calls" => calls: Family<CallLabels, Counter>,
         /// Hook calls waiting for a response. Growing: your backend can't keep up with the clients.
@@ -48,7 +56,7 @@ pub(super) struct HookMetrics {
     pub(super) latency: Histogram,
 }
 
-impl Default for HookStats {
+impl Default for Families {
     fn default() -> Self {
         let latency =
             Family::new_with_constructor((|| Histogram::new(LATENCY_BUCKETS)) as fn() -> _);
@@ -60,22 +68,28 @@ impl HookStats {
     /// Creates the metrics and registers them.
     pub fn register(registry: &mut Registry) -> Self {
         let stats = Self::default();
-        register(registry, stats.clone());
+        register(registry, stats.families.clone());
         stats
+    }
+
+    /// Lets a hook that fails set a fault of the node.
+    #[must_use]
+    pub fn with_faults(self, faults: Faults) -> Self {
+        Self { faults, ..self }
     }
 
     pub(super) fn for_hook(&self, hook: &str) -> HookMetrics {
         let counter = |result| {
             let labels = CallLabels { hook: hook.to_owned(), result };
-            self.calls.get_or_create(&labels).clone()
+            self.families.calls.get_or_create(&labels).clone()
         };
         let hook = HookLabel { hook: hook.to_owned() };
         HookMetrics {
             answered: counter("answered"),
             failed: counter("failed"),
             unsent: counter("unsent"),
-            pending: self.pending.get_or_create(&hook).clone(),
-            latency: self.latency.get_or_create(&hook).clone(),
+            pending: self.families.pending.get_or_create(&hook).clone(),
+            latency: self.families.latency.get_or_create(&hook).clone(),
         }
     }
 }

@@ -37,6 +37,7 @@ use tokio::time::{sleep, timeout};
 pub use batch::OutboxNode;
 use batch::{BatchOutcome, OutboxRow, run_batch};
 use logger::OutboxLogger;
+use orbweb_runtime::faults::Faults;
 use row_range::RowRange;
 use session::{DatabaseSession, SessionError};
 pub use settings::{OutboxSettings, SettingsError};
@@ -47,8 +48,8 @@ use statements::ROWS_MAX;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the table whenever this node is the reader, until the task is aborted.
-pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>) {
-    let (mut logger, mut uncommitted) = (OutboxLogger::default(), BatchOutcome::default());
+pub async fn run(settings: OutboxSettings, node: Arc<dyn OutboxNode>, faults: Faults) {
+    let (mut logger, mut uncommitted) = (OutboxLogger::new(faults), BatchOutcome::default());
     loop {
         if node.is_reader().await {
             if let Err(error) = consume(&settings, &*node, &mut logger, &mut uncommitted).await {

@@ -1,9 +1,11 @@
 //! Rate-limited logging of rows that aren't published: each cause is logged immediately, and then once a minute.
-use orbweb_runtime::log::{LogThrottle, renew_warning, resolve_warning};
+use orbweb_runtime::faults::{Fault, Faults};
+use orbweb_runtime::log::LogThrottle;
 
 /// Logs the state of the outbox reader and its failures.
 #[derive(Debug, Default)]
 pub struct OutboxLogger {
+    faults: Faults,
     retry_throttle: LogThrottle,
     refusal_throttle: LogThrottle,
     /// Number of rows refused since the last log line about a refusal.
@@ -13,6 +15,11 @@ pub struct OutboxLogger {
 }
 
 impl OutboxLogger {
+    /// The failures also become faults of the node.
+    pub fn new(faults: Faults) -> Self {
+        Self { faults, ..Self::default() }
+    }
+
     /// Logs that this node is reading the table, unless that is already logged.
     pub fn log_reading(&mut self, table: &str) {
         if !std::mem::replace(&mut self.is_reading, true) {
@@ -35,7 +42,7 @@ impl OutboxLogger {
 
     /// Logs that rows must be retried. Returns whether a line was written.
     pub fn log_retry(&mut self, error: &str) -> bool {
-        renew_warning("outbox.waits");
+        self.faults.set(Fault::OutboxStalled, error);
         let logged = self.retry_throttle.record(error).is_some();
         if logged {
             tracing::warn!(%error, "outbox.waits");
@@ -45,11 +52,12 @@ impl OutboxLogger {
 
     /// Records that no row needs a retry.
     pub fn record_progress(&self) {
-        resolve_warning("outbox.waits");
+        self.faults.clear(Fault::OutboxStalled);
     }
 
     /// Logs that a row can't be published.
     pub fn log_refused(&mut self, id: i64, reason: &str) {
+        self.faults.set(Fault::RowsRefused, format_args!("row {id}: {reason}"));
         self.refused_count += 1;
         if self.refusal_throttle.record(reason).is_some() {
             let count = std::mem::take(&mut self.refused_count);

@@ -12,6 +12,7 @@ use super::{POLL_INTERVAL, read_regular_file};
 use orbweb_config::{ClientTls, Config};
 use orbweb_gateway::socket::tls::{Certificate, CertificateError, Pem};
 use orbweb_protocol::time::wall_time;
+use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_transport::identity::WarningThrottle;
 
 /// The table of the client listener's certificate settings.
@@ -25,9 +26,13 @@ pub(in super::super) fn load_certificate(
 }
 
 /// Polls the certificate files of the client listener.
-pub(in super::super) async fn watch_files(tls: ClientTls, certificate: Arc<Certificate>) {
+pub(in super::super) async fn watch_files(
+    tls: ClientTls,
+    certificate: Arc<Certificate>,
+    faults: Faults,
+) {
     if let Some(files) = CertificateFiles::new(CLIENT_TABLE, &tls) {
-        files.watch(certificate, pending).await;
+        files.watch(certificate, faults, pending).await;
     }
 }
 
@@ -63,6 +68,7 @@ impl CertificateFiles {
     pub(in super::super) async fn watch<F: Future<Output = ()>>(
         self,
         certificate: Arc<Certificate>,
+        faults: Faults,
         requested: impl Fn() -> F,
     ) {
         let (mut warning_throttle, mut last_error) = (WarningThrottle::default(), None);
@@ -74,9 +80,12 @@ impl CertificateFiles {
             {
                 tracing::warn!(error, "client_certificate.not_renewed");
             }
-            if error.is_some() {
-                orbweb_runtime::log::renew_warning("client_certificate.not_renewed");
-            }
+            let invalid = || Some(self.with_file_context(&certificate.problem()?).to_string());
+            faults.update_for(
+                Fault::CertificateUnusable,
+                &self.table,
+                error.clone().or_else(invalid),
+            );
             last_error = error;
             certificate.warn_about_expiry(&mut warning_throttle);
             let _timed_out = timeout(POLL_INTERVAL, requested()).await;

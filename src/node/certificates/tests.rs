@@ -118,7 +118,8 @@ async fn a_reload_reports_what_changed_or_why_it_failed() {
 #[tokio::test(start_paused = true)]
 async fn changed_files_are_detected_without_a_signal() {
     let node = start();
-    let watcher = tokio::spawn(watch_files(node.tls.clone(), node.peers.clone()));
+    let watcher =
+        tokio::spawn(watch_files(node.tls.clone(), node.peers.clone(), Faults::default()));
     let seconds_left = || node.peers.certificate_expiries()[0].1;
     let before = seconds_left();
     write_files(&node.tls, &self_signed_pem(2200));
@@ -137,7 +138,11 @@ async fn the_client_certificate_is_reloaded_without_a_signal() {
     let LinkTls { cert, key, .. } = config.tls.clone();
     config.client.tls = ClientTls { cert, key };
     let certificate = clients::load_certificate(&config).expect("valid files").expect("TLS");
-    let watcher = tokio::spawn(clients::watch_files(config.client.tls, certificate.clone()));
+    let watcher = tokio::spawn(clients::watch_files(
+        config.client.tls,
+        certificate.clone(),
+        Faults::default(),
+    ));
     let seconds_left = || certificate.seconds_left()[0].1;
     let before = seconds_left();
     write_files(&config.tls, &self_signed_pem(2200));

@@ -19,6 +19,7 @@ use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
+use orbweb_runtime::faults::Faults;
 use orbweb_runtime::memory::Headroom;
 use orbweb_runtime::timer::Timer;
 use orbweb_transport::Peers;
@@ -38,6 +39,7 @@ pub struct ClusterStateTask {
     notifications: mpsc::Sender<LinkNotification>,
     clock: fn() -> Millis,
     timer: Timer,
+    faults: Faults,
     /// Nodes whose links were closed because their process is gone.
     dead: Vec<NodeId>,
     /// The members with little capacity for more data, as last sent to the state machines.
@@ -67,6 +69,7 @@ impl ClusterStateTask {
             notifications: shared.notifications.clone(),
             clock: shared.clocks.monotonic,
             timer: shared.timer,
+            faults: shared.faults.clone(),
             dead,
             headrooms,
             replication_monitor,
@@ -125,7 +128,7 @@ impl ClusterStateTask {
             for notice in notices {
                 notice.log();
             }
-            lost_replicas.observe(&cluster_state, now);
+            lost_replicas.observe(&cluster_state, &snapshot, &self.faults, now);
             missing_values.observe(&status.missing_values, now);
             missing_values.observe_merges(status.counters.values_merged, now);
             if status.publications_dropped > logged_drops && drop_throttle.record(&()).is_some() {

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use orbweb_engine::BusyTime;
 use orbweb_gateway::Threads;
+use orbweb_runtime::faults::{Fault, Faults};
 
 /// The load is averaged over this time, so that a burst logs nothing.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -23,6 +24,7 @@ pub(crate) struct EngineLoadMonitor {
     pub(crate) busy_time: Arc<BusyTime>,
     pub(crate) threads: Threads,
     pub(crate) cores: usize,
+    pub(crate) faults: Faults,
 }
 
 /// Shares of one interval.
@@ -42,12 +44,13 @@ impl EngineLoadMonitor {
             let was_busy = has_warned;
             has_warned = load.is_busy(was_busy);
             let Load { engine_percent, thread_percent } = load;
+            let cause = || format!("it works {engine_percent} % of the time");
+            self.faults.update(Fault::EngineBusy, has_warned.then(cause));
+
             if has_warned && !was_busy {
                 let remedy = load.remedy(self.cores);
                 tracing::warn!(engine_percent, thread_percent, remedy, "engine.busy");
-            } else if has_warned {
-                orbweb_runtime::log::renew_warning("engine.busy");
-            } else if was_busy {
+            } else if was_busy && !has_warned {
                 tracing::info!(engine_percent, thread_percent, "engine.not_busy");
             }
         }

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use orbweb_membership::Snapshot;
+use orbweb_membership::absent::Standing;
 use orbweb_ownership::state::ClusterState;
-use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
 use orbweb_protocol::time::Millis;
+use orbweb_runtime::faults::{Fault, Faults};
 
 /// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::shortage";
@@ -16,15 +19,34 @@ const WINDOW_MS: u64 = 2_000;
 #[derive(Debug, Default)]
 pub(super) struct LostReplicas {
     last: Arc<ClusterState>,
-    /// The state before the first of the recent failures, and the time of that failure.
+    /// The state before the first of the recent failures, and since when this node serves without those nodes.
     before_failure: Option<(Arc<ClusterState>, Millis)>,
+    /// The nodes of the last loss, while it is a fault.
+    lost: Vec<NodeId>,
 }
 
 impl LostReplicas {
-    /// Logs what is due. Call this several times a second.
-    pub(super) fn observe(&mut self, cluster: &Arc<ClusterState>, now: Millis) {
+    /// Reports what is due. Call this several times a second.
+    pub(super) fn observe(
+        &mut self,
+        cluster: &Arc<ClusterState>,
+        snapshot: &Snapshot,
+        faults: &Faults,
+        now: Millis,
+    ) {
         if let Some((slots, nodes)) = self.next(cluster, now) {
             tracing::warn!(target: LOG_TARGET, slots, nodes, "slots.all_replicas_lost");
+            faults.set(Fault::ReplicasLost, format_args!("{slots} slots were only on {nodes}"));
+        }
+
+        // The node is back with its data, or an operator has accepted its loss.
+        let is_settled = |node: &NodeId| {
+            cluster.is_live(node.incarnation)
+                || snapshot.absent.get(&node.name).is_some_and(|it| it.standing == Standing::Gone)
+        };
+        if !self.lost.is_empty() && self.lost.iter().all(is_settled) {
+            self.lost.clear();
+            faults.clear(Fault::ReplicasLost);
         }
     }
 
@@ -34,15 +56,25 @@ impl LostReplicas {
         if !Arc::ptr_eq(&last, cluster) && !failed(&last, cluster).is_empty() {
             self.before_failure.get_or_insert((last, now));
         }
+
+        // A node that doesn't serve starts no slot empty, and may be the one that is cut off.
+        if !cluster.serving.is_allowed() {
+            self.before_failure.as_mut()?.1 = now;
+        }
         let (before, _) = self.before_failure.take_if(|(_, at)| now.since(*at) >= WINDOW_MS)?;
+
         let failed = failed(&before, cluster);
         let is_lost =
             |slot: &Slot| before.designated_replicas(*slot).all(|it| failed.contains(&it));
         let slots = (0..before.placement.slots()).map(Slot).filter(is_lost).count();
+        if slots == 0 {
+            return None;
+        }
+
         let members = before.view.members().iter().map(|member| &member.id);
-        let names =
-            members.filter(|id| failed.contains(&id.incarnation)).map(|id| id.name.as_str());
-        (slots > 0).then(|| (slots, names.collect::<Vec<_>>().join(", ")))
+        self.lost = members.filter(|id| failed.contains(&id.incarnation)).cloned().collect();
+        let names: Vec<_> = self.lost.iter().map(|id| id.name.as_str()).collect();
+        Some((slots, names.join(", ")))
     }
 }
 
@@ -57,6 +89,7 @@ mod tests {
     use super::*;
     use orbweb_membership::fixtures::live_member;
     use orbweb_ownership::placement::Placement;
+    use orbweb_ownership::serving::Serving;
     use orbweb_ownership::view::View;
 
     /// What is logged if a cluster of four shrinks to these sizes, one after the other.
@@ -70,6 +103,7 @@ mod tests {
                 live: view.active().collect(),
                 view,
                 copies: 2,
+                serving: if *size > 1 { Serving::Full } else { Serving::No },
                 ..ClusterState::default()
             });
             for _ in 0..interval_ms / 100 {
@@ -78,6 +112,12 @@ mod tests {
             }
         }
         logged
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_reports_only_the_nodes_that_do_not_return() {
+        assert!(logged(&[1, 4], 2_500).is_empty());
+        assert_eq!(logged(&[1, 2], 2_500), ["n2, n3"]);
     }
 
     #[test]

@@ -55,9 +55,6 @@ impl MemoryMonitor {
             match self.log_state.observe(headroom) {
                 Some(true) => self.log_low_memory(),
                 Some(false) => tracing::info!(target: LOG_TARGET, "memory.enough"),
-                None if headroom.is_low_on_memory() => {
-                    orbweb_runtime::log::renew_warning("memory.short")
-                }
                 None => {}
             }
         }

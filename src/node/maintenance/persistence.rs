@@ -100,6 +100,8 @@ pub(crate) struct LoadedData {
     pub(crate) on_disk: RecoveredState,
     log: DiskLog<BoxedLogFiles>,
     former_name: Option<NodeName>,
+    /// Whether synced records were damaged.
+    pub(crate) has_lost_records: bool,
 }
 
 impl LoadedData {
@@ -162,8 +164,9 @@ impl Persistence {
         if config.partition == Partition::Majority {
             on_disk.require_membership_for_votes();
         }
+        let has_lost_records = *has_lost_records;
         for (number, damage) in damaged {
-            tracing::warn!(file = %segment_path(path, *number).display(), %damage, records_lost = *has_lost_records, "data.damaged");
+            tracing::warn!(file = %segment_path(path, *number).display(), %damage, records_lost = has_lost_records, "data.damaged");
         }
         let (cluster, node) = (config.cluster.clone(), config.name.clone());
         let header = SegmentHeader {
@@ -193,7 +196,7 @@ impl Persistence {
             log: Mutex::default(),
             saved_members: on_disk.members.clone().into(),
         };
-        Ok(Some((persistence, LoadedData { on_disk, log, former_name })))
+        Ok(Some((persistence, LoadedData { on_disk, log, former_name, has_lost_records })))
     }
 
     /// Waits for the nodes whose data may be newer, and then restores the loaded data into the state machines. From

@@ -53,6 +53,8 @@ pub(crate) struct JwksFetcher {
     /// Whether clients can authenticate with no other key.
     is_only_source: bool,
     started_at: Instant,
+    /// Why the last request has failed.
+    error: Arc<ArcSwapOption<String>>,
     task: AbortHandle,
 }
 
@@ -104,6 +106,11 @@ impl JwksKeys {
         })
     }
 
+    /// Why the last request for the keys has failed.
+    pub(crate) fn error(&self) -> Option<Arc<String>> {
+        self.current.load().as_ref()?.error.load_full()
+    }
+
     /// Returns the keys in use.
     pub(crate) fn keys(&self) -> Option<KeySet> {
         self.current.load().as_ref().map(|fetcher| fetcher.keys.clone())
@@ -118,12 +125,13 @@ impl JwksKeys {
 impl JwksFetcher {
     fn start(url: String, is_only_source: bool, peers: PeerAccess) -> Self {
         let keys = KeySet::default();
+        let error = Arc::<ArcSwapOption<String>>::default();
         let task = tasks::spawn_background(
             "keys of tokens",
-            refresh_loop(url.clone(), keys.clone(), peers),
+            refresh_loop(url.clone(), keys.clone(), peers, error.clone()),
         );
         let task = task.abort_handle();
-        Self { url, keys, is_only_source, started_at: Instant::now(), task }
+        Self { url, keys, is_only_source, started_at: Instant::now(), error, task }
     }
 }
 
@@ -135,7 +143,12 @@ impl Drop for JwksFetcher {
 
 /// Fetches the keys periodically, and when a token names an unknown key. If the URL is unreachable, the previous keys
 /// remain valid.
-async fn refresh_loop(url: String, keys: KeySet, peers: PeerAccess) {
+async fn refresh_loop(
+    url: String,
+    keys: KeySet,
+    peers: PeerAccess,
+    last_error: Arc<ArcSwapOption<String>>,
+) {
     let (mut logged_failure, masked) = (None, masked_url(&url));
     loop {
         let refreshing = refresh(&url, &keys);
@@ -166,9 +179,7 @@ async fn refresh_loop(url: String, keys: KeySet, peers: PeerAccess) {
                 None => tracing::info!(url = masked, "token_keys.fetched_again"),
             }
         }
-        if failure.is_some() {
-            orbweb_runtime::log::renew_warning("token_keys.not_fetched");
-        }
+        last_error.store(failure.clone().map(Arc::new));
         logged_failure = failure;
         sleep(FETCH_INTERVAL_MIN).await;
         tokio::select! {

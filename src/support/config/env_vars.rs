@@ -8,8 +8,13 @@ use super::{Config, aliases};
 use orbweb_runtime::files::text::{CURLY_QUOTES, unquoted};
 
 /// Variables that the CLI reads, although they set no key.
-const CLI_VARIABLES: [&str; 4] =
-    ["ORBWEB_CONFIG", "ORBWEB_BACKUP_REPORT", "ORBWEB_NODE", "ORBWEB_API_KEY"];
+const CLI_VARIABLES: [&str; 5] = [
+    "ORBWEB_CONFIG",
+    "ORBWEB_BACKUP_EVERY",
+    "ORBWEB_BACKUP_REPORT",
+    "ORBWEB_NODE",
+    "ORBWEB_API_KEY",
+];
 /// Prefix of the variables for namespace options.
 const NAMESPACE_PREFIX: &str = "ORBWEB_NAMESPACES_";
 

@@ -1,11 +1,12 @@
 //! Helpers for all crates that do I/O: supervised [`tasks`], the [`timer`], the [`memory`] budget, the [`log`],
-//! [`mod@metrics`], token buckets for a [`rate_limit`], the table of [`pending_calls`], and bounded readers of [`files`]
-//! and of a [`request_body`]. Nothing here knows a client protocol or the state machines.
+//! [`mod@metrics`], a node's current [`faults`], token buckets for a [`rate_limit`], the table of [`pending_calls`], and
+//! bounded readers of [`files`] and of a [`request_body`]. Nothing here knows a client protocol or the state machines.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod address;
 pub mod descriptors;
+pub mod faults;
 pub mod files;
 pub mod http_client;
 pub mod latency;

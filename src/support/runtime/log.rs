@@ -18,7 +18,6 @@ use tracing_subscriber::{EnvFilter, registry, reload};
 use crate::nonblocking_writer::NonBlockingWriter;
 use fields::LogFields;
 use format::SpanFieldsLayer;
-use warnings::RecordingFilter;
 
 mod fields;
 mod format;
@@ -27,10 +26,8 @@ mod targets;
 #[cfg(test)]
 mod tests;
 mod throttle;
-mod warnings;
 
 pub use throttle::{LogThrottle, ThrottledLine};
-pub use warnings::{current_warnings, renew_warning, resolve_warning};
 
 /// How long the process waits at exit for buffered lines to be written.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,9 +88,9 @@ fn subscriber(
 ) -> (impl Subscriber + Send + Sync + 'static, SetLevel) {
     let lines = fmt::layer().with_ansi(ansi).with_writer(writer);
     let lines = lines.fmt_fields(LogFields).event_format(format);
-    let (filter, handle) = reload::Layer::new(RecordingFilter(filter));
+    let (filter, handle) = reload::Layer::new(filter);
     let subscriber = registry().with(SpanFieldsLayer).with(lines).with(filter);
-    (subscriber, Box::new(move |level| Ok(handle.reload(RecordingFilter(parse_filter(level)?))?)))
+    (subscriber, Box::new(move |level| Ok(handle.reload(parse_filter(level)?)?)))
 }
 
 /// Parses `log.level`. Orbweb's spans are always enabled, so an event has the same fields with every filter.

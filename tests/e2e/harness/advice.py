@@ -9,8 +9,8 @@ from .waiting import DEADLINE_S, eventually
 
 # With this limit, `orbweb doctor` is content with the open files of any machine.
 FEW_CLIENTS = "client.connections_max=1000"
-# A warning of the log is a finding for this long.
-WARNING_TTL_S = 90
+# A loss of data is a finding for this long.
+LOSS_TTL_S = 90
 
 
 def setting(*settings: str) -> list[str]:
@@ -50,10 +50,10 @@ async def ends_healthy(node: Node) -> None:
     async def is_healthy() -> bool:
         for command in ("status", "doctor"):
             code, said = await run(node, command)
-            assert code == 0 and "warning" not in said, said
+            assert code == 0 and "warning" not in said and "critical" not in said, said
         return True
 
-    await eventually(is_healthy, WARNING_TTL_S + DEADLINE_S, poll=0.2)
+    await eventually(is_healthy, LOSS_TTL_S + DEADLINE_S, poll=0.2)
 
 
 async def restart(node: Node, *settings: str) -> None:
@@ -62,3 +62,10 @@ async def restart(node: Node, *settings: str) -> None:
     assert await node.exit_code() == 0, node.log
     node.args += setting(*settings)
     await node.start()
+
+
+async def reload(node: Node, config: str) -> None:
+    """Replaces the node's file, and applies all of it without a restart."""
+    node.config_path.write_text(config)
+    code, said = await run(node, "reload", str(node.pid))
+    assert code == 0, said

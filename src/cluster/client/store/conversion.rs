@@ -185,8 +185,6 @@ impl Store {
     }
 
     async fn report_failure(&self, layout: &ClusterLayout, error: StoreError) {
-        orbweb_runtime::log::renew_warning("values.conversion_waits");
-
         let error = error.to_string();
         match self.conversion_progress(layout).await {
             Ok(progress) if progress.error.as_ref() != Some(&error) => {

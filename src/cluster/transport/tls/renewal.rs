@@ -68,14 +68,20 @@ impl Peers {
         keys.validity.iter().map(remaining).collect()
     }
 
+    /// The validity periods of these certificates.
+    pub fn certificate_validity(&self) -> Vec<Validity> {
+        self.keyring().keys().validity.clone()
+    }
+
+    /// Why peers would reject this node's certificate.
+    pub fn certificate_problem(&self) -> Option<String> {
+        self.keyring().keys().check(self.keyring().now()).err().map(|error| error.to_string())
+    }
+
     /// Logs a warning, once a day, if peers would reject this node's certificate or if it expires soon.
     pub fn check_certificates(&self, throttle: &mut WarningThrottle) {
         let (keys, now) = (self.keyring().keys(), self.keyring().now());
         let (invalid, first_expiring) = (keys.check(now).err(), expiring_soon(&keys.validity, now));
-        if invalid.is_some() {
-            orbweb_runtime::log::renew_warning("certificate.unfit");
-        }
-
         let expiry_warning = first_expiring.map(|_| CertWarning::Expiring);
         if !throttle
             .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expiry_warning), now)

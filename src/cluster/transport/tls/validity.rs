@@ -60,7 +60,8 @@ impl Validity {
         signed(self.not_after.0) - signed(now.as_secs())
     }
 
-    fn expires_soon(&self, now: Duration) -> bool {
+    /// Whether it should have been renewed by now.
+    pub fn expires_soon(&self, now: Duration) -> bool {
         let lifetime = Duration::from_secs(self.not_after.0.saturating_sub(self.not_before.0));
         let lead_time = WARN_BEFORE.min(lifetime / WARN_LIFETIME_DIVISOR);
         self.seconds_left(now) <= lead_time.as_secs() as i64

@@ -57,7 +57,6 @@ pub(super) fn bootstrap_expect(nodes: &[NodeReport]) -> Vec<Problem> {
     let description = format!(
         "`bootstrap_expect` is missing or too low on {names}: nodes that restart empty may serve without the others, and grant locks that are held"
     );
-    let remedy =
-        format!("set `bootstrap_expect = {}`, and restart one node at a time", nodes.len());
+    let remedy = format!("set `bootstrap_expect = {}`, and reload", nodes.len());
     (!names.is_empty()).then(|| Problem::new(description, &remedy)).into_iter().collect()
 }

@@ -17,7 +17,11 @@ pub(super) const METHODS: &[ApiMethod] = &[ApiMethod {
     name: "backup_result",
     right: Manage,
     summary: "Reports a scheduled backup. A failure is a finding until the next success.",
-    params: &[&[optional("error", Text, "Why it has failed; omitted for a success.")]],
+    params: &[&[
+        optional("error", Text, "Why it has failed; omitted for a success."),
+        optional("every_s", Unsigned, "The seconds between runs: a day if omitted, 0 for no more."),
+        optional("started", Bool, "The run has only started."),
+    ]],
     result: REPORTED,
     run: run!(context.backup_result),
 }];
@@ -32,12 +36,18 @@ object! {
 impl dyn NodeContext {
     async fn backup_result(&self, mut fields: Params<'_>) -> Result<Reported, ApiError> {
         let mut error: Option<String> = fields.optional("error")?;
+        let every_s = fields.optional("every_s")?;
+        let has_only_started = fields.optional("started")?.unwrap_or(false);
         fields.reject_unknown()?;
         if let Some(error) = &mut error {
             error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
         }
 
-        let responses = self.query(ClusterQuery::BackupResult { error }, QueryTarget::All).await;
+        let query = match has_only_started {
+            true => ClusterQuery::BackupStarted { every_s },
+            false => ClusterQuery::BackupResult { error, every_s },
+        };
+        let responses = self.query(query, QueryTarget::All).await;
         let (_, missing) = responses.parse::<bool>();
         Ok(Reported { missing })
     }

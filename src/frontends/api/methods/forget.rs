@@ -25,6 +25,8 @@ object! {
     running: bool = required(Bool, "Whether the node still runs. Nodes that see it forget nothing.");
     forgotten_by: Vec<String> = required(List(&Text, UNBOUNDED), "Nodes that were missing it.");
     seed_of: Vec<String> = required(List(&Text, UNBOUNDED), "Nodes that keep dialing it, because their `join` lists it.");
+    #[serde(default)]
+    blocked: bool = required(Bool, "Whether there is no quorum, so that the node still counts as a member.");
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String> = optional(List(&Text, UNBOUNDED), "Nodes that didn't respond.");
 }
@@ -33,6 +35,7 @@ impl dyn NodeContext {
     async fn forget_node(&self, mut fields: Params<'_>) -> Result<ForgetResult, ApiError> {
         let node: NodeName = fields.required("node")?;
         fields.reject_unknown()?;
+        let blocked = self.report().is_blocked();
         let responses = self.query(ClusterQuery::Forget { node }, QueryTarget::All).await;
         let (responses, missing) = responses.parse::<ForgetResponse>();
         let names = |wanted: &[ForgetResponse]| -> Vec<String> {
@@ -43,6 +46,7 @@ impl dyn NodeContext {
             running: !names(&[ForgetResponse::Running]).is_empty(),
             forgotten_by: names(&[ForgetResponse::Forgotten, ForgetResponse::Seed]),
             seed_of: names(&[ForgetResponse::Seed]),
+            blocked,
             missing,
         })
     }

@@ -21,10 +21,10 @@ const RESERVED_KEYS: [&str; 3] = ["timestamp", "level", "target"];
 
 /// The names and values of fields.
 #[derive(Default)]
-pub(super) struct Fields(pub(super) Vec<(&'static str, String)>);
+struct Fields(Vec<(&'static str, String)>);
 
 impl Fields {
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| *key == name).map(|(_, value)| value.as_str())
     }
 }

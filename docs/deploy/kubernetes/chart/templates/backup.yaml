@@ -58,6 +58,12 @@ spec:
               env:
                 - name: ORBWEB_BACKUP_REPORT
                   value: "true"
+                {{- $schedule := .Values.backup.schedule }}
+                {{- if not (regexMatch `( +[*?]){3} *$|^@(hourly|daily|midnight)` $schedule) }}
+                # The longest interval of such a schedule. After it, a backup is overdue.
+                - name: ORBWEB_BACKUP_EVERY
+                  value: {{ if regexMatch `( +[*?]){2} +\S+ *$|^@weekly` $schedule }}7d{{ else if regexMatch ` \* +\S+ *$|^@monthly` $schedule }}31d{{ else }}366d{{ end }}
+                {{- end }}
                 - name: ORBWEB_NODE
                   value: http://{{ .fullname }}:{{ .Values.adminPort | default .Values.service.port }}
                 # The command uses ORBWEB_API_KEY, or else the first of ORBWEB_API_KEYS.

@@ -71,7 +71,8 @@ export function forgetNode(node) {
     confirmLabel: "Forget",
     danger: true,
     run: async () => {
-      const { running } = await call("forget_node", { node });
+      const { running, blocked } = await call("forget_node", { node });
+      if (blocked) return `${node} still counts, because only a quorum can remove a member.`;
       return running ? `${node} is running, so it isn't forgotten.` : `${node} is forgotten.`;
     },
   });

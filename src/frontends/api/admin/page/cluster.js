@@ -1,7 +1,7 @@
 // The Cluster and Events views: the health summary, the current state of each node, and the event log.
 import { rights } from "./calls.js";
 import { byId, formatBytes, formatCount, formatDuration, formatRtt, html, patchChildren, patchKeyedList, pluralize } from "./dom.js";
-import { describeOthers, groupFindings } from "./findings.js";
+import { describeOthers, groupFindings, withCode } from "./findings.js";
 import { drawRing, severityOf } from "./ring.js";
 /** @import { ClusterEvent, Finding, NodeReport } from "./calls.js" */
 /** @import { Severity } from "./dom.js" */
@@ -42,8 +42,8 @@ function findProblems(nodes, warnings) {
   const problems = nodes.filter((node) => node.down).map((node) => ({ severity: "bad", text: `${node.name} is down. Its clients and channels fail over to other nodes.` }));
   const shown = warnings.filter((warning) => warning.severity !== "info" || warning.rule === "joining_or_leaving");
   for (const [first, ...others] of groupFindings(shown)) {
-    const isName = nodes.some((node) => first.text.startsWith(node.name)) || first.rule === "missing_nodes";
-    const text = isName ? first.text : first.text[0].toUpperCase() + first.text.slice(1);
+    const isName = nodes.some((node) => first.description.startsWith(node.name)) || first.rule === "missing_nodes";
+    const text = isName ? first.text : first.title ?? first.text;
     problems.push({ severity: first.severity === "critical" ? "bad" : "warn", text: `${text}${describeOthers(others)}.` });
   }
   const claiming = nodes.reduce((sum, node) => sum + (node.down ? 0 : node.slots_claiming), 0);
@@ -61,7 +61,7 @@ function showSummary(nodes, warnings) {
   const [worst, ...others] = warnings ? findProblems(nodes, warnings) : [{ severity: "", text: "The state of the cluster is unknown." }];
   const summary = byId("verdict");
   summary.dataset.severity = worst?.severity ?? "good";
-  patchChildren(summary, html("h1", {}, worst?.text ?? healthy), html("ul", {}, ...others.map(({ text }) => html("li", {}, text))));
+  patchChildren(summary, html("h1", {}, ...withCode(worst?.text ?? healthy)), html("ul", {}, ...others.map(({ text }) => html("li", {}, ...withCode(text)))));
 }
 
 /** @param {Member[]} nodes */

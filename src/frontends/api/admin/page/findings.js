@@ -24,13 +24,24 @@ export function describeOthers(others) {
 }
 
 /**
- * @param {{ severity: string, description: string, remedy: string }} finding
+ * Shows the settings and commands of a text, which are in backticks, as code.
+ * @param {string} text
+ */
+export function withCode(text) {
+  return text.split("`").map((part, index) => (index % 2 ? html("code", {}, part) : part)).filter(Boolean);
+}
+
+/**
+ * @param {{ severity: string, title?: string, description: string, remedy: string }} finding An older node sends no title.
  * @param {Finding[]} others
  */
-function renderFinding({ severity, description, remedy }, others = []) {
-  const title = others.map((it) => it.description).join("\n");
+function renderFinding({ severity, title, description, remedy }, others = []) {
+  const tooltip = others.map((it) => it.description.replaceAll("`", "")).join("\n");
   const colour = { critical: "bad", info: "good" }[severity] ?? "warn";
-  return html("li", { "data-severity": colour, title }, html("span", {}, description + describeOthers(others)), html("small", {}, `→ ${remedy}`));
+  return html("li", { "data-severity": colour, title: tooltip },
+    html("span", {}, html("strong", {}, title ?? severity)),
+    html("div", {}, "Cause: ", ...withCode(description + describeOthers(others))),
+    html("small", {}, "Remedy: ", ...withCode(remedy)));
 }
 
 /** @param {Finding[] | undefined} findings An older node behind the same load balancer sends none. */
@@ -49,6 +60,7 @@ export async function checkPorts() {
     const { closed, missing } = await call("closed_ports");
     const rows = closed.map(({ from, to, address }) => renderFinding({
       severity: "advice",
+      title: "A firewall admits only replies",
       description: `${from} can't open a UDP connection to ${to} at ${address}`,
       remedy: `let the firewall of ${to} accept new UDP packets from ${from}, not only replies`,
     }));

@@ -85,14 +85,20 @@ impl Certificate {
         current.validity.iter().map(seconds_left).collect()
     }
 
+    /// The validity periods of these certificates.
+    pub fn validity(&self) -> Vec<Validity> {
+        self.current.load().validity.clone()
+    }
+
+    /// Why clients would refuse the certificate.
+    pub fn problem(&self) -> Option<CertificateError> {
+        self.current.load().check((self.clock)()).err().map(CertificateError::Invalid)
+    }
+
     /// Logs a warning once a day if clients would refuse the certificate, or if it expires soon.
     pub fn warn_about_expiry(&self, throttle: &mut WarningThrottle) {
         let (current, now) = (self.current.load(), (self.clock)());
         let (invalid, expiring) = (current.check(now).err(), expiring_soon(&current.validity, now));
-        if invalid.is_some() {
-            orbweb_runtime::log::renew_warning("client_certificate.unfit");
-        }
-
         let expires_soon = expiring.map(|_| CertWarning::Expiring);
         if !throttle
             .should_warn(invalid.as_ref().map(|_| CertWarning::Invalid).or(expires_soon), now)
