@@ -6,6 +6,7 @@ import re
 
 import cent
 from harness import api, cluster, eventually
+from harness.advice import FEW_CLIENTS, ends_healthy, setting
 from harness.cluster import Cluster
 from harness.node import Node
 from harness.pooler import pooled
@@ -65,18 +66,22 @@ async def test_each_row_is_published_once_even_if_the_reader_dies() -> None:
     async with (
         postgres() as database,
         pooled(database, "transaction") as url,
-        cluster(3, args=with_table(database, url)) as c,
+        cluster(3, args=[*with_table(database, url), *setting(FEW_CLIENTS)]) as c,
     ):
         write(database, range(100))
         send(database, range(50))
         await eventually(lambda: published(c[0], "#alice"), what="the first row is published")
-        (await reader(c)).kill()
+        victim = await reader(c)
+        victim.kill()
         send(database, range(50, 100))
         write(database, range(100, 200))
         await empty(database)
         assert await published(c.running[0], "#alice") == list(range(100))
         for channel in CHANNELS:
             assert await published(c.running[0], channel) == list(range(200))
+
+        c.seed_with_all_peers()
+        await ends_healthy(await victim.start())
 
 
 async def test_a_pooler_that_keeps_the_connection_of_a_paused_reader_blocks_nothing() -> None:

@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from harness import Cluster, Node, TcpRelay, cluster, eventually
+from harness.advice import FEW_CLIENTS, ends_healthy, setting
 from harness.browser import chromium
 from harness.js_client import MODULES
 from harness.node import BINARY
@@ -146,7 +147,7 @@ def other_than(nodes: Cluster, node: Node) -> Node:
 
 
 async def test_a_page_gets_every_event_once_through_a_kill_a_rolling_restart_and_ten_seconds_offline() -> None:
-    async with cluster(3, peers=True, more=RECOVERING) as nodes, shop(nodes) as app:
+    async with cluster(3, peers=True, more=RECOVERING, args=setting(FEW_CLIENTS)) as nodes, shop(nodes) as app:
         victim = app.relay.node
         async with app.publishing(other_than(nodes, victim)):
             victim.kill()
@@ -165,6 +166,7 @@ async def test_a_page_gets_every_event_once_through_a_kill_a_rolling_restart_and
             await asyncio.sleep(10)
             await app.relay.restore()
         await app.assert_received()
+        await ends_healthy(nodes[0])
 
 
 async def test_a_page_gets_neither_its_own_events_nor_a_gap_for_them_and_one_gap_beyond_the_history() -> None:

@@ -10,6 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from harness import DEADLINE_S, Raw, cluster, eventually
+from harness.advice import FEW_CLIENTS, ends_healthy, setting
 from harness.browser import chromium
 from harness.js_client import MODULES
 from harness.settings import TOKEN_SECRET
@@ -44,9 +45,10 @@ async def test_a_node_accepts_the_token_that_a_backend_signs(language: str) -> N
     program = program.format(code=first_block(ROOT / "docs/recipes/tokens.md", language))
     token = await output_of(command, program, TOKEN_SECRET=TOKEN_SECRET)
 
-    async with cluster(1) as nodes, await Raw.dial(nodes[0].ws) as client:
+    async with cluster(1, args=setting(FEW_CLIENTS)) as nodes, await Raw.dial(nodes[0].ws) as client:
         connected = await client.connect(token=token.strip())
         assert "#Zoë?>" in connected["subs"] and connected["expires"]
+        await ends_healthy(nodes[0])
 
 
 @pytest.mark.xdist_group("demo")

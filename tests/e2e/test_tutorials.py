@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 import aiohttp
 import pytest
 from harness import DEADLINE_S, eventually
-from harness.advice import WARNING_TTL_S
+from harness.advice import LOSS_TTL_S
 from harness.browser import chromium
 from harness.deployments import assets
 from harness.hosts import MARK, hosts, run
@@ -53,7 +53,9 @@ async def test_a_chat_with_a_login(tmp_path: pathlib.Path) -> None:
         await expect(ann.locator("#node")).to_have_text("n2")
         await expect_words(ann, 1000)
         await expect(ann.locator("#answer")).to_have_text(ANSWER)
-        await reader.type(stop + "wait $n2")
+        check, stop = stop.strip().rsplit("\n", 1)
+        await start_until_healthy(reader, check)
+        await reader.type(f"{stop}; wait $n1 $n2")
 
 
 def prepare(machines: list[Machine]) -> None:
@@ -95,7 +97,7 @@ async def says(reader: Terminal, command: str, text: str) -> None:
     async def has_said() -> bool:
         return text in await reader.type(f"{command} || true")
 
-    await eventually(has_said, WARNING_TTL_S + DEADLINE_S, what=f"{command} says {text}", poll=1)
+    await eventually(has_said, LOSS_TTL_S + DEADLINE_S, what=f"{command} says {text}", poll=1)
 
 
 async def start_until_healthy(reader: Terminal, start: str) -> None:
@@ -149,6 +151,7 @@ async def test_three_machines_in_production() -> None:
         before = [it.shell("systemctl show --property MainPID orbweb") for it in machines]
         assert (await reader.type(upgrade)).count(":9000 is ready") == 3
         assert not {it.shell("systemctl show --property MainPID orbweb") for it in machines} & set(before)
+        await says(reader, "orbweb doctor", "no problems found")
         assert await kept() == len(keys)
 
         for action in ("stop", "start --no-block"):
@@ -184,8 +187,15 @@ async def test_three_machines_in_production() -> None:
         await says(reader, "orbweb members", "missing")
         await reader.type(recover["A node is gone for good"])
         await says(reader, "orbweb members", "quorum: 2 of 2")
+        for it in machines[:2]:
+            it.shell("""sed -i '/^join/s/, "10.0.0.3[^"]*"//; /^bootstrap_expect/s/3/2/' /etc/orbweb/orbweb.toml""")
+            it.shell(commands(DOCS / "recipes/nodes.md")["Change a setting"])
+        # Without any variable, `doctor` reads the file of the service.
+        await reader.type("sed -i '1i slots = 256' $ORBWEB_CONFIG")
+        await says(reader, "env -i /usr/bin/orbweb doctor", "no problems found")
         assert await kept() == len(keys)
 
         await reader.type("apt-get purge -y orbweb")
+        assert not (machines[0].root / "etc/orbweb").exists()
         assert len(list((machines[0].root / "var/lib/orbweb-backups").iterdir())) == 7
         assert "orbweb" not in await reader.type("systemctl list-timers")
