@@ -171,7 +171,7 @@ fn links_between_pages_resolve() {
 #[test]
 fn the_table_of_contents_lists_each_page() {
     let (contents, docs) = (page("docs/SUMMARY.md"), Path::new(ROOT).join("docs"));
-    // The files directly in docs/ are the contents, the front page, and pointers from addresses of earlier releases.
+    // The files directly in docs/ are the contents and the front page.
     for path in files(&docs, "md").iter().filter(|path| path.parent() != Some(&docs)) {
         let name = path.strip_prefix(&docs).expect("a page in docs/").display();
         assert!(contents.contains(&format!("]({name})")), "docs/SUMMARY.md lacks {name}");
