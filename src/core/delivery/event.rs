@@ -92,6 +92,9 @@ pub enum Event {
     WritePrepared(Box<(ScriptJob, PreparedWrite)>),
     /// The heartbeat of a script that still runs. Its slot stays locked, and requests for it keep waiting.
     ScriptRunning(Box<ScriptJob>),
+    /// The caller of a write to this slot's values has left. Unless the owner has started it, it doesn't run, and its
+    /// reply is a conflict.
+    Withdraw(RequestId, Slot),
     /// This node is leaving the cluster and must hand over its slots.
     Leave,
     /// An operator forces an unclean failover: values that only unreachable nodes have are given up. The slots resume

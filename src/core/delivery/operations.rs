@@ -113,6 +113,8 @@ impl Queues {
 pub enum OperationsToSend {
     /// All from this number on.
     From(u64),
+    /// The one with this number.
+    Only(u64),
     /// The first and the last, as a probe. An owner that misses any operation reports the gap. An owner that only waits
     /// for its followers isn't loaded with all the others.
     FirstAndLast,
@@ -123,6 +125,7 @@ impl OperationsToSend {
     fn includes(self, number: u64, ends: [u64; 2]) -> bool {
         match self {
             Self::From(first) => number >= first,
+            Self::Only(only) => number == only,
             Self::FirstAndLast => ends.contains(&number),
         }
     }
@@ -206,6 +209,20 @@ impl Operations {
         Some(pending)
     }
 
+    /// Replaces a write of values with its withdrawal. Returns its number, if it is still pending.
+    pub fn withdraw(&mut self, request: RequestId, slot: Slot) -> Option<u64> {
+        let queue = self.queues.get_mut(slot)?;
+        let pending = queue.pending.iter_mut().find(|pending| pending.request == request)?;
+        let OperationBody::Values(operation) = &pending.body else { return None };
+
+        let body = OperationBody::Values(operation.request.withdrawal()?.into());
+        self.bytes = self.bytes - pending.body.len() + body.len();
+        pending.body = body;
+        // Running it twice does no harm, so it may be sent until its deadline.
+        pending.timeout_ms = u64::MAX;
+        Some(pending.number)
+    }
+
     /// Returns the selected operations of a slot, and marks them as sent to `owner`.
     pub fn prepare_send(
         &mut self,
@@ -230,11 +247,14 @@ impl Operations {
         }
         let lowest = queue.pending.front().map_or(queue.last_number + 1, |first| first.number);
         let highest = queue.pending.back().map_or(0, |last| last.number);
-        if !matches!(range, OperationsToSend::From(number) if number > lowest) {
+        if !matches!(range, OperationsToSend::From(number) | OperationsToSend::Only(number) if number > lowest)
+        {
             queue.retry.restart(now);
         }
         let skipped = match range {
-            OperationsToSend::From(first) => queue.pending.partition_point(|it| it.number < first),
+            OperationsToSend::From(first) | OperationsToSend::Only(first) => {
+                queue.pending.partition_point(|it| it.number < first)
+            }
             OperationsToSend::FirstAndLast => 0,
         };
         let selected = queue.pending.range_mut(skipped..);

@@ -18,7 +18,9 @@ mod users;
 
 use bytes::Bytes;
 
-use super::event::{Action, Delivery, DeliveryBody, RemoteRequestId, Request, RequestKind};
+use super::event::{
+    Action, Delivery, DeliveryBody, RemoteRequestId, Request, RequestId, RequestKind,
+};
 use super::interest::{Interest, Interests};
 use super::operations::{Destination, Operations, OperationsToSend};
 use await_applied::ApplyWaits;
@@ -73,6 +75,15 @@ impl Router {
             && self.apply_waits.is_idle()
             && self.control.is_idle()
             && self.searches.is_empty()
+    }
+
+    /// Replaces a pending write of values with one that changes nothing, here and at its owner.
+    pub fn withdraw(&mut self, request: RequestId, slot: Slot, context: &mut Context<'_>) {
+        if let Some(number) = self.operations.withdraw(request, slot)
+            && let Some(owner) = self.operations.owner(slot)
+        {
+            self.operations.send_to(owner, slot, OperationsToSend::Only(number), context);
+        }
     }
 
     /// Handles a request from a client or the server API.

@@ -123,6 +123,10 @@ impl StateMachine {
                 self.ownership.finish_large_write(&job, write, now, &mut out);
             }
             Event::ScriptRunning(job) => self.ownership.continue_script(&job, now, &mut out),
+            Event::Withdraw(request, slot) => {
+                let mut context = context(slots, &self.ownership, now, &mut out, actions);
+                self.router.withdraw(request, slot, &mut context);
+            }
             Event::Headroom(headroom) => self.ownership.set_peer_headroom(headroom),
             Event::JournalSynced(number) => self.ownership.handle_synced(number, now, &mut out),
             Event::Leave => {

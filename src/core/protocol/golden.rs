@@ -4,6 +4,7 @@
 //! A new kind of frame or a new field adds lines. The failing test prints them; add them to the file of the newest
 //! version. Nodes never send new frames to a node with an older protocol version: see [`super::link::PROTOCOL_MAX`].
 mod backup;
+mod batches;
 mod collections;
 mod fanout;
 mod frames;
@@ -126,6 +127,7 @@ fn peer_frames_match_released_versions() {
         replicas::frames(),
         transfer::frames(),
         backup::frames(),
+        batches::frames(),
         collections::frames(),
         sessions::frames(),
         fanout::frames(),

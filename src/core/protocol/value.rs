@@ -1,6 +1,7 @@
 //! Values: replicated key-value entries with an optional TTL. Jobs in a queue are values, too. This module defines the
 //! requests that a requester (the node of the caller, for any frontend) sends to the owner of a key, and the owner's
 //! replies.
+mod batch;
 mod cache;
 mod group;
 mod key;
@@ -20,6 +21,7 @@ use smallvec::{SmallVec, smallvec};
 use super::collection::{Collection, CollectionKind, CollectionOp, EntryId};
 use super::ids::{Epoch, Slot};
 use super::user::Stamp;
+pub use batch::{PROTOCOL_OF_BATCHES, ValueRead, WriteBatch, run_reads};
 pub use cache::{CacheRule, ValueSettings, ValueUsage};
 pub use group::{BUILT_IN_GROUPS, GroupId, KeyGroups};
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
@@ -185,13 +187,30 @@ pub enum ValueRequest {
     /// Run a script on the owner's node. The reply is [`ValueReply::Script`], or [`ValueReply::Conflict`] if a key has
     /// changed meanwhile.
     Script(ScriptRequest),
+
+    // Version 8.
+    /// Run commands. The reply is [`ValueReply::Executed`], with the outcomes of the first ones, and at least of one.
+    Batch(WriteBatch),
 }
 
 impl ValueRequest {
+    /// The request that replaces this one when its caller has left. It changes nothing, and its reply is
+    /// [`ValueReply::Conflict`]. `None` if this one has no key.
+    pub fn withdrawal(&self) -> Option<Self> {
+        let guard = ValueGuard { key: self.keys().next()?.clone(), version: ValueVersion::CHANGED };
+        Some(Self::Run(Transaction { guards: vec![guard], steps: SmallVec::new() }))
+    }
+
+    /// Whether it is the result of [`Self::withdrawal`].
+    pub fn is_withdrawal(&self) -> bool {
+        let Self::Run(Transaction { guards, steps }) = self else { return false };
+        steps.is_empty() && matches!(&guards[..], [guard] if guard.version == ValueVersion::CHANGED)
+    }
+
     /// The slot of the request's keys or queue.
     pub fn slot(&self, slots: u16) -> Result<Slot, ValueLimitError> {
         let transaction = match self {
-            Self::Run(transaction) => transaction,
+            Self::Run(transaction) | Self::Batch(WriteBatch { transaction, .. }) => transaction,
             Self::Enqueue { queue, .. } | Self::Take(queue) => return Ok(queue.slot(slots)),
             Self::Script(script) => return Ok(script.key.slot(slots)),
         };
@@ -203,7 +222,9 @@ impl ValueRequest {
     /// The keys that it names.
     pub fn keys(&self) -> impl Iterator<Item = &ValueKey> {
         let (transaction, key) = match self {
-            Self::Run(transaction) => (Some(transaction), None),
+            Self::Run(transaction) | Self::Batch(WriteBatch { transaction, .. }) => {
+                (Some(transaction), None)
+            }
             Self::Script(script) => (None, Some(&script.key)),
             Self::Enqueue { .. } | Self::Take(_) => (None, None),
         };
@@ -213,7 +234,9 @@ impl ValueRequest {
     /// The approximate size in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::Run(transaction) => transaction.size_bytes(),
+            Self::Run(transaction) | Self::Batch(WriteBatch { transaction, .. }) => {
+                transaction.size_bytes()
+            }
             Self::Script(it) => it.key.name().len() + it.code.len() + STEP_OVERHEAD_BYTES,
             Self::Enqueue { queue, job } => queue.name().len() + job.len() + STEP_OVERHEAD_BYTES,
             Self::Take(queue) => queue.name().len() + STEP_OVERHEAD_BYTES,
@@ -223,7 +246,9 @@ impl ValueRequest {
     /// Checks the size limits.
     pub fn check(&self) -> Result<(), ValueLimitError> {
         let largest = match self {
-            Self::Run(it) => it.steps.iter().map(|step| step.edit.size_bytes()).max().unwrap_or(0),
+            Self::Run(transaction) | Self::Batch(WriteBatch { transaction, .. }) => {
+                transaction.steps.iter().map(|step| step.edit.size_bytes()).max().unwrap_or(0)
+            }
             Self::Enqueue { job, .. } => job.len(),
             Self::Take(_) | Self::Script(_) => 0,
         };
@@ -243,6 +268,17 @@ pub struct ValueOperation {
     pub request: Arc<ValueRequest>,
     /// Unused. Frames of version 4 have this field.
     pub reserved: bool,
+}
+
+impl ValueOperation {
+    /// Makes it readable for nodes of this protocol version. They run a batch as one transaction.
+    pub fn downgrade(&mut self, version: u16) {
+        if version < PROTOCOL_OF_BATCHES
+            && let ValueRequest::Batch(batch) = &*self.request
+        {
+            *self = ValueRequest::Run(batch.transaction.clone()).into();
+        }
+    }
 }
 
 impl From<ValueRequest> for ValueOperation {
@@ -349,18 +385,53 @@ pub enum ValueQuery {
     // Version 7.
     /// Like `Reserve`, but the response comes once a stream has an entry after this id, or changes.
     AwaitEntries(ValueKey, EntryId),
+
+    // Version 8.
+    /// Run reads in one slot at one moment. The response is [`ValueResponse::Outcomes`].
+    Batch {
+        /// At least one key.
+        keys: Vec<ValueKey>,
+        /// One for each key.
+        reads: Vec<ValueRead>,
+    },
+    /// Like `Members`, but the owner keeps the version for the reader's next page. The response is
+    /// [`ValueResponse::Page`].
+    Page {
+        /// The key of the collection.
+        key: ValueKey,
+        /// The read, or its rest.
+        op: Box<CollectionOp>,
+        /// A random number that all pages of one read share.
+        reader: u64,
+    },
 }
 
 impl ValueQuery {
+    /// Makes it readable for nodes of this protocol version. The kind of the response tells the caller what it has got.
+    pub fn downgrade(&mut self, version: u16) {
+        *self = match self {
+            _ if version >= PROTOCOL_OF_BATCHES => return,
+            Self::Batch { keys, reads } => Self::Many {
+                keys: std::mem::take(keys),
+                needs_bytes: reads.contains(&ValueRead::Bytes),
+            },
+            Self::Page { key, op, .. } => Self::Members(key.clone(), op.clone()),
+            _ => return,
+        };
+    }
+
     /// The slot whose owner answers the query, in a cluster with this many slots.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
+            | Self::Page { key, .. }
             | Self::AwaitMembers(key, _)
             | Self::AwaitEntries(key, _) => key.slot(slots),
-            Self::Many { keys, .. } => keys.first().map(|key| key.slot(slots)).unwrap_or_default(),
+            Self::Many { keys, .. } | Self::Batch { keys, .. } => {
+                keys.first().map(|key| key.slot(slots)).unwrap_or_default()
+            }
             Self::List { slot, .. } => *slot,
             Self::Reserve(queue) => queue.slot(slots),
         }
@@ -372,9 +443,10 @@ impl ValueQuery {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
+            | Self::Page { key, .. }
             | Self::AwaitMembers(key, _)
             | Self::AwaitEntries(key, _) => std::slice::from_ref(key),
-            Self::Many { keys, .. } => keys,
+            Self::Many { keys, .. } | Self::Batch { keys, .. } => keys,
             Self::List { .. } | Self::Reserve(_) => &[],
         }
     }
@@ -385,9 +457,10 @@ impl ValueQuery {
             Self::Read(key)
             | Self::Metadata(key)
             | Self::Members(key, _)
+            | Self::Page { key, .. }
             | Self::AwaitMembers(key, _)
             | Self::AwaitEntries(key, _) => std::slice::from_mut(key),
-            Self::Many { keys, .. } => keys,
+            Self::Many { keys, .. } | Self::Batch { keys, .. } => keys,
             Self::List { .. } | Self::Reserve(_) => &mut [],
         }
     }
@@ -404,7 +477,13 @@ impl ValueQuery {
             | Self::Metadata(key)
             | Self::AwaitMembers(key, _)
             | Self::AwaitEntries(key, _) => key.name().len(),
-            Self::Members(key, op) => key.name().len() + op.size_bytes(),
+            Self::Members(key, op) | Self::Page { key, op, .. } => {
+                key.name().len() + op.size_bytes()
+            }
+            Self::Batch { keys, reads } => {
+                let keys = keys.iter().map(|key| key.name().len() + STEP_OVERHEAD_BYTES);
+                keys.chain(reads.iter().map(ValueRead::size_bytes)).sum()
+            }
             Self::Many { keys, .. } => {
                 keys.iter().map(|key| key.name().len() + STEP_OVERHEAD_BYTES).sum()
             }
@@ -439,6 +518,12 @@ pub enum ValueResponse {
     States(Vec<ValueState>),
     /// A key isn't here, and the [layout](ClusterLayout) places it in another slot.
     Misplaced,
+
+    // Version 8.
+    /// The response to `Batch`: see [`run_reads`].
+    Outcomes(Vec<StepOutcome>),
+    /// A page, and the version that it is from. That differs from the previous page's if the owner no longer has it.
+    Page(StepOutcome, Box<ValueVersion>),
 }
 
 impl ValueResponse {
@@ -446,7 +531,10 @@ impl ValueResponse {
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::State(state) => state.value.as_ref().map_or(0, StoredValue::size_bytes),
-            Self::Outcome(outcome) => outcome.returned_bytes(),
+            Self::Outcome(outcome) | Self::Page(outcome, _) => outcome.returned_bytes(),
+            Self::Outcomes(outcomes) => {
+                outcomes.iter().map(|outcome| outcome.returned_bytes() + STEP_OVERHEAD_BYTES).sum()
+            }
             Self::Keys { keys, .. } => keys.iter().map(|key| key.name().len()).sum(),
             Self::States(states) => {
                 let values = states.iter().flat_map(|state| &state.value);

@@ -92,7 +92,11 @@ impl PendingQuery {
         self.unanswered_since = Some(context.now);
         self.epoch = context.ownership.promised(self.to.slot);
         let Destination { slot, channel, options } = self.to.clone();
-        let (epoch, query) = (self.epoch, self.query.clone());
+        let epoch = self.epoch;
+        let mut query = self.query.clone();
+        if let Query::Values(values) = &mut query {
+            values.downgrade(context.ownership.cluster_state().protocol_version);
+        }
         let frame = PeerFrame::Query { number, slot, epoch, channel, options, query };
         context.out.send(owner, Lane::Data, frame);
     }

@@ -40,7 +40,10 @@ impl Operations {
         context: &mut Context<'_>,
     ) {
         let epoch = context.ownership.promised(slot);
-        for operation in self.prepare_send(slot, range, epoch, owner, context.now) {
+        for mut operation in self.prepare_send(slot, range, epoch, owner, context.now) {
+            if let OperationBody::Values(values) = &mut operation.body {
+                values.downgrade(context.ownership.cluster_state().protocol_version);
+            }
             context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
         }
     }

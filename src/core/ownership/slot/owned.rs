@@ -8,7 +8,7 @@ use super::presence::DisconnectedUser;
 use super::replica::Replica;
 use super::requests::RequesterDigests;
 use super::subscribers::{RequesterNodes, Subscribers};
-use super::values::{IdleWorkers, OwnerValueState, RunningScript};
+use super::values::{IdleWorkers, OwnerValueState, PagedReads, RunningScript};
 use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
@@ -45,6 +45,8 @@ pub(crate) struct OwnerState {
     pub(crate) disconnected_users: SmallMap<Channel, DisconnectedUser>,
     /// The workers that wait for jobs or members. `None` while there are none.
     pub(crate) workers: Option<Box<IdleWorkers>>,
+    /// The versions that large reads use. `None` while there are none.
+    pub(crate) paged_reads: Option<Box<PagedReads>>,
     /// The script that writes to values wait for.
     pub(crate) script: Option<Box<RunningScript>>,
     pub(crate) values: OwnerValueState,
@@ -65,6 +67,7 @@ impl OwnerState {
             cached_digests: Vec::new(),
             disconnected_users: SmallMap::default(),
             workers: None,
+            paged_reads: None,
             script: None,
             values: OwnerValueState::default(),
             exports: Exports::default(),

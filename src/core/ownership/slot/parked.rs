@@ -89,8 +89,26 @@ impl Parked {
 
     /// Parks a request until this node serves the slot. If the queue is full, asks the sender to retry.
     pub(crate) fn park(&mut self, slot: Slot, request: OwnerRequest, out: &mut Output) {
+        if let PeerFrame::Operation(operation) = &request.frame
+            && matches!(&operation.body, OperationBody::Values(values) if values.request.is_withdrawal())
+        {
+            self.withdraw(request.from, operation);
+        }
         if let Err(request) = self.try_push(slot, request) {
             request.redirect(None, out);
+        }
+    }
+
+    /// Empties the parked copies of an operation. They keep their places, because later operations wait for the number.
+    fn withdraw(&mut self, requester: Incarnation, withdrawal: &Operation) {
+        for request in self.slots.get_mut(&withdrawal.slot).into_iter().flatten() {
+            if let PeerFrame::Operation(parked) = &mut request.frame
+                && request.from == requester
+                && parked.number == withdrawal.number
+            {
+                self.bytes = self.bytes - parked.body.len() + withdrawal.body.len();
+                parked.body = withdrawal.body.clone();
+            }
         }
     }
 

@@ -19,6 +19,9 @@ pub(super) fn check_request(
     slots: u16,
 ) -> Result<(), InvalidFrame> {
     ensure(request.slot(slots) == Ok(slot), InvalidFrame::Slot)?;
+    if let ValueRequest::Batch(batch) = request {
+        ensure(batch.is_valid(), InvalidFrame::Value)?;
+    }
     ensure(request.check().is_ok(), InvalidFrame::Value)
 }
 

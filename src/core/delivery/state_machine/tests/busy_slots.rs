@@ -268,3 +268,43 @@ fn a_key_expires_after_the_script_that_has_read_it_and_no_later() {
         matches!(&mesh.replies[&read], Reply::Value(orbweb_protocol::value::ValueResponse::State(state)) if state.value.is_none())
     );
 }
+
+#[test]
+fn a_withdrawn_write_runs_only_if_it_has_started() {
+    for role in 0..3 {
+        let mut mesh = Mesh::new();
+        let node = mesh.roles()[role];
+        let script = mesh.start_script(node);
+        let [withdrawn, kept] = [(); 2].map(|()| mesh.start_push(node));
+        mesh.run_script(BUSY_EXTENSION_MS);
+
+        for number in [script, withdrawn] {
+            let request = RequestId { shard: ShardId(0), number };
+            mesh.inject(node, Event::Withdraw(request, key().slot(SLOTS)));
+        }
+        let (owner, result) = mesh.script_result(push(["script"]));
+        mesh.inject(owner, result);
+        mesh.run(500);
+
+        assert_eq!(mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+        assert_eq!(mesh.replies[&withdrawn], Reply::Values(ValueReply::Conflict));
+        assert!(matches!(mesh.replies[&kept], Reply::Values(ValueReply::Executed(_))));
+        assert_eq!(mesh.elements(owner), ["before", "script", "after"]);
+    }
+}
+
+#[test]
+fn a_withdrawn_write_doesnt_run_at_the_next_owner() {
+    let mut mesh = Mesh::new();
+    let [owner, follower, node] = mesh.roles();
+    mesh.write(node, push(["before"]));
+    mesh.machines.remove(&owner);
+
+    let number = mesh.start_push(node);
+    mesh.inject(node, Event::Withdraw(RequestId { shard: ShardId(0), number }, key().slot(SLOTS)));
+    mesh.set_view(&[follower, node]);
+    mesh.run(3_000);
+
+    assert_eq!(mesh.replies[&number], Reply::Values(ValueReply::Conflict));
+    assert_eq!(mesh.elements(follower), ["before"]);
+}

@@ -1,4 +1,6 @@
 //! Values: local reads without a request, and batched requests.
+mod batches;
+
 use super::*;
 use orbweb_protocol::value::{KeySpace, Ttl, ValueEdit, ValueQuery, ValueRequest, ValueStep};
 

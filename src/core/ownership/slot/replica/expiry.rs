@@ -41,6 +41,7 @@ impl SlotState {
         }
         if let Some(owned) = self.owner_mut() {
             owned.workers.take_if(|workers| workers.expire(cx.now));
+            owned.paged_reads.take_if(|reads| reads.expire(cx.now));
             owned.exports.expire(cx.now);
         }
         let is_replica =
@@ -121,7 +122,10 @@ impl SlotState {
         let Some(data) = self.data() else { return Millis::NEVER };
         let has_timers = self.owner().is_some_and(|owned| {
             let is_waiting = !owned.can_append(cx.node) || owned.may_miss_replica(cx.now);
-            is_waiting || owned.workers.is_some() || !owned.exports.is_empty()
+            is_waiting
+                || owned.workers.is_some()
+                || owned.paged_reads.is_some()
+                || !owned.exports.is_empty()
         });
         if has_timers || data.values.is_large() {
             return cx.now;

@@ -15,7 +15,7 @@ use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{
     Condition, JOB_LEASE_MS, KeySpace, LeasedJob, QueueName, SCRIPT_CHANGE_BYTES_MAX,
     STEP_OVERHEAD_BYTES, ScriptResult, StepOutcome, StepStatus, StoredValue, TRANSACTION_BYTES_MAX,
-    Transaction, ValueEdit, ValueGuard, ValueKey, ValueReply, ValueRequest, ValueStep,
+    Transaction, ValueEdit, ValueGuard, ValueKey, ValueReply, ValueRequest, ValueStep, WriteBatch,
 };
 
 /// A request that removes members may add this many times their size, and still counts as moving them.
@@ -75,8 +75,8 @@ pub(super) struct Execution<'a> {
     flushed: Vec<ValueKey>,
     /// Whether a step has changed a value that was written by a multi-key transaction.
     continues_transaction: bool,
-    /// The keys that are part of no transaction, although other keys are written with them.
-    lone_keys: BTreeSet<ValueKey>,
+    /// The keys that a command of a batch has written as a transaction; `None` if the request is one command.
+    linked_keys: Option<BTreeSet<ValueKey>>,
     /// Whether the steps may depend on values that their sender has read.
     has_guards: bool,
     /// Whether a step could have added data.
@@ -97,7 +97,7 @@ impl<'a> Execution<'a> {
             removed,
             flushed: Vec::new(),
             continues_transaction: false,
-            lone_keys: BTreeSet::new(),
+            linked_keys: None,
             has_guards: false,
             may_grow: false,
             expired: SmallMap::new(),
@@ -118,7 +118,12 @@ impl<'a> Execution<'a> {
         script: ScriptResult,
         now: Millis,
     ) -> Result<Executed, ErrorCode> {
-        self.lone_keys = script.lone_keys;
+        if !script.lone_keys.is_empty() {
+            let keys = script.transaction.steps.iter().map(|step| &step.key);
+            self.linked_keys =
+                Some(keys.filter(|key| !script.lone_keys.contains(*key)).cloned().collect());
+        }
+
         let reply = match self.run(&script.transaction, SCRIPT_CHANGE_BYTES_MAX) {
             Some(ValueReply::Executed(_)) => Some(ValueReply::Script(script.reply)),
             refusal => refusal,
@@ -146,7 +151,11 @@ impl<'a> Execution<'a> {
     /// Returns `None` if the reply would be too large.
     fn execute(&mut self, request: &ValueRequest) -> Option<ValueReply> {
         Some(match request {
-            ValueRequest::Run(transaction) => return self.run(transaction, budget_of(transaction)),
+            ValueRequest::Run(transaction) if transaction.guards.is_empty() => {
+                return self.run(transaction, budget_of(&transaction.steps));
+            }
+            ValueRequest::Run(transaction) => return self.run(transaction, TRANSACTION_BYTES_MAX),
+            ValueRequest::Batch(batch) => return self.run_batch(batch),
             // Without a result, the sender must run it again.
             ValueRequest::Script(_) => ValueReply::Conflict,
             ValueRequest::Enqueue { queue, job } => {
@@ -179,8 +188,46 @@ impl<'a> Execution<'a> {
             self.remove_if_expired(&guard.key);
         }
         self.has_guards = !guards.is_empty();
-        self.may_grow = steps.iter().any(|step| step.edit.may_grow());
         self.execute_steps(steps, bytes_max).map(ValueReply::Executed)
+    }
+
+    /// Runs commands until they have returned a page. Returns `None` if one of them is too large for this request.
+    fn run_batch(&mut self, batch: &WriteBatch) -> Option<ValueReply> {
+        if batch.transaction.keys().any(|key| self.table.is_misplaced(key)) {
+            return Some(ValueReply::Misplaced);
+        }
+
+        let mut all = SmallVec::with_capacity(batch.transaction.steps.len());
+        let mut returned_bytes = 0;
+        for steps in batch.commands() {
+            let budget = budget_of(steps).min(TRANSACTION_BYTES_MAX - returned_bytes);
+            let outcomes = self.execute_steps(steps, budget)?;
+            self.link_keys(steps, &outcomes);
+
+            returned_bytes += outcomes.iter().map(StepOutcome::returned_bytes).sum::<usize>();
+            all.extend(outcomes);
+            if returned_bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Some(ValueReply::Executed(all))
+    }
+
+    /// Marks the keys that a command of a batch has written as a request of its own would. Otherwise a merge would roll
+    /// back plain writes together with their neighbours, or only half of a transaction.
+    fn link_keys(&mut self, steps: &[ValueStep], outcomes: &[StepOutcome]) {
+        let linked = self.linked_keys.get_or_insert_default();
+        let mut writes = (steps.iter().zip(outcomes))
+            .filter_map(|(step, outcome)| (step.writes() && outcome.is_done()).then_some(step));
+        let Some(first) = writes.clone().next() else { return };
+
+        if std::mem::take(&mut self.continues_transaction)
+            || writes.clone().any(|step| step.key != first.key)
+        {
+            linked.extend(writes.map(|step| step.key.clone()));
+        } else if writes.any(ValueStep::is_blind_write) {
+            linked.remove(&first.key);
+        }
     }
 
     /// Stops as soon as the steps have returned or copied too many bytes, so that the work is bounded.
@@ -189,6 +236,7 @@ impl<'a> Execution<'a> {
         steps: &[ValueStep],
         mut budget: usize,
     ) -> Option<SmallVec<[StepOutcome; 1]>> {
+        self.may_grow |= steps.iter().any(|step| step.edit.may_grow());
         let outcomes = steps.iter().map(|step| {
             let outcome = self.execute_step(step, budget)?;
             budget = budget.checked_sub(outcome.returned_bytes() + STEP_OVERHEAD_BYTES)?;
@@ -236,7 +284,9 @@ impl<'a> Execution<'a> {
             // A plain `SET` doesn't build on the transaction, so a merge must not undo it.
             if in_transaction && draft.exists() && (self.has_guards || !step.is_blind_write()) {
                 self.continues_transaction = true;
-                self.lone_keys.remove(&step.key);
+                if let Some(linked) = &mut self.linked_keys {
+                    linked.insert(step.key.clone());
+                }
             }
             self.removed.remove(&step.key);
             self.written.insert(step.key.clone(), draft);
@@ -317,7 +367,8 @@ impl<'a> Execution<'a> {
         let mut change = ValuesSnapshot::new(stamp.epoch);
         change.deltas.extend(self.flushed.into_iter().map(|key| ValueDelta::FlushSpace { key }));
         for (key, mut draft) in self.written {
-            let in_transaction = in_transaction && !self.lone_keys.contains(&key);
+            let in_transaction =
+                self.linked_keys.as_ref().map_or(in_transaction, |linked| linked.contains(&key));
             draft.age(now.since(self.now));
             match draft.into_write(key.space() != KeySpace::Jobs) {
                 Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
@@ -342,9 +393,9 @@ impl<'a> Execution<'a> {
 }
 
 /// A single removal of many members is refused early. Its sender then makes it a large write.
-fn budget_of(transaction: &Transaction) -> usize {
-    match (&transaction.steps[..], &transaction.guards[..]) {
-        ([ValueStep { edit: ValueEdit::Collection(op), .. }], []) if op.removes_ranking_range() => {
+fn budget_of(steps: &[ValueStep]) -> usize {
+    match steps {
+        [ValueStep { edit: ValueEdit::Collection(op), .. }] if op.removes_ranking_range() => {
             PAGE_BYTES
         }
         _ => TRANSACTION_BYTES_MAX,

@@ -17,7 +17,7 @@ use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, StepOutcome, TRANSACTION_BYTES_MAX, ValueKey, ValueQuery, ValueResponse,
-    ValueState,
+    ValueState, run_reads,
 };
 
 impl SlotState {
@@ -128,6 +128,20 @@ impl OwnedValues<'_, '_> {
                 read_many(table, keys, *needs_bytes, cx.now),
                 keys.iter().all(|key| table.is_committed(key)),
             ),
+            ValueQuery::Batch { keys, reads } => {
+                let outcomes = run_reads(keys, reads, |key| Some(table.state(key, cx.now)));
+                let response = ValueResponse::Outcomes(outcomes.expect("each key has a state"));
+                (Response::Value(response), keys.iter().all(|key| table.is_committed(key)))
+            }
+            ValueQuery::Page { key, op, reader } => {
+                let current = table.state(key, cx.now);
+                let is_committed = table.is_committed(key);
+
+                // This schedules the slot's expiry, which drops the version if its reader stops.
+                self.0.open_data(cx.node);
+                let reads = self.0.state.paged_reads.get_or_insert_default();
+                (Response::Value(reads.read(*reader, op, current, cx.now)), is_committed)
+            }
             ValueQuery::List { space, from, .. } => {
                 (Response::Value(table.list(*space, *from, cx.now)), false)
             }
