@@ -7,7 +7,7 @@ import pathlib
 import pytest
 from harness import backup
 from harness.advice import restart, run
-from harness.layouts import in_both_versions_and_layouts
+from harness.layouts import in_both_layouts, in_both_versions_and_layouts
 from harness.node import BINARY
 from harness.redis import RedisClient, owner_first, redis_cluster, redis_server, start_all, wait_replicated
 from harness.redis_differential import ConnectionPair, StreamCommands
@@ -50,6 +50,42 @@ async def test_all_blocked_readers_get_each_entry_in_order_through_a_kill() -> N
         assert await readers == [added] * 3
         assert await writer("XLEN", "events") == 100
         assert "no consumer groups" in str(await writer("XGROUP", "CREATE", "events", "workers", "$"))
+
+
+async def test_a_reader_that_is_far_behind_gets_the_entries_in_several_replies() -> None:
+    async with redis_cluster(1) as c:
+        [client] = await connect(c)
+        added = await client.pipeline([["XADD", "events", "*", "text", b"x" * (1 << 20)]] * 33)
+        [[_, first]] = await client("XREAD", "STREAMS", "events", 0)
+        [[_, rest]] = await client("XREAD", "STREAMS", "events", first[-1][0])
+        assert [entry[0] for entry in first + rest] == added
+        *_, [[[_, queued]]] = await client.pipeline([["MULTI"], ["XREAD", "STREAMS", "events", 0], ["EXEC"]])
+        assert len(queued) == len(first)
+
+
+@in_both_layouts
+async def test_a_reader_waits_for_thousands_of_streams(layout: str) -> None:
+    names = [b"user%d" % number for number in range(4200)]
+    async with redis_cluster(1, more=FEW_SLOTS + layout) as c:
+        reader, writer = [await RedisClient.connect(c[0].redis_port) for _ in range(2)]
+        for count in (1100, 1100, 4200):
+            reader.send([["XREAD", "BLOCK", 0, "STREAMS", *names[:count], *"$" * count]])
+            await blocked(writer, 1)
+            added = await writer("XADD", names[count - 1], "*", "a", 1)
+            assert await reader.next() == [[names[count - 1], [[added, [b"a", b"1"]]]]]
+
+
+async def test_a_read_of_several_streams_sees_whole_transactions() -> None:
+    names = [f"user{number}" for number in range(50)]
+    async with redis_cluster(2, more=FEW_SLOTS) as c:
+        writer, reader = [await RedisClient.connect(node.redis_port) for node in await owner_first(c)]
+        both = [["MULTI"], *(["XADD", name, "*", "a", 1] for name in (names[0], names[-1])), ["EXEC"]]
+        await writer.pipeline(both)
+        for _ in range(20):
+            [[_, first], [_, last]], _ = await asyncio.gather(
+                reader("XREAD", "STREAMS", *names, *[0] * len(names)), writer.pipeline(both)
+            )
+            assert len(first) == len(last)
 
 
 async def test_streams_survive_a_restart_a_conversion_and_a_backup(tmp_path: pathlib.Path) -> None:

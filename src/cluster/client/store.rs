@@ -3,6 +3,7 @@
 //!
 //! A request is sent when its method is called, before its future is awaited. Writes to one slot are applied in call
 //! order. There is no other ordering guarantee: a read may overtake a write, and vice versa.
+mod batches;
 mod collections;
 mod conditions;
 mod conversion;
@@ -24,7 +25,6 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -45,9 +45,8 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
-    GroupId, Layout, ScriptRequest, StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueEdit,
-    ValueKey, ValueLimitError, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueState,
-    ValueStep,
+    GroupId, Layout, StepOutcome, TRANSACTION_BYTES_MAX, Transaction, ValueEdit, ValueKey,
+    ValueLimitError, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueState, ValueStep,
 };
 use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::pending_calls::PendingCalls;
@@ -291,7 +290,8 @@ impl Store {
         key: ValueKey,
         needs_bytes: bool,
     ) -> StoreFuture<ValueState> {
-        if let Some(state) = self.read_locally(previous, &key) {
+        let must_queue = matches!(previous, Some(StoreFuture(FutureState::Pending(..))));
+        if !must_queue && let Some(state) = self.read_locally(&key) {
             return StoreFuture::ready(state);
         }
         let query = if needs_bytes { ValueQuery::Read(key) } else { ValueQuery::Metadata(key) };
@@ -320,15 +320,11 @@ impl Store {
         StoreFuture::new(sent, extract, StoreError::ReadTimeout)
     }
 
-    /// Runs a step that only reads, without overtaking the `previous` one. Its outcome may have only the first page of
-    /// the members: see [`Self::continue_step`].
-    pub fn read_step(
-        &self,
-        previous: Option<&StoreFuture<StepOutcome>>,
-        step: &ValueStep,
-    ) -> StoreFuture<StepOutcome> {
+    /// Runs a step that only reads. Its outcome may have only the first page of the members: see
+    /// [`Self::continue_step`].
+    pub fn read_step(&self, step: &ValueStep) -> StoreFuture<StepOutcome> {
         let key = || step.key.clone();
-        let query = match (&step.edit, self.read_locally(previous, &step.key)) {
+        let query = match (&step.edit, self.read_locally(&step.key)) {
             (ValueEdit::Collection(op), Some(state)) => {
                 return StoreFuture::ready(StepOutcome::of_page(op, state.value.as_ref()));
             }
@@ -344,26 +340,14 @@ impl Store {
         })
     }
 
-    fn read_locally<T>(
-        &self,
-        previous: Option<&StoreFuture<T>>,
-        key: &ValueKey,
-    ) -> Option<ValueState> {
-        let must_queue = matches!(previous, Some(StoreFuture(FutureState::Pending(..))));
-        self.inner
-            .local
-            .as_ref()
-            .filter(|_| !must_queue && (self.is_direct || !self.is_deferred(key)))?
-            .read(key)
+    fn read_locally(&self, key: &ValueKey) -> Option<ValueState> {
+        self.local_reader(std::slice::from_ref(key))?.read(key)
     }
 
-    /// Runs a script on the node of its slot's owner, and returns its reply. `None` if it must be sent again.
-    pub fn run_script(&self, script: ScriptRequest) -> StoreFuture<Option<Bytes>> {
-        self.write(ValueRequest::Script(script), |reply| match reply {
-            Reply::Values(ValueReply::Script(reply)) => Some(Some(reply)),
-            Reply::Values(ValueReply::Conflict) => Some(None),
-            _ => None,
-        })
+    /// `None` if a read of these keys must wait for earlier requests.
+    fn local_reader(&self, keys: &[ValueKey]) -> Option<&LocalReader> {
+        let must_wait = !self.is_direct && keys.iter().any(|key| self.is_deferred(key));
+        if must_wait { None } else { self.inner.local.as_ref() }
     }
 
     /// Runs a transaction. It completes once enough nodes store its changes.
@@ -441,27 +425,24 @@ impl Store {
     }
 
     /// The state machine replies to each request within its timeout, so no timer is needed here.
-    fn send(&self, kind: RequestKind) -> Result<oneshot::Receiver<Reply>, StoreError> {
+    fn send(&self, kind: RequestKind) -> Result<Sent, StoreError> {
         if !self.is_serving() {
             return Err(StoreError::NotServing);
         }
 
         let (caller, reply) = oneshot::channel();
         if self.is_direct {
-            self.submit(Call { kind, caller, retries: 0, sequence: 0, timeout_ms: 0 });
-            return Ok(reply);
+            let id = self.submit(Call { kind, caller, retries: 0, sequence: 0, timeout_ms: 0 });
+            return Ok(Sent { reply, id });
         }
         let sequence = self.inner.deferral.next_sequence();
         let call =
             Call { kind, caller, retries: RETRIES_MAX, sequence, timeout_ms: current_timeout_ms() };
-        if let Some(call) = self.defer(call) {
-            self.submit(call);
-        }
-        Ok(reply)
+        Ok(Sent { reply, id: self.defer(call).and_then(|call| self.submit(call)) })
     }
 
     /// Passes a request to the engine, or refuses it if the node is busy.
-    fn submit(&self, call: Call) {
+    fn submit(&self, call: Call) -> Option<RequestId> {
         let Inner { engine, shard, placeholder_channel, pending, .. } = &*self.inner;
         let channel = placeholder_channel.clone();
         let options = ChannelOptions::default();
@@ -470,10 +451,17 @@ impl Store {
             let id = RequestId { shard: *shard, number };
             engine.try_push(Event::Request(Request { id, channel, options, kind })).is_ok()
         };
-        if let Err(call) = pending.send_detached(call, try_send) {
-            call.fail(StoreError::Busy);
-        }
+        let sent =
+            pending.send_detached(call, try_send).map_err(|call| call.fail(StoreError::Busy));
+        sent.ok().map(|number| RequestId { shard: *shard, number })
     }
+}
+
+/// A request that the store has accepted.
+struct Sent {
+    reply: oneshot::Receiver<Reply>,
+    /// `None` if the engine doesn't have it.
+    id: Option<RequestId>,
 }
 
 /// The future result of a request that was already sent. Dropping it doesn't cancel the request.
@@ -495,12 +483,12 @@ impl<T> StoreFuture<T> {
     }
 
     fn new(
-        sent: Result<oneshot::Receiver<Reply>, StoreError>,
+        sent: Result<Sent, StoreError>,
         extract: fn(Reply) -> Option<T>,
         fallback_error: StoreError,
     ) -> Self {
         Self(match sent {
-            Ok(reply) => FutureState::Pending(reply, extract, fallback_error),
+            Ok(Sent { reply, .. }) => FutureState::Pending(reply, extract, fallback_error),
             Err(error) => FutureState::Ready(Some(Err(error))),
         })
     }

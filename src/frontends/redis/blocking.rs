@@ -1,6 +1,8 @@
 //! Blocking pops. A blocked client waits until one of its keys has members, and then sends an ordinary pop. So a client
 //! that has disconnected takes nothing. The clients of a node that wait for one key are served in order of arrival.
 //! A blocked `XREAD` takes nothing, so all readers wait at once.
+mod stream_waits;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,10 +16,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::errors::is_layout_changed;
 use super::resp::Resp;
 use super::service::RedisService;
-use super::values::{Pop, StreamRead, ValuePlan, take_members};
-use orbweb_protocol::collection::{CollectionKind, EntryId};
+use super::values::{ValuePlan, take_members};
+use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::value::ValueKey;
 use orbweb_runtime::tasks::lock;
+pub(super) use stream_waits::StreamWaits;
 
 /// How long a client waits after the cluster has refused to wait, as during a failover.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -86,94 +89,74 @@ impl Drop for Position {
     }
 }
 
-enum Action {
-    Pop(ValuePlan, Arc<Pop>),
-    Read(StreamRead),
-}
-
-/// A command that has found no members, and waits for them.
+/// A pop or an `XREAD` that has found no members, and waits for them.
 pub(super) struct BlockedCommand {
     service: Arc<RedisService>,
-    action: Action,
-    /// Yields a key whenever it has members.
+    plan: ValuePlan,
+    /// Yields a key of a pop whenever it has members.
     ready_keys: SelectAll<BoxStream<'static, ValueKey>>,
+    /// The key that has ended the last wait, if it is known.
+    changed: Option<ValueKey>,
     deadline: Option<Instant>,
 }
 
 impl BlockedCommand {
-    pub(super) fn pop(
-        service: Arc<RedisService>,
-        plan: ValuePlan,
-        pop: Arc<Pop>,
-        timeout: Duration,
-    ) -> Self {
-        let ready_keys = stream::select_all(pop.sources.iter().map(|key| {
-            let position =
-                Position::join(service.clone(), Awaited { key: key.clone(), kind: pop.kind });
-            let wait = |mut position: Position| async move {
-                position.wait().await;
-                Some((position.awaited.key.clone(), position))
-            };
-            stream::unfold(position, wait).boxed()
-        }));
-        Self::new(service, Action::Pop(plan, pop), ready_keys, timeout)
-    }
-
-    /// The positions must be resolved.
-    pub(super) fn read(service: Arc<RedisService>, read: StreamRead, timeout: Duration) -> Self {
-        let ready_keys = stream::select_all(read.positions.iter().map(|(key, after)| {
-            let after = after.unwrap_or(EntryId::MAX);
-            stream::unfold(
-                (service.context.store.clone(), key.clone()),
-                move |(store, key)| async move {
-                    while store.wait_for_entries(&key, after).await.is_err() {
-                        sleep(RETRY_INTERVAL).await;
-                    }
-                    Some((key.clone(), (store, key)))
-                },
-            )
-            .boxed()
-        }));
-        Self::new(service, Action::Read(read), ready_keys, timeout)
-    }
-
-    /// A `timeout` of zero is none.
-    fn new(
-        service: Arc<RedisService>,
-        action: Action,
-        ready_keys: SelectAll<BoxStream<'static, ValueKey>>,
-        timeout: Duration,
-    ) -> Self {
-        service.wait_queues.clients.fetch_add(1, Ordering::Relaxed);
-        let deadline = Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero());
-        Self { service, action, ready_keys, deadline }
-    }
-
-    /// Waits for a key with members. `None` after the timeout. Cancel-safe.
-    pub(super) async fn ready_key(&mut self) -> Option<ValueKey> {
-        match self.deadline {
-            Some(deadline) => timeout_at(deadline, self.ready_keys.next()).await.ok()?,
-            None => self.ready_keys.next().await,
-        }
-    }
-
-    /// Returns the reply, unless another client has taken the members first.
-    pub(super) async fn take_from(&mut self, key: ValueKey) -> Option<Resp> {
-        let context = &self.service.context;
-        let (plan, pop) = match &mut self.action {
-            Action::Pop(plan, pop) => (plan, pop),
-            Action::Read(read) => {
-                return read.run(&context.store, Some(&key)).await.unwrap_or_else(Some);
+    pub(super) fn new(service: Arc<RedisService>, plan: ValuePlan) -> Self {
+        let mut ready_keys = SelectAll::new();
+        if let Some(pop) = plan.pop() {
+            for key in &pop.sources {
+                let position =
+                    Position::join(service.clone(), Awaited { key: key.clone(), kind: pop.kind });
+                let wait = |mut position: Position| async move {
+                    position.wait().await;
+                    Some((position.awaited.key.clone(), position))
+                };
+                ready_keys.push(stream::unfold(position, wait).boxed());
             }
-        };
-
-        let layout = context.store.known_layout()?;
-        if !plan.keys().all(|key| layout.current.has_placed(key)) {
-            *plan = plan.placed_by(&layout.current)?;
-            *pop = plan.pop()?;
         }
-        let sources = [layout.current.place(key)];
-        let reply = take_members(&context.store, &context.memory, plan, pop, &sources).await;
+
+        service.wait_queues.clients.fetch_add(1, Ordering::Relaxed);
+        let timeout = plan.timeout().filter(|timeout| !timeout.is_zero());
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        Self { service, plan, ready_keys, changed: None, deadline }
+    }
+
+    /// Waits until a key may have members. Returns false after the timeout. Cancel-safe.
+    pub(super) async fn wait(&mut self, streams: &mut StreamWaits) -> bool {
+        let change = async {
+            self.changed = match self.plan.stream_read() {
+                Some(read) => streams.next(&self.service.context.store, &read.positions).await,
+                None => self.ready_keys.next().await,
+            };
+        };
+        match self.deadline {
+            Some(deadline) => timeout_at(deadline, change).await.is_ok(),
+            None => {
+                change.await;
+                true
+            }
+        }
+    }
+
+    /// Returns the reply after a wait, unless another client has taken the members first.
+    pub(super) async fn retry(&mut self) -> Option<Resp> {
+        let Self { service, plan, changed, .. } = self;
+        let context = &service.context;
+        let layout = &context.store.known_layout()?.current;
+        let changed = changed.take().map(|key| layout.place(key));
+
+        let reply = if let Some(read) = plan.stream_read_mut() {
+            for (key, _) in &mut read.positions {
+                *key = layout.place(key.clone());
+            }
+            read.run(context, changed.as_ref()).await.unwrap_or_else(Some)
+        } else {
+            if !plan.keys().all(|key| layout.has_placed(key)) {
+                *plan = plan.placed_by(layout)?;
+            }
+            let pop = plan.pop()?;
+            take_members(&context.store, &context.memory, plan, &pop, changed.as_slice()).await
+        };
         reply.filter(|reply| !is_layout_changed(reply))
     }
 }

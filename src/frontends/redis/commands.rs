@@ -196,6 +196,15 @@ impl RedisCommand {
         self.keys.last == -1
     }
 
+    /// Whether it is a key-value command, or runs a script.
+    pub(super) fn is_pipelined(&self) -> bool {
+        match self.kind {
+            CommandKind::Read(_) | CommandKind::Write(_) => true,
+            CommandKind::Script => self.name.starts_with("eval"),
+            _ => false,
+        }
+    }
+
     /// The planner of a key-value command.
     pub(super) fn planner(&self) -> Result<Planner, Resp> {
         match self.kind {

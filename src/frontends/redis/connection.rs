@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::blocking::BlockedCommand;
+use super::blocking::{BlockedCommand, StreamWaits};
 use super::errors::NO_MEMORY_FOR_REPLY;
+use super::pipeline::Settled;
 use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
 use super::service::RedisService;
+use super::session::pipelined::Completion;
 use super::session::suspend::SavedRedisSession;
 use super::session::{RedisSession, RequestOutcome};
 use orbweb_client::bus::BusSubscriber;
@@ -31,6 +33,9 @@ const FREE_ARGS_MAX: usize = 64;
 const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
 /// Encoding a larger reply would delay the other tasks of the thread, which may include the node's heartbeats.
 const INLINE_REPLY_BYTES_MAX: usize = 16 << 20;
+/// A command that waits for this long is withdrawn if its client leaves, because that may retry it on a new connection.
+/// A client that closes right after its last write still gets it done.
+const WITHDRAW_AFTER: Duration = Duration::from_millis(900);
 
 impl PortService for RedisService {
     type Resumed = Option<Box<(SavedRedisSession, Option<BusSubscriber>)>>;
@@ -85,7 +90,11 @@ struct RedisConnection {
     socket: BufferedSocket,
     reader: RequestReader,
     session: RedisSession,
+    /// Whether no more input will arrive.
     is_eof: bool,
+    /// Whether that is because of the client, and not because the node stops.
+    has_client_left: bool,
+    stream_waits: Option<Box<StreamWaits>>,
     /// The memory for the arguments of the current request.
     args_memory: MemoryTracker,
     /// Whether the current request is skipped for lack of memory.
@@ -118,6 +127,8 @@ impl RedisConnection {
             reader: RequestReader::default(),
             session,
             is_eof: false,
+            has_client_left: false,
+            stream_waits: None,
             args_memory,
             is_out_of_memory: false,
             protocol_error: None,
@@ -127,7 +138,7 @@ impl RedisConnection {
     async fn serve(&mut self) -> Result<(), ConnectionError> {
         loop {
             let stop_reason = self.process_requests().await?;
-            self.finish_batch().await;
+            self.drain_pipeline().await?;
             self.session.report_commands();
             match stop_reason {
                 _ if self.socket.is_congested() => self.wait_for_client_to_read().await?,
@@ -172,6 +183,11 @@ impl RedisConnection {
             }
             let Some((outcome, reply)) = self.handle_next_request().await? else {
                 self.socket.expect_input(self.reader.expected_bytes());
+                if !self.session.pipeline.is_idle() {
+                    // More input may arrive meanwhile.
+                    self.drain_pipeline().await?;
+                    continue;
+                }
                 return Ok(self
                     .protocol_error
                     .map_or(StopReason::NeedsInput, StopReason::InvalidInput));
@@ -186,7 +202,7 @@ impl RedisConnection {
                 match outcome {
                     RequestOutcome::WaitForBus => return Ok(StopReason::BusFull),
                     RequestOutcome::WaitForCluster => return Ok(StopReason::Outage),
-                    _ => self.finish_batch().await,
+                    _ => self.drain_pipeline().await?,
                 }
             }
         }
@@ -228,20 +244,14 @@ impl RedisConnection {
     async fn serve_blocked(&mut self, mut pop: BlockedCommand) -> Result<(), ConnectionError> {
         self.session.report_commands();
         self.session.report_activity(true);
-        let (mut reply, mut has_memory) = (None, true);
+        let mut reply = None;
         while reply.is_none() && !self.is_eof {
-            let may_read = has_memory && self.socket.input.len() <= BUFFERED_INPUT_BYTES_MAX;
             tokio::select! {
                 biased;
-                event = self.socket.next_event(may_read) => match event? {
-                    SocketEvent::OutOfMemory => has_memory = false,
-                    // Like Redis, the node runs no later command of a client that has left.
-                    SocketEvent::Eof => (self.is_eof, self.session.has_quit) = (true, true),
-                    event => self.handle_event(event)?,
-                },
-                key = pop.ready_key() => match key {
-                    Some(key) => reply = pop.take_from(key).await,
-                    None => break,
+                end = end_of_input(&mut self.socket) => self.handle_end_during_wait(end?)?,
+                is_ready = pop.wait(self.stream_waits.get_or_insert_default()) => match is_ready {
+                    true => reply = pop.retry().await,
+                    false => break,
                 },
             }
         }
@@ -250,39 +260,60 @@ impl RedisConnection {
         Ok(())
     }
 
-    /// Writes the replies of the in-flight commands, until the output buffer is congested.
-    async fn finish_batch(&mut self) {
-        while !self.socket.is_congested() && !self.session.pipeline.scripts.is_empty() {
-            for reply in Box::pin(self.session.run_pipelined_scripts()).await {
-                write_reply(reply, self.session.version, &mut self.socket).await;
+    /// Runs the commands of the pipeline and writes their replies, until the output buffer is congested.
+    async fn drain_pipeline(&mut self) -> Result<(), ConnectionError> {
+        let RedisSession { pipeline, service, .. } = &mut self.session;
+        pipeline.sync_subscriptions(&service.context.bus).await;
+
+        while !self.socket.is_congested() && !self.session.pipeline.is_idle() {
+            let settled = match self.session.pipeline.pop() {
+                Some(reply @ Settled::Reply(_)) => reply,
+                _ if self.session.has_quit => {
+                    self.session.pipeline.clear();
+                    break;
+                }
+                Some(settled) => settled,
+                None => {
+                    Box::pin(self.run_round()).await?;
+                    continue;
+                }
+            };
+            match self.session.complete(settled).await {
+                Completion::Reply(reply) => {
+                    write_reply(reply, self.session.version, &mut self.socket).await
+                }
+                Completion::Blocked(command) => Box::pin(self.serve_blocked(*command)).await?,
             }
         }
+        Ok(())
+    }
 
-        let RedisSession { pipeline, service, version, .. } = &mut self.session;
-        pipeline.sync_subscriptions(&service.context.bus).await;
-        while !self.socket.is_congested()
-            && let Some(reply) = pipeline.next_reply(&service.context, *version).await
-        {
-            write_reply(reply, *version, &mut self.socket).await;
+    /// Runs the next commands of the pipeline, and withdraws them if the client gives up.
+    async fn run_round(&mut self) -> Result<(), ConnectionError> {
+        let Self { session, socket, has_client_left, .. } = self;
+        let end = async {
+            sleep(WITHDRAW_AFTER).await;
+            if *has_client_left { Ok(SocketEvent::Eof) } else { end_of_input(socket).await }
+        };
+        match session.run_round(end).await {
+            Some(end) => self.handle_end_during_wait(end?),
+            None => Ok(()),
         }
-        if self.socket.is_congested() {
-            pipeline.drop_large_values().await;
-        }
+    }
+
+    /// Like Redis, the node runs no later command of a client that has left.
+    fn handle_end_during_wait(&mut self, end: SocketEvent) -> Result<(), ConnectionError> {
+        self.session.has_quit |= end == SocketEvent::Eof;
+        self.handle_event(end)
     }
 
     /// Waits through an outage, but only while the client does. Its command must not run long after it has given up.
     async fn wait_for_cluster(&mut self) -> Result<(), ConnectionError> {
         let store = self.session.service.context.store.clone();
-        let mut has_memory = true;
-        while !self.is_eof {
-            let may_read = has_memory && self.socket.input.len() <= BUFFERED_INPUT_BYTES_MAX;
+        if !self.is_eof {
             tokio::select! {
                 biased;
-                event = self.socket.next_event(may_read) => match event? {
-                    SocketEvent::OutOfMemory => has_memory = false,
-                    SocketEvent::Eof => (self.is_eof, self.session.has_quit) = (true, true),
-                    event => self.handle_event(event)?,
-                },
+                end = end_of_input(&mut self.socket) => self.handle_end_during_wait(end?)?,
                 () = store.wait_out_outage(self.session.outage_wait) => return Ok(()),
             }
         }
@@ -327,6 +358,7 @@ impl RedisConnection {
             SocketEvent::OutOfMemory => return Err(ConnectionError::OutOfMemory),
             _ => {}
         }
+        self.has_client_left |= event == SocketEvent::Eof;
         self.is_eof |= matches!(event, SocketEvent::Eof | SocketEvent::Closing);
         Ok(())
     }
@@ -356,6 +388,21 @@ impl RedisConnection {
         let detail =
             format!("the client sent invalid RESP: {}", protocol_error.to_string().escape_debug());
         Err(ConnectionError::Refused { reason: "protocol", detail })
+    }
+}
+
+/// Reads ahead until the input ends, and returns the event that says why. Cancel-safe.
+async fn end_of_input(socket: &mut BufferedSocket) -> Result<SocketEvent, ConnectionError> {
+    let mut has_memory = true;
+    loop {
+        match socket
+            .next_event(has_memory && socket.input.len() <= BUFFERED_INPUT_BYTES_MAX)
+            .await?
+        {
+            SocketEvent::Read | SocketEvent::Flushed => {}
+            SocketEvent::OutOfMemory => has_memory = false,
+            end @ (SocketEvent::Eof | SocketEvent::Closing) => return Ok(end),
+        }
     }
 }
 

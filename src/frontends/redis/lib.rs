@@ -5,8 +5,8 @@
 //! - [`resp`]: the wire format.
 //! - [`commands`]: the command table.
 //! - [`RedisContext`] has the node's components, and [`RedisService`] the state that all connections share.
-//! - `connection.rs` runs the I/O loop of one client, `session.rs` dispatches its commands, and `pipeline.rs` tracks
-//!   those in flight. `session/` has the commands that operate on the session, including transactions,
+//! - `connection.rs` runs the I/O loop of one client, `session.rs` dispatches its commands, and `pipeline.rs` sends
+//!   them to the owners in batches. `session/` has the commands that operate on the session, including transactions,
 //!   and the emulation of Sentinel and Redis Cluster.
 //! - [`values`]: key-value commands. `cluster_wide.rs`: commands that query all nodes.
 //! - `blocking.rs`: pops that wait. `expired.rs`: notifications about expired keys.

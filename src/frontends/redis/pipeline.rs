@@ -1,178 +1,262 @@
-//! Pipelining: the commands of one connection that are in flight together form a *batch*. The store keeps no order
-//! between slots, or between reads and writes. So a batch has only reads, only unconditional `SET`s, only scripts on one
-//! slot, or only writes to one slot. A blocking pop may be the last of these writes. Any other command waits until the
-//! batch completes.
+//! Pipelining. A connection collects the commands that it has received, and runs them in *rounds*. A round has the next
+//! commands on one slot, as one *batch*: the owner runs them in order, and commits them together. Reads, and plain
+//! `SET`s, needn't wait for those on other slots, so their round may have a batch for each slot.
+//!
+//! `command.rs` has what a batch consists of, and `batch.rs` sends it. A command that is too large for a batch, or that
+//! needs several slots, is left to the session, which runs it *alone*.
+mod batch;
+mod command;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::context::RedisContext;
-use super::errors::is_layout_changed;
-use super::resp::{Resp, RespVersion};
-use super::script::PipelinedScripts;
-use super::values::{Pop, ReplyKind, read_large};
+use futures_util::future::join_all;
+use smallvec::{SmallVec, smallvec};
+use tokio_util::sync::CancellationToken;
+
+use super::remote::{BATCH_BYTES, BATCH_LEN_MAX};
+use super::resp::Resp;
+use super::service::RedisService;
+use batch::{Batch, BatchResult, Outcome};
+pub(crate) use command::Command;
+use command::{Access, Profile};
 use orbweb_client::bus::Bus;
-use orbweb_client::store::{Store, StoreError, StoreFuture};
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::value::{Condition, StepOutcome, ValueEdit, ValueStep};
-use orbweb_runtime::memory::MemoryCategory;
+use orbweb_protocol::value::ClusterLayout;
+use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
 
-/// The initial batch size limit. It doubles while replies are small.
-const BATCH_LEN_MIN: usize = 16;
-/// The maximum batch size.
-const BATCH_LEN_MAX: usize = 128;
-/// A value above this size lowers the batch size limit, because all replies of a batch are held in memory.
-const LARGE_VALUE_BYTES: usize = 16 << 10;
-/// The approximate size of a batch of such values.
-const BATCH_BYTES: usize = 2 << 20;
+/// Memory for each command and for each of its keys, in addition to the arguments.
+const ENTRY_BYTES: usize = 256;
+/// Memory is reserved in such steps. That of a connection covers the first.
+const RESERVATION_BYTES: usize = 16 << 10;
+/// The number of entries that an idle connection has room for.
+const RETAINED_CAPACITY: usize = 16;
+/// The initial limit for the slots of a round. It doubles while the replies are small.
+const SLOTS_MIN: usize = 16;
+/// The maximum number of slots in a round.
+const SLOTS_MAX: usize = 128;
+/// Reads beyond this size are repeated later, so that a client that doesn't read its replies holds little memory.
+const UNREAD_BYTES_MAX: usize = 2 << 20;
 
-/// The in-flight key-value commands of one connection.
-#[derive(Debug)]
+/// The commands of one connection that have no reply yet.
 pub(super) struct RedisPipeline {
     /// In request order.
-    in_flight: VecDeque<InFlightCommand>,
-    /// A blocking pop that follows these commands. Nothing may overtake it, because it may block.
-    last_pop: Option<Box<(StoreFuture<StepOutcome>, Arc<Pop>)>>,
-    pub(super) scripts: PipelinedScripts,
-    /// The property that all in-flight commands share.
-    kind: BatchKind,
+    entries: VecDeque<Entry>,
+    /// The layout that has placed their keys.
+    layout: Option<Arc<ClusterLayout>>,
+    bytes: usize,
+    memory: Option<MemoryTracker>,
+    /// Whether further commands must wait until all entries have their replies.
+    is_sealed: bool,
+    /// The limit for the commands of the next round. It falls when an owner runs only some.
     len_max: usize,
+    slots_max: usize,
     /// Whether there are subscription changes that other nodes may not know yet.
     needs_sync: bool,
 }
 
-#[derive(Debug)]
-enum InFlightCommand {
-    Read(StoreFuture<StepOutcome>, Slot, ValueStep, ReplyKind),
-    /// A read whose result waits for the client.
-    Completed(Result<StepOutcome, StoreError>, ValueStep, ReplyKind),
-    /// A read whose result was dropped. It is repeated when the client is ready.
-    Deferred(ValueStep, ReplyKind),
-    Write(StoreFuture<StepOutcome>, ReplyKind),
+enum Entry {
+    Waiting(Command, Profile),
+    Settled(Settled),
 }
 
-#[derive(Clone, Copy, Debug)]
-enum BatchKind {
-    Reads,
-    Writes {
-        /// The slot of the writes, if it is the same for all.
-        slot: Option<Slot>,
-        /// Whether all writes are unconditional `SET`s.
-        only_plain_sets: bool,
-    },
+/// A command that needs no further round.
+pub(super) enum Settled {
+    Reply(Resp),
+    /// It hasn't run. No later command on its slot has.
+    Alone(Command),
+    /// A blocking pop has found no member.
+    Blocked(Command),
 }
 
-impl BatchKind {
-    fn of_step(step: &ValueStep, store: &Store) -> Self {
-        if !step.writes() {
-            return Self::Reads;
-        }
-        let is_set = matches!(step.edit, ValueEdit::Set(..));
-        let only_plain_sets =
-            is_set && step.condition == Condition::Always && !step.return_previous;
-        Self::Writes { slot: Some(store.slot(&step.key)), only_plain_sets }
-    }
-
-    /// Returns the kind of the combined batch, or `None` if the two can't share a batch.
-    fn merge(self, next: Self) -> Option<Self> {
-        match (self, next) {
-            (Self::Reads, Self::Reads) => Some(self),
-            (
-                Self::Writes { slot, only_plain_sets },
-                Self::Writes { slot: next_slot, only_plain_sets: next_is_plain_set },
-            ) => {
-                let (slot, only_plain_sets) =
-                    (slot.filter(|_| slot == next_slot), only_plain_sets && next_is_plain_set);
-                (only_plain_sets || slot.is_some())
-                    .then_some(Self::Writes { slot, only_plain_sets })
-            }
-            _ => None,
-        }
-    }
-}
+/// The indexes of the entries of one batch.
+type Indexes = SmallVec<[usize; 4]>;
 
 impl Default for RedisPipeline {
     fn default() -> Self {
-        let in_flight = VecDeque::new();
-        let (kind, len_max) = (BatchKind::Reads, BATCH_LEN_MIN);
         Self {
-            in_flight,
-            last_pop: None,
-            scripts: PipelinedScripts::default(),
-            kind,
-            len_max,
+            entries: VecDeque::new(),
+            layout: None,
+            bytes: 0,
+            memory: None,
+            is_sealed: false,
+            len_max: BATCH_LEN_MAX,
+            slots_max: SLOTS_MIN,
             needs_sync: false,
         }
     }
 }
 
+impl std::fmt::Debug for RedisPipeline {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RedisPipeline").field("len", &self.entries.len()).finish_non_exhaustive()
+    }
+}
+
 impl RedisPipeline {
-    /// Whether all earlier commands have completed.
+    /// Whether all earlier commands have their replies.
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Whether, in addition, all nodes know the connection's subscriptions.
     pub(super) fn is_idle(&self) -> bool {
-        self.has_only_scripts() && self.scripts.is_empty()
+        self.entries.is_empty() && !self.needs_sync
     }
 
-    /// Whether all earlier commands have completed, apart from scripts.
-    pub(super) fn has_only_scripts(&self) -> bool {
-        self.in_flight.is_empty() && !self.needs_sync
+    /// Whether a command or a reply may be pushed.
+    pub(super) fn has_room(&self) -> bool {
+        !self.is_sealed && !self.needs_sync
     }
 
-    /// Starts a single-step command. Returns `false` if it must wait until the current batch completes.
-    pub(super) fn try_start(
+    /// Appends a command whose keys `layout` has placed, like those of the others.
+    pub(super) fn push(
         &mut self,
-        store: &Store,
-        step: ValueStep,
-        reply_kind: ReplyKind,
-    ) -> bool {
-        if !self.scripts.is_empty()
-            || matches!(self.in_flight.back(), Some(InFlightCommand::Deferred(..)))
-        {
-            return false;
-        } else if self.in_flight.len() >= self.len_max {
-            self.len_max = BATCH_LEN_MAX.min(2 * self.len_max);
-            return false;
-        }
-        let step_kind = BatchKind::of_step(&step, store);
-        let kind =
-            if self.in_flight.is_empty() { Some(step_kind) } else { self.kind.merge(step_kind) };
-        let Some(kind) = kind.filter(|_| !self.needs_sync) else { return false };
-        self.kind = kind;
-        let started = match kind {
-            BatchKind::Reads => {
-                let slot = store.slot(&step.key);
-                let previous = self.in_flight.iter().rev().find_map(|command| match command {
-                    InFlightCommand::Read(read, its_slot, ..) if *its_slot == slot => Some(read),
-                    _ => None,
-                });
-                InFlightCommand::Read(store.read_step(previous, &step), slot, step, reply_kind)
-            }
-            BatchKind::Writes { .. } => InFlightCommand::Write(store.run_step(step), reply_kind),
+        command: Command,
+        layout: &Arc<ClusterLayout>,
+        service: &RedisService,
+    ) {
+        let Some(profile) = command.profile(&service.context.store) else {
+            self.is_sealed = true;
+            return self.entries.push_back(Entry::Settled(Settled::Alone(command)));
         };
-        self.in_flight.push_back(started);
-        true
+
+        self.layout.get_or_insert_with(|| layout.clone());
+        self.is_sealed = command.may_block();
+        self.entries.push_back(Entry::Waiting(command, profile));
+        self.reserve(profile.bytes + profile.parts * ENTRY_BYTES, service);
     }
 
-    /// Starts a blocking pop at the end of a batch of writes to its slot, if possible. In any case, the request must wait
-    /// until the batch completes, and then gets its reply from [`Self::finish_pop`].
-    pub(super) fn try_start_pop(&mut self, store: &Store, pop: Arc<Pop>) {
-        let Some(step) = pop.single_step().filter(|_| !self.in_flight.is_empty()) else { return };
-        if self.kind.merge(BatchKind::of_step(&step, store)).is_some() {
-            self.last_pop = Some(Box::new((store.run_step(step), pop)));
+    /// Appends a reply that must follow those of the earlier commands.
+    pub(super) fn push_reply(&mut self, reply: Resp, service: &RedisService) {
+        self.reserve(reply.encoded_size() + ENTRY_BYTES, service);
+        self.entries.push_back(Entry::Settled(Settled::Reply(reply)));
+    }
+
+    /// Counts the memory of an entry. If there is too little, the entry is the last.
+    fn reserve(&mut self, bytes: usize, service: &RedisService) {
+        let steps = (self.bytes + bytes) / RESERVATION_BYTES - self.bytes / RESERVATION_BYTES;
+        self.bytes += bytes;
+        if self.bytes >= BATCH_BYTES {
+            self.is_sealed = true;
+        } else if steps > 0 {
+            let new_tracker = || service.context.memory.tracker(MemoryCategory::Ports);
+            let memory = self.memory.get_or_insert_with(new_tracker);
+            self.is_sealed |= !memory.try_add(steps * RESERVATION_BYTES);
         }
     }
 
-    /// Whether a blocking pop was started, and has no reply yet.
-    pub(super) fn has_pop(&self) -> bool {
-        self.last_pop.is_some()
+    /// Takes the first entry, unless it needs a round.
+    pub(super) fn pop(&mut self) -> Option<Settled> {
+        let first = self.entries.pop_front_if(|entry| matches!(entry, Entry::Settled(_)));
+        let Some(Entry::Settled(settled)) = first else { return None };
+
+        self.is_sealed = true;
+        if self.entries.is_empty() {
+            self.clear();
+        }
+        Some(settled)
     }
 
-    /// Waits for the pop that was started. `None` if it has changed nothing, so that it must run again.
-    pub(super) async fn finish_pop(&mut self) -> Option<Resp> {
-        let (started, pop) = *self.last_pop.take()?;
-        let reply = started.await.map_err(Resp::from).and_then(|outcome| pop.step_reply(outcome));
-        reply.unwrap_or_else(Some).filter(|reply| !is_layout_changed(reply))
+    /// Drops all entries.
+    pub(super) fn clear(&mut self) {
+        let mut entries = std::mem::take(&mut self.entries);
+        entries.clear();
+        entries.shrink_to(RETAINED_CAPACITY);
+        *self = Self { entries, slots_max: self.slots_max, ..Self::default() };
     }
 
-    /// Returns whether subscriptions may change. They may not while key-value commands are in flight.
+    /// Runs the next round. Returns the unsupported commands that its scripts have called.
+    pub(super) async fn run_round(
+        &mut self,
+        service: &RedisService,
+        withdrawal: &CancellationToken,
+    ) -> Vec<String> {
+        let round = self.next_round();
+        let layout = self.layout.as_ref().expect("a waiting command has a layout");
+        let batch = |indexes: &Indexes| {
+            let commands = indexes.iter().map(|index| self.entries[*index].waiting()).collect();
+            Batch { service, layout, withdrawal, commands }
+        };
+
+        let mut results: SmallVec<[_; 1]> = match &round[..] {
+            [(_, indexes)] => smallvec![batch(indexes).run().await],
+            _ => {
+                let batches: Vec<_> =
+                    round.iter().map(|(_, indexes)| batch(indexes).run()).collect();
+                join_all(batches).await.into()
+            }
+        };
+        let unknown_commands =
+            results.iter_mut().flat_map(|result| result.unknown_commands.drain(..)).collect();
+        self.settle(&round, results);
+        unknown_commands
+    }
+
+    /// The batches that may run at the same time.
+    fn next_round(&self) -> SmallVec<[(Slot, Indexes); 1]> {
+        let mut round = SmallVec::<[(Slot, Indexes); 1]>::new();
+        let first = self.entries[0].waiting().1;
+        let mut is_unordered = matches!(first.access, Access::Read | Access::PlainSet);
+        let mut bytes = 0;
+
+        let entries = self.entries.iter().enumerate();
+        let unanswered =
+            entries.filter(|(_, entry)| !matches!(entry, Entry::Settled(Settled::Reply(_))));
+        for (index, entry) in unanswered.take(self.len_max) {
+            let Entry::Waiting(_, profile) = entry else { break };
+            let position = round.iter().position(|(slot, _)| *slot == profile.slot);
+            is_unordered &= profile.access == first.access;
+            bytes += profile.bytes;
+
+            let slots = round.len() + usize::from(position.is_none());
+            let slots_max = if is_unordered { self.slots_max } else { 1 };
+            match position {
+                _ if slots > slots_max || index > 0 && bytes > BATCH_BYTES => break,
+                Some(position) => round[position].1.push(index),
+                None => round.push((profile.slot, smallvec![index])),
+            }
+        }
+        round
+    }
+
+    /// Records the outcomes of a round, and adapts the size of the next one to them.
+    fn settle(&mut self, round: &[(Slot, Indexes)], results: SmallVec<[BatchResult; 1]>) {
+        let has_failed = results.iter().any(|result| result.has_failed);
+        let mut read_bytes = 0;
+        let mut settled = 0;
+        for ((_, indexes), result) in round.iter().zip(results) {
+            for (index, outcome) in indexes.iter().zip(result.outcomes) {
+                if result.is_repeatable
+                    && let Outcome::Reply(reply) = &outcome
+                {
+                    read_bytes += reply.encoded_size();
+                }
+                // All later reads are repeated, too, so that none returns an older value than an earlier one.
+                if settled == 0 || read_bytes <= UNREAD_BYTES_MAX {
+                    self.entries[*index].settle(outcome);
+                    settled += 1;
+                }
+            }
+        }
+
+        let sent: usize = round.iter().map(|(_, indexes)| indexes.len()).sum();
+        self.len_max = match (settled == sent, has_failed) {
+            (true, false) => 2 * self.len_max,
+            (true, true) => self.len_max,
+            (false, false) => 2 * settled,
+            (false, true) => sent / 2,
+        }
+        .clamp(1, BATCH_LEN_MAX);
+
+        if read_bytes > UNREAD_BYTES_MAX {
+            self.slots_max = self.slots_max.min(settled);
+        } else if round.len() == self.slots_max {
+            self.slots_max = SLOTS_MAX.min(2 * self.slots_max);
+        }
+    }
+
+    /// Returns whether subscriptions may change. They may not while key-value commands have no reply.
     pub(super) fn try_start_subscription_change(&mut self) -> bool {
         self.needs_sync |= self.is_idle();
         self.needs_sync
@@ -184,50 +268,28 @@ impl RedisPipeline {
             Box::pin(bus.sync()).await;
         }
     }
+}
 
-    /// Keeps a client that doesn't read from holding a batch of large values in memory.
-    pub(super) async fn drop_large_values(&mut self) {
-        let mut kept_bytes = 0;
-        for command in &mut self.in_flight {
-            if let InFlightCommand::Read(read, _, step, reply_kind) = command {
-                let result = read.await;
-                kept_bytes += result.as_ref().map_or(0, StepOutcome::returned_bytes);
-                // All later reads are repeated, too, so that none returns an older value than an earlier one.
-                *command = match kept_bytes <= BATCH_BYTES {
-                    true => InFlightCommand::Completed(result, step.clone(), reply_kind.clone()),
-                    false => InFlightCommand::Deferred(step.clone(), reply_kind.clone()),
-                };
-            }
-        }
+impl Entry {
+    fn waiting(&self) -> (&Command, &Profile) {
+        let Self::Waiting(command, profile) = self else {
+            unreachable!("a round has only waiting commands")
+        };
+        (command, profile)
     }
 
-    /// Waits for the reply to the oldest in-flight command.
-    pub(super) async fn next_reply(
-        &mut self,
-        context: &RedisContext,
-        version: RespVersion,
-    ) -> Option<Resp> {
-        let store = &context.store;
-        let (result, read, reply_kind) = match self.in_flight.pop_front()? {
-            InFlightCommand::Completed(result, step, kind) => (result, Some(step), kind),
-            InFlightCommand::Deferred(step, kind) => {
-                (store.read_step(None, &step).await, Some(step), kind)
+    fn settle(&mut self, outcome: Outcome) {
+        let Self::Waiting(command, _) =
+            std::mem::replace(self, Self::Settled(Settled::Reply(Resp::Nil)))
+        else {
+            unreachable!("a round has only waiting commands")
+        };
+        *self = Self::Settled(match outcome {
+            Outcome::Reply(Resp::Nil | Resp::NilArray) if command.may_block() => {
+                Settled::Blocked(command)
             }
-            InFlightCommand::Read(read, _, step, kind) => (read.await, Some(step), kind),
-            InFlightCommand::Write(write, kind) => (write.await, None, kind),
-        };
-        let outcome = match result {
-            Ok(outcome) => outcome,
-            Err(error) => return Some(error.into()),
-        };
-        if let bytes @ LARGE_VALUE_BYTES.. = outcome.returned_bytes() {
-            self.len_max = self.len_max.min(BATCH_BYTES.div_ceil(bytes));
-        }
-        let Some(step) = read.filter(|_| outcome.rest().is_some()) else {
-            return Some(reply_kind.build(std::iter::once(outcome)));
-        };
-        let memory = context.memory.tracker(MemoryCategory::Ports);
-        let reply = Box::pin(read_large(store, step, &reply_kind, version, memory)).await;
-        Some(reply.unwrap_or_else(|error| error))
+            Outcome::Reply(reply) => Settled::Reply(reply),
+            Outcome::Alone => Settled::Alone(command),
+        });
     }
 }

@@ -12,11 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::resp::Resp;
 use super::script::{RemoteCall, ScriptEffects};
 use super::values::{ConflictRetry, PartResult, PlanPart};
-pub(crate) use batcher::{BATCH_LEN_MAX, ScriptBatcher};
+pub(crate) use batcher::{BATCH_BYTES, BATCH_LEN_MAX, JobBatcher};
 use orbweb_client::store::{Store, StoreError};
 use orbweb_protocol::time::BUSY_EXTENSION_MS;
 use orbweb_protocol::value::{
@@ -56,8 +57,10 @@ pub(crate) enum Work {
     Parts(Vec<PlanPart>),
     /// The request is large, so these values have its parts.
     Uploaded(Vec<ValueKey>),
-    /// Scripts that share one commit.
+    /// `Commands` that are all scripts, in the form that release 0.6 knows.
     Batch(Vec<RemoteCall>),
+    /// The parts of several commands that share one commit. Release 0.6 declines this.
+    Commands(Vec<Vec<PlanPart>>),
 }
 
 /// The owner's reply. Only `Script`, `Parts`, `Stored` and `Batch` have had an effect.
@@ -75,8 +78,43 @@ pub(crate) enum RemoteReply {
     NeedsKeys(Vec<ValueKey>),
     /// The reply is large, so these values have its parts.
     Stored(Vec<ValueKey>),
-    /// The replies to the first scripts of a batch. All but the last are `Script`; the others haven't run.
+    /// The replies to the first commands of a batch; the others haven't run. All but the last are `Script` or `Parts`.
     Batch(Vec<RemoteReply>),
+}
+
+impl Work {
+    /// The oldest form that can carry these commands.
+    fn of_commands(mut commands: Vec<Vec<PlanPart>>) -> Self {
+        if commands.len() == 1 {
+            return Self::Parts(commands.remove(0));
+        } else if !commands.iter().all(|parts| matches!(parts[..], [PlanPart::Script(_)])) {
+            return Self::Commands(commands);
+        }
+
+        let script = |part| if let PlanPart::Script(call) = part { Some(call) } else { None };
+        Self::Batch(commands.into_iter().flatten().filter_map(script).collect())
+    }
+}
+
+impl RemoteReply {
+    /// Turns `Script` into `Parts`.
+    fn into_parts(self) -> Self {
+        if let Self::Script(effects) = self {
+            Self::Parts(vec![PartResult::Script(effects)])
+        } else {
+            self
+        }
+    }
+
+    /// The reverse, for a command that is one script.
+    pub(crate) fn into_script(mut self) -> Self {
+        if let Self::Parts(results) = &mut self
+            && let Some(PartResult::Script(effects)) = results.pop()
+        {
+            return Self::Script(effects);
+        }
+        self
+    }
 }
 
 fn encode(message: &impl Serialize) -> Bytes {
@@ -96,6 +134,18 @@ pub(crate) async fn run_at_owner(
     work: Work,
     watched: Vec<ValueGuard>,
 ) -> Result<RemoteReply, Resp> {
+    run_unless_withdrawn(store, layout, keys, work, watched, &CancellationToken::new()).await
+}
+
+/// Work that is withdrawn before the owner starts it fails with [`StoreError::Busy`].
+async fn run_unless_withdrawn(
+    store: &Store,
+    layout: &ClusterLayout,
+    keys: &[ValueKey],
+    work: Work,
+    watched: Vec<ValueGuard>,
+    withdrawal: &CancellationToken,
+) -> Result<RemoteReply, Resp> {
     store.move_keys(layout, keys).await?;
     let key = &keys[0];
     let request = RemoteRequest { work, watched, group: key.group(), layout: Some(layout.clone()) };
@@ -114,7 +164,7 @@ pub(crate) async fn run_at_owner(
             ..request
         });
     }
-    let reply = send(store, layout, ScriptRequest { key: key.clone(), code }).await;
+    let reply = send(store, layout, ScriptRequest { key: key.clone(), code }, withdrawal).await;
     delete(store, uploaded);
     reply
 }
@@ -143,11 +193,12 @@ async fn send(
     store: &Store,
     layout: &ClusterLayout,
     request: ScriptRequest,
+    withdrawal: &CancellationToken,
 ) -> Result<RemoteReply, Resp> {
     let mut retry = ConflictRetry::default();
     loop {
         let sent_at = Instant::now();
-        match store.run_script(request.clone()).await {
+        match store.run_script(request.clone(), withdrawal).await {
             Ok(Some(reply)) => match decode(&reply)? {
                 RemoteReply::NeedsKeys(keys) => store.move_keys(layout, &keys).await?,
                 RemoteReply::Stored(keys) => return download(store, keys).await,

@@ -3,7 +3,7 @@
 //! that it read are unchanged. Otherwise it runs again. The messages of a script are published after its commit.
 //!
 //! - `remote.rs`: scripts on the owner's node.
-//! - `prepared.rs`: a script with its arguments. `pipelined.rs` collects those of a client's pipeline.
+//! - `prepared.rs`: a script with its arguments.
 //! - `compile.rs`: turns a source into a script.
 //! - `registry.rs`: finds scripts, in this node's cache (`cache.rs`) or in the cluster (`shared.rs`).
 //! - `contention.rs`: serializes scripts on the same key, to reduce conflicts.
@@ -21,7 +21,6 @@ mod json;
 mod kill;
 mod library;
 mod pattern;
-mod pipelined;
 mod prepared;
 mod registry;
 mod remote;
@@ -36,12 +35,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::errors::OOM;
 use super::errors::is_layout_changed;
-use super::remote::{BUSY_TIMEOUT, RemoteReply, ScriptBatcher, Work, key_of_whole, run_at_owner};
+use super::remote::{BUSY_TIMEOUT, JobBatcher, RemoteReply, Work, key_of_whole, run_at_owner};
 use super::resp::{Resp, parse_integer};
-use super::values::{ValueOverlay, WatchedKeys, is_one_slot, watched_in_same_slots};
+use super::values::{PlanPart, ValueOverlay, WatchedKeys, is_one_slot, watched_in_same_slots};
 use attempt::{ScriptAttempt, ScriptCall};
 pub(crate) use budget::ScriptLimits;
 pub use compile::SCRIPT_BYTES_MAX;
@@ -54,7 +54,6 @@ use orbweb_ports::PortRights;
 use orbweb_protocol::time::WallClock;
 use orbweb_protocol::value::{ClusterLayout, ValueGuard, ValueKey};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
-pub(crate) use pipelined::PipelinedScripts;
 pub(crate) use prepared::PreparedScript;
 use registry::ScriptRegistry;
 pub(crate) use remote::{CompiledScripts, RemoteCall, ScriptEffects};
@@ -93,7 +92,7 @@ pub struct Scripts {
     memory: MemoryBudget,
     registry: ScriptRegistry,
     queues: KeyQueues,
-    batcher: Arc<ScriptBatcher>,
+    pub(crate) batcher: Arc<JobBatcher>,
     threads: LuaThreads,
     limits: ScriptLimits,
 }
@@ -167,7 +166,7 @@ impl Scripts {
         self.run_prepared(script, watched).await
     }
 
-    async fn run_prepared(
+    pub(crate) async fn run_prepared(
         &self,
         mut script: PreparedScript,
         watched: &mut WatchedKeys,
@@ -267,11 +266,13 @@ impl Scripts {
     ) -> Result<RemoteReply, Resp> {
         let _reserved = reserve_memory(&self.memory, call.argv.iter().map(Bytes::len).sum())?;
         if watched.is_empty() {
-            return Ok(self
+            let commands = vec![vec![PlanPart::Script(RemoteCall::new(call, true))]];
+            let never = CancellationToken::new();
+            let mut replies = self
                 .batcher
-                .run(&self.store, &keys[0], vec![PreparedScript(call.clone())])
-                .await
-                .remove(0));
+                .run(&self.store, &call.layout, keys[0].clone(), commands, &never)
+                .await;
+            return Ok(replies.remove(0).into_script());
         }
 
         let run = |with_source| {

@@ -6,6 +6,7 @@ pub(super) mod cluster;
 pub(super) mod config;
 pub(super) mod connection_commands;
 pub(super) mod info;
+pub(super) mod pipelined;
 mod scripts;
 pub(super) mod sentinel;
 pub(super) mod suspend;
@@ -15,26 +16,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use tokio_util::sync::CancellationToken;
 
 use super::blocking::BlockedCommand;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
-use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH, is_layout_changed};
+use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH};
 use super::outage;
 use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
 use super::refusals::RefusalThrottle;
 use super::resp::{Resp, RespLimits, RespVersion};
 use super::service::RedisService;
-use super::values::{
-    ValueCall, ValuePlan, WatchedKeys, plan_in_steps, reserve_for_keys, run_alone, take_members,
-};
+use super::values::{ValueCall, WatchedKeys};
 use activity::ActivityEntry;
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
 use orbweb_client::store::set_timeout;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
-use orbweb_protocol::value::{ClusterLayout, Layout, ValueEdit, ValueStep};
-use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
+use orbweb_protocol::value::{ClusterLayout, Layout};
+use pipelined::Completion;
 use transaction::RedisTransaction;
 
 /// Size limits of a request. They allow several of the largest values.
@@ -63,6 +63,8 @@ pub struct RedisSession {
     last_command: Option<&'static str>,
     activity: ActivityEntry,
     pub(super) pipeline: RedisPipeline,
+    /// Cancelled when the commands that haven't started must not run any more.
+    withdrawal: CancellationToken,
     transaction: RedisTransaction,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) throttle: RefusalThrottle,
@@ -75,11 +77,11 @@ pub struct RedisSession {
 
 /// The result of handling a request.
 pub(super) enum RequestOutcome {
-    /// The request has been answered or is in flight.
+    /// The request has been answered or is in the pipeline.
     Accepted,
     /// The request is a pop or a read that waits for members. Later requests wait for its reply.
     Blocked(Box<BlockedCommand>),
-    /// The request must be retried after the current batch has completed.
+    /// The request must be retried when the pipeline is idle.
     WaitForBatch,
     /// The request must be retried when the bus has capacity.
     WaitForBus,
@@ -115,6 +117,7 @@ impl RedisSession {
             last_command: None,
             activity: service.activities.register(entry.id()),
             pipeline: RedisPipeline::default(),
+            withdrawal: CancellationToken::new(),
             transaction: RedisTransaction::default(),
             subscriptions: RedisSubscriptions::default(),
             throttle: RefusalThrottle::default(),
@@ -149,11 +152,6 @@ impl RedisSession {
         args: &[&[u8]],
         out: &mut BytesMut,
     ) -> Result<(RequestOutcome, Option<Resp>), ConnectionError> {
-        if self.pipeline.has_pop()
-            && let Some(result) = Box::pin(self.finish_pop(args)).await
-        {
-            return Ok(result);
-        }
         let command = match self.check_request(args) {
             Ok(command) => command,
             Err(_) if !self.pipeline.is_idle() => return Ok((RequestOutcome::WaitForBatch, None)),
@@ -168,12 +166,10 @@ impl RedisSession {
 
         let mut reply = None;
         let outcome = self.dispatch(command, args, out, &mut reply).await;
-        let is_on_values = matches!(command.kind, CommandKind::Read(_) | CommandKind::Write(_));
-        if is_on_values
-            && reply.as_ref().is_some_and(is_layout_changed)
-            && !self.has_current_layout()
+        if !self.pipeline.is_empty()
+            && let Some(reply) = reply.take()
         {
-            return Ok((RequestOutcome::WaitForBatch, None));
+            self.pipeline.push_reply(reply, &self.service);
         }
         if matches!(outcome, RequestOutcome::Accepted | RequestOutcome::Blocked(_)) {
             self.count_command(command);
@@ -204,19 +200,6 @@ impl RedisSession {
         self.service.command_counts.increment(command);
     }
 
-    /// Handles a blocking pop that the pipeline has started. `None` if it has found nothing, and must run as usual.
-    async fn finish_pop(&mut self, args: &[&[u8]]) -> Option<(RequestOutcome, Option<Resp>)> {
-        if !self.pipeline.is_idle() {
-            return Some((RequestOutcome::WaitForBatch, None));
-        }
-        let reply = self.pipeline.finish_pop().await;
-        self.has_blocked = reply.is_none();
-        if let Some(command) = commands::lookup(args).ok().filter(|_| reply.is_some()) {
-            self.count_command(command);
-        }
-        reply.map(|reply| (RequestOutcome::Accepted, Some(reply)))
-    }
-
     fn check_request(&self, args: &[&[u8]]) -> Result<&'static RedisCommand, Rejection> {
         let command = commands::lookup(args).map_err(Rejection::Lookup)?;
         if let Some(rights) = self.rights {
@@ -242,63 +225,28 @@ impl RedisSession {
         out: &mut BytesMut,
         reply: &mut Option<Resp>,
     ) -> RequestOutcome {
-        let is_on_values = matches!(command.kind, CommandKind::Read(_) | CommandKind::Write(_));
-        if is_on_values && !self.has_current_layout() && !self.transaction.should_queue(command) {
-            if !self.pipeline.is_idle() {
-                return RequestOutcome::WaitForBatch;
-            } else if let Err(error) = Box::pin(self.update_layout()).await {
-                *reply = Some(error);
-                return RequestOutcome::Accepted;
-            }
-        }
-        if matches!(command.kind, CommandKind::Script)
-            && Box::pin(self.try_pipeline_script(command, args)).await
-        {
-            return RequestOutcome::Accepted;
-        }
-
         let (context, is_idle) = (&self.service.context, self.pipeline.is_idle());
-        let accepted_if = |is_accepted| {
-            if is_accepted { RequestOutcome::Accepted } else { RequestOutcome::WaitForBatch }
-        };
         *reply = Some(match command.kind {
             _ if self.transaction.should_queue(command) => {
-                self.transaction.queue(command, args, &context.memory)
-            }
-            CommandKind::Read(_) | CommandKind::Write(_) if command.key_count(args.len()) > 1 => {
-                if !is_idle {
+                if !self.pipeline.has_room() {
                     return RequestOutcome::WaitForBatch;
                 }
-                let planned =
-                    Box::pin(Self::plan_keys(&self.service, command, self.value_call(args))).await;
-                match planned {
-                    Ok((plan, memory)) => {
-                        return Box::pin(self.run_plan(plan, memory, reply)).await;
+                self.transaction.queue(command, args, &context.memory)
+            }
+            _ if command.is_pipelined() => {
+                if self.must_wait_for_pipeline(command, args) {
+                    return RequestOutcome::WaitForBatch;
+                }
+                match self.start(command, args).await {
+                    Ok(None) => return RequestOutcome::Accepted,
+                    Ok(Some(Completion::Blocked(blocked))) => {
+                        return RequestOutcome::Blocked(blocked);
                     }
-                    Err(error) => error,
+                    Ok(Some(Completion::Reply(reply))) | Err(reply) => reply,
                 }
             }
-            CommandKind::Read(plan) | CommandKind::Write(plan) => {
-                match ValuePlan::new(plan, &self.value_call(args)) {
-                    Ok(ValuePlan::Steps(mut steps, reply_kind)) if is_one_request(&steps) => {
-                        return accepted_if(self.pipeline.try_start(
-                            &context.store,
-                            steps.remove(0),
-                            reply_kind,
-                        ));
-                    }
-                    plan if !is_idle => {
-                        if let Some(pop) = plan.ok().and_then(|plan| plan.pop()) {
-                            self.pipeline.try_start_pop(&context.store, pop);
-                        }
-                        return RequestOutcome::WaitForBatch;
-                    }
-                    Ok(plan) => {
-                        let memory = context.memory.tracker(MemoryCategory::Ports);
-                        return Box::pin(self.run_plan(plan, memory, reply)).await;
-                    }
-                    Err(error) => error,
-                }
+            CommandKind::Transaction(command) => {
+                return Box::pin(transaction::dispatch(self, command, args, reply)).await;
             }
             CommandKind::Subscribe(pubsub_type)
                 if self.pipeline.try_start_subscription_change() =>
@@ -320,15 +268,12 @@ impl RedisSession {
                 return RequestOutcome::WaitForBus;
             }
             CommandKind::Publish(space) => self.publish(space, args),
-            CommandKind::Transaction(transaction_command) => {
-                Box::pin(transaction::execute(self, transaction_command, args)).await
-            }
             _ => Box::pin(self.execute(command, args)).await,
         });
         RequestOutcome::Accepted
     }
 
-    /// Executes a command that has no [`ValuePlan`] and exactly one reply, inside or outside a transaction.
+    /// Executes a command that has no `ValuePlan` and exactly one reply, inside or outside a transaction.
     async fn execute(&mut self, command: &RedisCommand, args: &[&[u8]]) -> Resp {
         let reply = match command.kind {
             CommandKind::Local(reply) => {
@@ -387,61 +332,6 @@ impl RedisSession {
             now_ms,
             layout: self.layout.as_ref().map_or(Layout::UNGROUPED, |(layout, _)| &layout.current),
         }
-    }
-
-    /// Plans a key-value command with several keys, and reserves their memory.
-    async fn plan_keys(
-        service: &RedisService,
-        command: &RedisCommand,
-        call: ValueCall<'_>,
-    ) -> Result<(ValuePlan, MemoryTracker), Resp> {
-        let memory = reserve_for_keys(&service.context.memory, command.key_count(call.args.len()))?;
-        Ok((plan_in_steps(command, &call).await?, memory))
-    }
-
-    /// Runs a plan outside the pipeline, and sets the reply unless it blocks.
-    async fn run_plan(
-        &mut self,
-        plan: ValuePlan,
-        memory: MemoryTracker,
-        reply: &mut Option<Resp>,
-    ) -> RequestOutcome {
-        let context = &self.service.context;
-        if let Some(mut read) = plan.stream_read() {
-            let result = async {
-                read.resolve(&context.store).await?;
-                read.run(&context.store, None).await
-            };
-            match (result.await.unwrap_or_else(Some), read.timeout) {
-                (None, Some(timeout)) => {
-                    return RequestOutcome::Blocked(
-                        BlockedCommand::read(self.service.clone(), read, timeout).into(),
-                    );
-                }
-                (found, _) => *reply = found.or(Some(Resp::NilArray)),
-            }
-            return RequestOutcome::Accepted;
-        }
-
-        let Some(pop) = plan.pop() else {
-            *reply = Some(run_alone(&context.store, &plan, memory).await);
-            return RequestOutcome::Accepted;
-        };
-        // A pop that finds nothing is still a write, and waits for the replicas. A read is cheaper.
-        let expects_nothing = self.has_blocked && pop.timeout.is_some();
-        if !(expects_nothing && pop.lacks_sources(&context.store).await) {
-            *reply = take_members(&context.store, &context.memory, &plan, &pop, &pop.sources).await;
-        }
-        if let Some(timeout) = pop.timeout {
-            self.has_blocked = reply.is_none();
-            if self.has_blocked {
-                return RequestOutcome::Blocked(
-                    BlockedCommand::pop(self.service.clone(), plan, pop, timeout).into(),
-                );
-            }
-        }
-        reply.get_or_insert(pop.nothing());
-        RequestOutcome::Accepted
     }
 
     fn publish(&self, space: BusSpace, args: &[&[u8]]) -> Resp {
@@ -516,9 +406,4 @@ impl RedisSession {
             self.service.unknown_commands.record(name, &self.entry);
         }
     }
-}
-
-/// Whether a plan with these steps needs one request, or one to begin with if it only reads.
-fn is_one_request(steps: &[ValueStep]) -> bool {
-    matches!(steps, [step] if !matches!(&step.edit, ValueEdit::Collection(op) if op.is_large() || op.removes_ranking_range()))
 }

@@ -34,6 +34,7 @@ mod route;
 pub(super) mod strings;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
@@ -42,10 +43,10 @@ use super::errors::integer_arg;
 use super::resp::Resp;
 pub(super) use batch::{PlanReplies, build_reply, parts_of, run_plans};
 use collections::OpResult;
-pub(super) use collections::pop::Pop;
-pub(super) use collections::streams::read::StreamRead;
+use collections::pop::Pop;
+use collections::streams::read::StreamRead;
 pub(super) use commit::{read_keys, record_partial_write};
-pub(super) use many_keys::{plan_in_steps, reserve_for_keys};
+pub(super) use many_keys::{CHUNK_KEYS, plan_in_steps, reserve_for_keys};
 pub(super) use moves::complete_interrupted_moves;
 use orbweb_protocol::value::{
     KeySpace, Layout, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueLimitError, ValueStep,
@@ -161,10 +162,29 @@ impl ValuePlan {
         Ok(plan)
     }
 
-    /// The same read-modify-write plan with the keys that another layout gives it.
+    /// The same plan with the keys that another layout gives it.
     pub(super) fn placed_by(&self, layout: &Layout) -> Option<Self> {
-        let Self::ReadModifyWrite(_, it) = self else { return None };
-        it.call.with_call(layout, |command, call| Self::new(command.planner()?, call)).ok()
+        match self {
+            Self::Steps(steps, reply_kind) => {
+                let place = |step: &ValueStep| ValueStep {
+                    key: layout.place(step.key.clone()),
+                    ..step.clone()
+                };
+                Some(Self::Steps(steps.iter().map(place).collect(), reply_kind.clone()))
+            }
+            Self::ReadModifyWrite(_, computation) => computation
+                .call
+                .with_call(layout, |command, call| Self::new(command.planner()?, call))
+                .ok(),
+        }
+    }
+
+    /// The approximate size of its arguments.
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Steps(steps, _) => steps.iter().map(ValueStep::size_bytes).sum(),
+            Self::ReadModifyWrite(_, computation) => computation.call.size_bytes(),
+        }
     }
 
     fn with_procedure(mut self, procedure: Procedure) -> Self {
@@ -184,8 +204,27 @@ impl ValuePlan {
     }
 
     /// The read, if the plan is that of `XREAD`.
-    pub(super) fn stream_read(&self) -> Option<StreamRead> {
-        if let Procedure::Read(read) = self.procedure()? { Some(read.clone()) } else { None }
+    pub(super) fn stream_read(&self) -> Option<&StreamRead> {
+        if let Procedure::Read(read) = self.procedure()? { Some(read) } else { None }
+    }
+
+    /// The same, for running it.
+    pub(super) fn stream_read_mut(&mut self) -> Option<&mut StreamRead> {
+        let Self::ReadModifyWrite(_, computation) = self else { return None };
+        if let Some(Procedure::Read(read)) = &mut computation.procedure { Some(read) } else { None }
+    }
+
+    /// How long it waits if it finds nothing; `None` if it doesn't, and zero if it waits without a limit.
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        match self.procedure()? {
+            Procedure::Pop(pop) => pop.timeout,
+            Procedure::Read(read) => read.timeout,
+            Procedure::Move(_) => None,
+        }
+    }
+
+    pub(super) fn may_block(&self) -> bool {
+        self.timeout().is_some()
     }
 
     /// The plan of a command with invalid arguments.

@@ -277,3 +277,27 @@ class StreamCommands(ValueCommands):
             *[lambda: [pick(["BITFIELD"] * 5 + ["BITFIELD_RO"]), "bits", *bit_action(), *bit_action()]] * 3,
         ]
         return pick(makers)()
+
+
+class MixedPipelines:
+    """Generates long pipelines in which commands of all types, transactions and scripts alternate."""
+
+    # The texts of errors in scripts differ between versions of Redis.
+    SCRIPT = "local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'table' and reply.err and 'failed' or reply"
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.sources = [ValueCommands(seed), CollectionCommands(seed), StreamCommands(seed)]
+
+    def command(self) -> Command:
+        if self.random.random() < 0.9:
+            return self.random.choice(self.sources).command()
+        key = self.random.choice(KEYS)
+        return ["EVAL", self.SCRIPT, 1, key, self.random.choice(["INCR", "GET", "DEL"]), key]
+
+    def pipeline(self) -> list[Command]:
+        commands: list[Command] = []
+        for _ in range(self.random.choice([2, 5, 20, 100])):
+            some = [self.command() for _ in range(self.random.randint(1, 3))]
+            commands += [["MULTI"], *some, ["EXEC"]] if self.random.random() < 0.2 else some
+        return commands

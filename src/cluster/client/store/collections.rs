@@ -11,7 +11,7 @@ use orbweb_protocol::collection::{
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::{
     KeySpace, StepOutcome, StoredValue, Transaction, Ttl, ValueEdit, ValueKey, ValueQuery,
-    ValueResponse, ValueState, ValueStep,
+    ValueResponse, ValueState, ValueStep, ValueVersion,
 };
 
 /// An upload that makes no progress expires after this time.
@@ -29,8 +29,24 @@ impl Store {
         Some(self.start_step(ValueStep::new(key.clone(), outcome.rest()?.clone().into())))
     }
 
+    /// Reads a page, and returns it with its version. The owner tries to serve all pages of one `reader` from one
+    /// version. An owner of release 0.6 doesn't, and names none.
+    pub fn read_members(
+        &self,
+        key: &ValueKey,
+        op: &CollectionOp,
+        reader: u64,
+    ) -> StoreFuture<(StepOutcome, Option<ValueVersion>)> {
+        let query = ValueQuery::Page { key: key.clone(), op: op.clone().into(), reader };
+        self.query(query, |reply| match reply {
+            Reply::Value(ValueResponse::Page(page, version)) => Some((page, Some(*version))),
+            Reply::Value(ValueResponse::Outcome(page)) => Some((page, None)),
+            _ => None,
+        })
+    }
+
     fn start_step(&self, step: ValueStep) -> StoreFuture<StepOutcome> {
-        if step.writes() { self.run_step(step) } else { self.read_step(None, &step) }
+        if step.writes() { self.run_step(step) } else { self.read_step(&step) }
     }
 
     /// Runs a step, and reads the further pages of its outcome. It fails as soon as they exceed `bytes_max`.
@@ -79,7 +95,7 @@ impl Store {
         let mut collection = Collection::new(omitted.kind());
         let all = MemberOp::Read(RangeRead::new(Selection::ALL, Parts::Both));
         let first = ValueStep::new(key.clone(), CollectionOp::Any(collection.kind(), all).into());
-        let mut next = Some(self.read_step(None, &first));
+        let mut next = Some(self.read_step(&first));
         while let Some(request) = next {
             let page = request.await?;
             next = self.continue_step(key, &page);

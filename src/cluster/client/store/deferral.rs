@@ -15,7 +15,7 @@ use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::value::{
     ClusterLayout, Condition, KeySpace, Layout, StoredValue, Transaction, ValueEdit, ValueKey,
-    ValueReply, ValueRequest, ValueVersion,
+    ValueReply, ValueRequest, ValueVersion, WriteBatch,
 };
 use orbweb_runtime::tasks::lock;
 
@@ -256,7 +256,10 @@ fn place(call: &mut Call, layout: &Layout, slots: u16) -> bool {
             }
         }
         RequestKind::Operation(OperationBody::Values(operation)) => {
-            let ValueRequest::Run(transaction) = Arc::make_mut(&mut operation.request) else {
+            let (ValueRequest::Run(transaction)
+            | ValueRequest::Batch(WriteBatch { transaction, .. })) =
+                Arc::make_mut(&mut operation.request)
+            else {
                 return false;
             };
             for guard in

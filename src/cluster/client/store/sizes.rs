@@ -54,7 +54,7 @@ impl Store {
         };
 
         let read = CollectionOp::Any(kind, MemberOp::Read(RangeRead::new(SAMPLE, Parts::Both)));
-        let outcome = self.read_step(None, &ValueStep::new(key.clone(), read.into())).await?;
+        let outcome = self.read_step(&ValueStep::new(key.clone(), read.into())).await?;
         let Some(Returned::Members(sample)) = outcome.output.and_then(|output| output.returned)
         else {
             return Ok(entry_bytes);

@@ -11,13 +11,14 @@ use tokio::time::Instant;
 use super::batcher::BATCH_BYTES;
 use super::{OwnedSlot, RemoteReply, RemoteRequest, Work, encode};
 use crate::resp::Resp;
-use crate::script::{CompiledScripts, RemoteCall, ScriptEffects, ScriptLimits};
-use crate::values::{ValueOverlay, complete_interrupted_moves, run_parts};
+use crate::script::{CompiledScripts, ScriptLimits};
+use crate::values::{PartResult, PlanPart, ValueOverlay, complete_interrupted_moves, run_parts};
 use orbweb_client::bus::Bus;
 use orbweb_client::store::Store;
 use orbweb_protocol::time::{OWNER_TIMEOUT_MS, WallClock};
 use orbweb_protocol::value::{
-    ClusterLayout, ScriptJob, ScriptResult, TRANSACTION_BYTES_MAX, ValueKey,
+    ClusterLayout, ScriptJob, ScriptResult, StepOutcome, TRANSACTION_BYTES_MAX, ValueEdit,
+    ValueKey, ValueStep,
 };
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::offload::offload;
@@ -29,7 +30,7 @@ const REPLY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX / 2;
 /// The state machine has given up on a job that hasn't started after this time.
 const JOB_TIMEOUT: Duration = Duration::from_millis(OWNER_TIMEOUT_MS);
 
-/// A batch starts no further script after this time, so that the first ones get their replies.
+/// A batch starts no further command after this time, so that the first ones get their replies.
 const BATCH_TIME: Duration = Duration::from_millis(10);
 
 /// Runs the jobs of the engine.
@@ -115,16 +116,20 @@ impl RemoteRunner {
         let run_script = |call, values: &mut _| {
             self.scripts.run(call, layout.clone(), values, self.limits, lists_written)
         };
+        let run_command =
+            |parts, values: &mut _| run_parts(parts, &layout.current, values, run_script);
         let mut lone_keys = BTreeSet::new();
         let reply = match work {
-            Work::Parts(parts) => {
-                RemoteReply::Parts(run_parts(parts, &layout.current, &mut values, run_script)?)
-            }
+            Work::Parts(parts) => RemoteReply::Parts(run_command(parts, &mut values)?),
             Work::Script(call) => RemoteReply::Script(run_script(call, &mut values)?),
             Work::Batch(calls) => {
-                let (replies, linked) = run_batch(&calls, &mut values, run_script);
-                lone_keys.extend(values.written().filter(|key| !linked.contains(*key)).cloned());
-                RemoteReply::Batch(replies)
+                let commands =
+                    Vec::from_iter(calls.into_iter().map(|call| vec![PlanPart::Script(call)]));
+                let replies = run_batch(&commands, &mut values, &mut lone_keys, run_command);
+                RemoteReply::Batch(replies.into_iter().map(RemoteReply::into_script).collect())
+            }
+            Work::Commands(commands) => {
+                RemoteReply::Batch(run_batch(&commands, &mut values, &mut lone_keys, run_command))
             }
             Work::Uploaded(_) => return Err(RemoteReply::Declined),
         };
@@ -152,13 +157,14 @@ impl RemoteRunner {
     }
 }
 
-/// Runs scripts on one empty overlay, until one is aborted or the batch is large enough. Also returns the keys that a
-/// script has written together with others.
+/// Runs commands on one empty overlay, until one is aborted or the batch is large enough. Adds the keys that no command
+/// has written together with others to `lone_keys`.
 fn run_batch(
-    mut calls: &[RemoteCall],
+    mut commands: &[Vec<PlanPart>],
     values: &mut ValueOverlay,
-    run_script: impl Fn(RemoteCall, &mut ValueOverlay) -> Result<ScriptEffects, RemoteReply>,
-) -> (Vec<RemoteReply>, BTreeSet<ValueKey>) {
+    lone_keys: &mut BTreeSet<ValueKey>,
+    run_command: impl Fn(Vec<PlanPart>, &mut ValueOverlay) -> Result<Vec<PartResult>, RemoteReply>,
+) -> Vec<RemoteReply> {
     let mut linked = BTreeSet::new();
     let empty = values.clone();
     let started_at = Instant::now();
@@ -166,23 +172,23 @@ fn run_batch(
     let mut reply_bytes = 0;
     let mut failure = None;
 
-    while let Some(call) = calls.get(replies.len()) {
-        values.written_by_script = Some(BTreeSet::new());
-        match run_script(call.clone(), values) {
-            Ok(effects) => {
-                linked.extend(
-                    values
-                        .written_by_script
-                        .take_if(|written| written.len() > 1)
-                        .into_iter()
-                        .flatten(),
-                );
-                reply_bytes += effects.size_bytes();
-                replies.push(RemoteReply::Script(effects));
+    while let Some(parts) = commands.get(replies.len()) {
+        if needs_pages(parts, values) {
+            failure = Some(RemoteReply::Declined);
+            break;
+        }
+
+        values.written_by_command = Some(BTreeSet::new());
+        match run_command(parts.clone(), values) {
+            Ok(results) => {
+                let written = values.written_by_command.take_if(|written| written.len() > 1);
+                linked.extend(written.into_iter().flatten());
+                reply_bytes += results.iter().map(PartResult::size_bytes).sum::<usize>();
+                replies.push(RemoteReply::Parts(results));
             }
             Err(reply) => {
-                // Its writes are mixed with those of the earlier scripts. These have had no effect yet, and run again.
-                calls = &calls[..replies.len()];
+                // Its writes are mixed with those of the earlier commands. These have had no effect yet, and run again.
+                commands = &commands[..replies.len()];
                 replies.clear();
                 *values = empty.clone();
                 failure = Some(reply);
@@ -196,6 +202,17 @@ fn run_batch(
         }
     }
 
+    lone_keys.extend(values.written().filter(|key| !linked.contains(*key)).cloned());
     replies.extend(failure);
-    (replies, linked)
+    replies
+}
+
+/// Whether a command reads more than a page of a collection. Its sender does that without locking the slot.
+fn needs_pages(parts: &[PlanPart], values: &mut ValueOverlay) -> bool {
+    let [PlanPart::Step(ValueStep { key, edit: ValueEdit::Collection(op), .. })] = parts else {
+        return false;
+    };
+    op.may_read_many()
+        && values.try_load(key)
+        && StepOutcome::of_page(op, values.value(key)).rest().is_some()
 }

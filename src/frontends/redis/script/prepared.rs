@@ -17,19 +17,12 @@ impl PreparedScript {
         &self.0.keys
     }
 
-    /// The layout that has placed them.
-    pub(crate) fn layout(&self) -> &ClusterLayout {
-        &self.0.layout
+    pub(crate) fn hash(&self) -> ScriptHash {
+        self.0.script.hash
     }
 
-    /// The memory of its keys and arguments.
     pub(crate) fn size_bytes(&self) -> usize {
-        let lengths = self
-            .keys()
-            .iter()
-            .map(|key| key.name().len())
-            .chain(self.0.argv.iter().map(Bytes::len));
-        lengths.map(|len| len + size_of::<Bytes>()).sum()
+        argument_bytes(self.keys(), &self.0.argv)
     }
 
     /// Places its keys with another layout.
@@ -50,4 +43,10 @@ impl PreparedScript {
     pub(crate) fn to_remote(&self, sent: &mut HashSet<ScriptHash>) -> RemoteCall {
         self.to_call(sent.insert(self.0.script.hash))
     }
+}
+
+/// The memory of the keys and arguments of a script.
+pub(super) fn argument_bytes(keys: &[ValueKey], argv: &[Bytes]) -> usize {
+    let lengths = keys.iter().map(|key| key.name().len()).chain(argv.iter().map(Bytes::len));
+    lengths.map(|len| len + size_of::<Bytes>()).sum()
 }

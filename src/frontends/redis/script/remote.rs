@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::attempt::{BufferedMessage, ScriptAttempt, ScriptCall};
 use super::cache::{CachedScript, ScriptCache};
 use super::compile::{Script, ScriptHash};
+use super::prepared::argument_bytes;
 use super::shared::Retention;
 use super::{ScriptCaller, ScriptLimits, sandbox};
 use crate::remote::RemoteReply;
@@ -24,8 +25,8 @@ use orbweb_runtime::tasks::lock;
 pub(crate) struct RemoteCall {
     hash: [u8; 20],
     /// It is sent only if the owner has asked for it.
-    source: Option<Bytes>,
-    keys: Vec<ValueKey>,
+    pub(crate) source: Option<Bytes>,
+    pub(crate) keys: Vec<ValueKey>,
     argv: Vec<Bytes>,
     database: u8,
     /// The rights to publish, to read and to manage.
@@ -34,6 +35,10 @@ pub(crate) struct RemoteCall {
 }
 
 impl RemoteCall {
+    pub(crate) fn size_bytes(&self) -> usize {
+        argument_bytes(&self.keys, &self.argv)
+    }
+
     pub(super) fn new(call: &ScriptCall, with_source: bool) -> Self {
         let ScriptCaller { database, rights: PortRights { publish, read, manage } } = call.caller;
         Self {

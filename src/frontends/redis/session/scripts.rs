@@ -1,6 +1,5 @@
 //! The scripting commands of a connection.
 use super::RedisSession;
-use crate::commands::RedisCommand;
 use crate::errors::NOAUTH;
 use crate::resp::Resp;
 use crate::script::{ScriptCaller, ScriptOutcome};
@@ -19,37 +18,6 @@ impl RedisSession {
         self.reply_of_script(outcome)
     }
 
-    /// Returns false if the command must wait for the earlier ones, or run alone.
-    pub(super) async fn try_pipeline_script(
-        &mut self,
-        command: &RedisCommand,
-        args: &[&[u8]],
-    ) -> bool {
-        let store = &self.service.context.store;
-        let (Some(rights), Some(layout)) = (self.rights, store.known_layout()) else {
-            return false;
-        };
-        if !command.name.starts_with("eval")
-            || self.transaction.should_queue(command)
-            || !self.pipeline.has_only_scripts()
-        {
-            return false;
-        }
-
-        let caller = ScriptCaller { database: self.database, rights };
-        let script = self.service.scripts.prepare(args, caller, layout).await;
-        script.is_ok_and(|script| self.pipeline.scripts.try_push(script, store))
-    }
-
-    /// Runs the first scripts of the pipeline, and returns their replies.
-    pub(crate) async fn run_pipelined_scripts(&mut self) -> Vec<Resp> {
-        let outcomes = self.pipeline.scripts.run_next(&self.service.scripts).await;
-        outcomes
-            .into_iter()
-            .map(|outcome| self.reply_of_script(outcome).unwrap_or(Resp::Nil))
-            .collect()
-    }
-
     /// `SCRIPT KILL`. A script runs on the node of its slot's owner, which may be any.
     pub(crate) async fn kill_scripts(&mut self) -> Result<Resp, Resp> {
         match self.service.context.peers.kill_scripts().await {
@@ -58,7 +26,7 @@ impl RedisSession {
         }
     }
 
-    fn reply_of_script(&mut self, outcome: ScriptOutcome) -> Option<Resp> {
+    pub(super) fn reply_of_script(&mut self, outcome: ScriptOutcome) -> Option<Resp> {
         if let Some(name) = outcome.unknown_command {
             self.record_unknown_command(&name);
         }

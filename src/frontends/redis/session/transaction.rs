@@ -4,12 +4,14 @@ mod exec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::RedisSession;
+use super::{RedisSession, RequestOutcome};
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::{self, CommandKind, RedisCommand};
 use crate::errors::OOM;
+use crate::pipeline::Command;
+use crate::remote::BATCH_BYTES;
 use crate::resp::{Args, Resp};
-use crate::values::{WatchedKeys, read_keys, reserve_for_keys};
+use crate::values::{CHUNK_KEYS, ValuePlan, WatchedKeys, read_keys, reserve_for_keys};
 use orbweb_protocol::value::{ValueKey, ValueVersion};
 use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 
@@ -35,7 +37,7 @@ pub enum TransactionCommand {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct RedisTransaction {
+pub(crate) struct RedisTransaction {
     /// `None` outside `MULTI`.
     queued: Option<Vec<QueuedCommand>>,
     /// Whether a command was rejected, so that `EXEC` must fail.
@@ -180,11 +182,58 @@ impl RedisTransaction {
     }
 }
 
-pub(super) async fn execute(
+/// Handles a command that controls a transaction. It sets the reply, unless the pipeline will have it.
+pub(super) async fn dispatch(
     session: &mut RedisSession,
     command: TransactionCommand,
     args: &[&[u8]],
-) -> Resp {
+    reply: &mut Option<Resp>,
+) -> RequestOutcome {
+    match command {
+        _ if !session.pipeline.has_room() => return RequestOutcome::WaitForBatch,
+        TransactionCommand::Exec if let Some(commands) = prepare(session).await => {
+            let queued = std::mem::take(&mut session.transaction);
+            session.push(Command::Transaction(commands, queued.into()));
+        }
+        TransactionCommand::Exec | TransactionCommand::Watch if !session.pipeline.is_idle() => {
+            return RequestOutcome::WaitForBatch;
+        }
+        _ => *reply = Some(Box::pin(execute(session, command, args)).await),
+    }
+    RequestOutcome::Accepted
+}
+
+/// The commands of the open transaction, if it may join the pipeline: it is small, uses only values, and watches no key.
+async fn prepare(session: &mut RedisSession) -> Option<Vec<Command>> {
+    let transaction = &session.transaction;
+    let queued = transaction.queued.as_ref()?;
+    let keys = queued.iter().map(|queued| queued.command.key_count(queued.args.len()).max(1));
+    let may_join = !transaction.is_aborted
+        && transaction.watched.is_empty()
+        && transaction.queued_size()?.bytes <= BATCH_BYTES as u64
+        && (1..=CHUNK_KEYS).contains(&keys.sum())
+        && queued.iter().all(|queued| queued.command.is_pipelined());
+    if !may_join {
+        return None;
+    }
+
+    if !session.has_current_layout() {
+        let store = &session.service.context.store;
+        if !session.pipeline.is_idle() || store.known_layout().is_none() {
+            return None;
+        }
+        Box::pin(session.update_layout()).await.ok()?;
+    }
+
+    let mut commands = Vec::new();
+    for queued in session.transaction.queued.as_ref()? {
+        let command = session.prepare(queued.command, &queued.args()).await;
+        commands.push(command.unwrap_or_else(|error| Command::Plan(ValuePlan::failed(error))));
+    }
+    Some(commands)
+}
+
+async fn execute(session: &mut RedisSession, command: TransactionCommand, args: &[&[u8]]) -> Resp {
     let transaction = &mut session.transaction;
     let message = match (command, transaction.queued.is_some()) {
         (TransactionCommand::Multi, true) => "ERR MULTI calls can not be nested",
@@ -206,7 +255,8 @@ pub(super) async fn execute(
             return result.map_or_else(|error| error, |()| Resp::OK);
         }
         (TransactionCommand::Exec, true) => {
-            return exec(session).await.unwrap_or_else(|error| error);
+            let transaction = std::mem::take(transaction);
+            return exec(session, transaction).await;
         }
     };
     Resp::static_error(message)
@@ -233,13 +283,11 @@ pub(crate) fn unwatch(session: &mut RedisSession, _: &[&[u8]]) -> Result<Resp, R
     Ok(Resp::OK)
 }
 
-async fn exec(session: &mut RedisSession) -> Result<Resp, Resp> {
-    let RedisTransaction { queued, is_aborted, watched, memory_tracker: _memory } =
-        std::mem::take(&mut session.transaction);
+/// Runs a transaction alone, and returns the reply to `EXEC`.
+pub(super) async fn exec(session: &mut RedisSession, transaction: RedisTransaction) -> Resp {
+    let RedisTransaction { queued, is_aborted, watched, memory_tracker: _memory } = transaction;
     if is_aborted {
-        return Err(Resp::static_error(
-            "EXECABORT Transaction discarded because of previous errors.",
-        ));
+        return Resp::static_error("EXECABORT Transaction discarded because of previous errors.");
     }
-    Ok(exec::run_queued(session, &queued.unwrap_or_default(), watched).await)
+    exec::run_queued(session, &queued.unwrap_or_default(), watched).await
 }

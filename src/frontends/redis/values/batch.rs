@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use smallvec::SmallVec;
 
 use super::commit::{CONCURRENT_REQUESTS_MAX, partial_write_error, record_partial_write};
 use super::parts::as_steps;
@@ -212,7 +213,8 @@ pub(crate) fn build_reply(
     if plan.keys().next().is_none() {
         return plan.run_on(&mut ValueOverlay::default());
     }
-    let (mut outcomes, mut final_reply) = (Vec::new(), None);
+    let mut outcomes = SmallVec::<[_; 1]>::new();
+    let mut final_reply = None;
     let parts = if let ValuePlan::Steps(steps, _) = plan { steps.len() } else { 1 };
     for part_result in results.take(parts) {
         match part_result {

@@ -9,7 +9,7 @@ use orbweb_runtime::memory::{MemoryBudget, MemoryCategory, MemoryTracker};
 /// Approximate memory for each key of a running command: its step, its outcome and its part of the reply.
 const KEY_BYTES: usize = 640;
 /// The number of keys that are planned at once. So many keys also need no reservation.
-const CHUNK_KEYS: usize = 256;
+pub(crate) const CHUNK_KEYS: usize = 256;
 
 /// Reserves the memory that running commands need for this many keys.
 pub(crate) fn reserve_for_keys(memory: &MemoryBudget, keys: usize) -> Result<MemoryTracker, Resp> {

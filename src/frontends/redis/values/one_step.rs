@@ -15,7 +15,7 @@ pub(super) async fn run(
     let outcomes = match (&steps[..], watched) {
         ([], []) => Vec::new(),
         ([step], []) if !step.writes() => {
-            let outcome = store.read_step(None, step).await?;
+            let outcome = store.read_step(step).await?;
             if outcome.rest().is_some() {
                 return Err(StoreError::TooLarge);
             }

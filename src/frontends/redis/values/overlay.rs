@@ -51,8 +51,8 @@ pub struct ValueOverlay {
     slot: Option<OwnedSlot>,
     /// A key of each database whose stored keys are all deleted in one step.
     flushed: Vec<ValueKey>,
-    /// The keys that the running script of a batch has written; `None` outside a batch.
-    pub(crate) written_by_script: Option<BTreeSet<ValueKey>>,
+    /// The keys that the running command of a batch has written; `None` outside a batch.
+    pub(crate) written_by_command: Option<BTreeSet<ValueKey>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -259,7 +259,7 @@ impl ValueOverlay {
                 _ => step.edit.size_bytes() + STEP_OVERHEAD_BYTES,
             };
             key.record(step.edit.clone());
-            if let Some(written) = &mut self.written_by_script {
+            if let Some(written) = &mut self.written_by_command {
                 written.insert(step.key.clone());
             }
         }
@@ -300,7 +300,7 @@ impl ValueOverlay {
         let entry = self.keys.entry(to.clone()).or_default();
         self.size_bytes = self.size_bytes + value.bytes.len() - value_len(&entry.state);
         (entry.state.value, entry.edits) = (Some(value), edits);
-        if let Some(written) = &mut self.written_by_script {
+        if let Some(written) = &mut self.written_by_command {
             written.insert(to.clone());
         }
     }

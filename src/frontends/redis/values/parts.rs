@@ -24,6 +24,10 @@ impl SavedCall {
         Self { args, database: *database, now_ms: *now_ms }
     }
 
+    pub(super) fn size_bytes(&self) -> usize {
+        self.args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum()
+    }
+
     /// Passes the command and its call to a function.
     pub(super) fn with_call<T>(
         &self,
@@ -44,7 +48,7 @@ impl SavedCall {
 pub(crate) enum PlanPart {
     Step(ValueStep),
     Command(SavedCall, Vec<ValueKey>),
-    /// A script in a transaction. Only an owner runs this and the next kind.
+    /// Only an owner runs this and the next kind.
     Script(RemoteCall),
     /// A command on all keys of a whole database.
     Database(SavedCall),
@@ -60,7 +64,32 @@ pub(crate) enum PartResult {
     Script(ScriptEffects),
 }
 
+impl PartResult {
+    /// The approximate size of what it returns.
+    pub(crate) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Step(outcome) => outcome.returned_bytes(),
+            Self::Command(reply, _) | Self::Failed(reply) => reply.encoded_size(),
+            Self::Script(effects) => effects.size_bytes(),
+        }
+    }
+}
+
 impl PlanPart {
+    /// The approximate size of its arguments.
+    pub(crate) fn size_bytes(&self) -> usize {
+        match self {
+            Self::Step(step) => step.size_bytes(),
+            Self::Command(call, _) | Self::Database(call) => call.size_bytes(),
+            Self::Script(call) => call.size_bytes(),
+        }
+    }
+
+    /// Like [`Self::keys`], with those that a script declares, and may not use.
+    pub(crate) fn declared_keys(&self) -> &[ValueKey] {
+        if let Self::Script(call) = self { &call.keys } else { self.keys() }
+    }
+
     pub(crate) fn keys(&self) -> &[ValueKey] {
         match self {
             Self::Step(step) => std::slice::from_ref(&step.key),

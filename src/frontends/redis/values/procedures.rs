@@ -42,7 +42,7 @@ pub(crate) async fn take_members(
     pop: &Pop,
     sources: &[ValueKey],
 ) -> Option<Resp> {
-    if pop.has_several_keys() && is_one_slot(store, plan.keys()) {
+    if !pop.takes_one() && is_one_slot(store, plan.keys()) {
         let reply = run_alone(store, plan, memory.tracker(MemoryCategory::Ports)).await;
         return Some(reply).filter(|reply| *reply != pop.nothing());
     }

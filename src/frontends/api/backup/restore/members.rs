@@ -126,6 +126,6 @@ impl CollectionPart {
 
     async fn read(&self, op: MemberOp, store: &Store) -> Result<StepOutcome, StoreError> {
         let step = ValueStep::new(self.key.clone(), CollectionOp::Any(self.kind, op).into());
-        store.read_step(None, &step).await
+        store.read_step(&step).await
     }
 }

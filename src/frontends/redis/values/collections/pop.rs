@@ -22,7 +22,7 @@ use orbweb_protocol::collection::{CollectionOp, End, ListOp, MemberOp, Pair, Sea
 use orbweb_protocol::value::{StepOutcome, ValueKey, ValueStep};
 
 /// Each key of a blocked client is a pending request of its node.
-pub(super) const BLOCKING_KEYS_MAX: usize = 1024;
+const BLOCKING_KEYS_MAX: usize = 1024;
 const LIST_ENDS: [&str; 2] = ["left", "right"];
 
 /// A parsed command.
@@ -68,9 +68,9 @@ impl Pop {
         if matches!(self.action, PopAction::Move(..)) { Resp::Nil } else { Resp::NilArray }
     }
 
-    /// Whether it needs several keys.
-    pub(crate) fn has_several_keys(&self) -> bool {
-        self.sources.len() > 1 || matches!(self.action, PopAction::Move(..))
+    /// Whether it takes one member from one key, which any request can carry.
+    pub(crate) fn takes_one(&self) -> bool {
+        self.sources.len() == 1 && matches!(self.action, PopAction::One | PopAction::Many(1))
     }
 
     /// Whether none of the keys exists. An error counts as no.
@@ -82,16 +82,19 @@ impl Pop {
     /// The step that takes the member, if the command needs no other.
     pub(crate) fn single_step(&self) -> Option<ValueStep> {
         match (&self.sources[..], &self.action) {
-            ([source], PopAction::One) => {
+            ([source], PopAction::One | PopAction::Many(_)) => {
                 Some(ValueStep::new(source.clone(), self.removal().into()))
             }
             _ => None,
         }
     }
 
-    /// The reply for the outcome of [`Self::single_step`]. `None` if it has found no member.
-    pub(crate) fn step_reply(&self, outcome: StepOutcome) -> Result<Option<Resp>, Resp> {
-        Ok(self.reply(&self.sources[0], OpResult::try_from(outcome)?.members()))
+    /// The reply for the outcome of [`Self::single_step`].
+    pub(crate) fn step_reply(&self, outcome: StepOutcome) -> Resp {
+        match OpResult::try_from(outcome) {
+            Ok(result) => self.reply(&self.sources[0], result.members()).unwrap_or(self.nothing()),
+            Err(error) => error,
+        }
     }
 
     fn removal(&self) -> CollectionOp {

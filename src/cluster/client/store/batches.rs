@@ -1,0 +1,127 @@
+//! Requests with several commands for one slot. Cancelling the `withdrawal` of a write drops it, unless the owner has
+//! started it. It then fails with [`StoreError::Busy`].
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+use tokio_util::sync::CancellationToken;
+
+use super::{LocalReader, Store, StoreError, StoreFuture};
+use orbweb_delivery::event::{Event, Reply, RequestKind};
+use orbweb_protocol::peer::OperationBody;
+use orbweb_protocol::value::{
+    ScriptRequest, StepOutcome, ValueEdit, ValueKey, ValueQuery, ValueRead, ValueReply,
+    ValueRequest, ValueResponse, ValueStep, WriteBatch, run_reads,
+};
+
+type Outcomes = SmallVec<[StepOutcome; 1]>;
+
+impl Store {
+    /// Runs commands in order, with one commit. Returns the outcomes of the first ones, and at least of one; the others
+    /// haven't run.
+    pub async fn run_batch(
+        &self,
+        batch: WriteBatch,
+        withdrawal: &CancellationToken,
+    ) -> Result<Outcomes, StoreError> {
+        let request = match batch.command_lens.len() {
+            1 => ValueRequest::Run(batch.transaction),
+            _ => ValueRequest::Batch(batch),
+        };
+        match self.write_unless_withdrawn(request, withdrawal).await? {
+            ValueReply::Executed(outcomes) => Ok(outcomes),
+            _ => Err(StoreError::OutcomeUnknown),
+        }
+    }
+
+    /// Runs a script on the node of its slot's owner, and returns its reply. `None` if it must be sent again.
+    pub async fn run_script(
+        &self,
+        script: ScriptRequest,
+        withdrawal: &CancellationToken,
+    ) -> Result<Option<Bytes>, StoreError> {
+        match self.write_unless_withdrawn(ValueRequest::Script(script), withdrawal).await? {
+            ValueReply::Script(reply) => Ok(Some(reply)),
+            ValueReply::Conflict => Ok(None),
+            _ => Err(StoreError::OutcomeUnknown),
+        }
+    }
+
+    async fn write_unless_withdrawn(
+        &self,
+        request: ValueRequest,
+        withdrawal: &CancellationToken,
+    ) -> Result<ValueReply, StoreError> {
+        request.check()?;
+        let slot = request.slot(self.inner.slots)?;
+        let sent = self.send(RequestKind::Operation(OperationBody::Values(request.into())))?;
+        let id = sent.id;
+
+        let extract = |reply| if let Reply::Values(reply) = reply { Some(reply) } else { None };
+        let mut reply = StoreFuture::new(Ok(sent), extract, StoreError::OutcomeUnknown);
+        tokio::select! {
+            biased;
+            result = &mut reply => return result,
+            () = withdrawal.cancelled() => {}
+        }
+
+        if let Some(id) = id {
+            // This fails only when the node stops.
+            let _ignored = Box::pin(self.inner.engine.push(Event::Withdraw(id, slot))).await;
+        }
+        match reply.await? {
+            ValueReply::Conflict => Err(StoreError::Busy),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Runs steps that only read, in one slot and at one moment. Returns the outcomes of the first ones, and at least
+    /// one. Only the last may have a [rest](StepOutcome::rest).
+    pub async fn read_batch(&self, steps: &[&ValueStep]) -> Result<Outcomes, StoreError> {
+        if steps.len() > 1 {
+            match Box::pin(self.read_several(steps)).await {
+                // An owner of release 0.6 answers all or none.
+                Err(StoreError::TooLarge) => {}
+                result => return result,
+            }
+        }
+        Ok(smallvec![self.read_step(steps[0]).await?])
+    }
+
+    async fn read_several(&self, steps: &[&ValueStep]) -> Result<Outcomes, StoreError> {
+        let keys: Vec<_> = steps.iter().map(|step| step.key.clone()).collect();
+        let reads: Vec<_> = steps.iter().map(|step| ValueRead::of(step)).collect();
+        if let Some(outcomes) = self.run_reads_locally(&keys, &reads) {
+            return Ok(outcomes.into());
+        }
+
+        let extract =
+            |reply| if let Reply::Value(response) = reply { Some(response) } else { None };
+        let reads_members = steps.iter().any(|step| matches!(step.edit, ValueEdit::Collection(_)));
+        match self.query(ValueQuery::Batch { keys, reads }, extract).await? {
+            ValueResponse::Outcomes(outcomes) if !outcomes.is_empty() => Ok(outcomes.into()),
+            ValueResponse::States(states) if !reads_members => {
+                Ok(states.into_iter().map(StepOutcome::from).collect())
+            }
+            // Release 0.6 reads several collections at one moment only in a transaction.
+            _ => {
+                let mut batch = WriteBatch::default();
+                batch.push(steps.iter().copied().cloned());
+                match self.run(batch.transaction).await {
+                    Ok(None) | Err(StoreError::OutcomeUnknown) => Err(StoreError::ReadTimeout),
+                    Ok(Some(outcomes)) => Ok(outcomes),
+                    Err(error) => Err(error),
+                }
+            }
+        }
+    }
+
+    fn run_reads_locally(
+        &self,
+        keys: &[ValueKey],
+        reads: &[ValueRead],
+    ) -> Option<Vec<StepOutcome>> {
+        let LocalReader { state_machine, clock } = self.local_reader(keys)?;
+        let machine = state_machine.try_read()?;
+        let now = clock();
+        run_reads(keys, reads, |key| machine.try_read_value(key, now))
+    }
+}
