@@ -2,8 +2,8 @@
 //! invocation and its response, so a single Redis could have given all responses.
 //!
 //! Transactions append unique elements to lists, and read whole lists. The responses then reveal the order of all
-//! accesses to a list, and the check needs no search: these orders and that of real time must form no cycle (Kingsbury
-//! and Alvaro, "Elle", 2020).
+//! accesses to a list, and the check needs no search: these orders, that of real time and that of each pipeline must
+//! form no cycle (Kingsbury and Alvaro, "Elle", 2020).
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, bail, ensure};
@@ -46,6 +46,8 @@ pub(crate) enum Outcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub(crate) invoked: u64,
+    /// How many of the transactions right before it in the history are earlier ones of its pipeline.
+    pub(crate) pipeline_position: usize,
     pub(crate) steps: Vec<Step>,
     pub(crate) outcome: Outcome,
 }
@@ -69,7 +71,8 @@ pub(crate) fn check(history: &[Transaction]) -> anyhow::Result<()> {
         let returned = history[first].observations().map(|(returned, _)| returned);
         let later = &accesses[&second];
         let is_earlier = |it: &Access| later.iter().any(|other| it.precedes(other));
-        returned.is_some_and(|at| at < history[second].invoked)
+        let pipeline = second - history[second].pipeline_position..second;
+        returned.is_some_and(|at| at < history[second].invoked || pipeline.contains(&first))
             || accesses[&first].iter().any(is_earlier)
     };
     match find_cycle(accesses.keys().copied().collect(), precedes) {

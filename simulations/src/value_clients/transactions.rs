@@ -1,5 +1,5 @@
-//! Clients that run random scripts and transactions on lists with arbitrary names in one database. Their history must
-//! be strictly serializable.
+//! Clients that run pipelines of random commands, scripts and transactions on lists with arbitrary names in one
+//! database. Their history must be strictly serializable.
 mod request;
 
 use std::cell::RefCell;
@@ -22,6 +22,8 @@ use request::{Form, Request};
 /// The lists of a history: few enough that concurrent transactions conflict.
 const LISTS: usize = 12;
 const STEPS_MAX: usize = 8;
+/// Most pipelines are short, because the time of the check is quadratic in the number of transactions.
+const PIPELINE_LENS: [usize; 6] = [1, 1, 1, 2, 3, 5];
 /// Beginnings of key names: plain ones, some with hash tags, and those of queue libraries.
 const PREFIXES: [&str; 8] = ["", "cart:", "订单:", "{a}", "{b}", "{}", "rq:", "shop_queues:"];
 
@@ -72,8 +74,19 @@ impl TransactionHistory {
         invoked.map(truncate).collect()
     }
 
-    fn generate(&mut self, rng: &mut StdRng) -> Request {
-        let count = rng.random_range(1..=STEPS_MAX);
+    fn generate_pipeline(&mut self, rng: &mut StdRng) -> Vec<Request> {
+        let len = PIPELINE_LENS[rng.random_range(0..PIPELINE_LENS.len())];
+        let request = |_| match len > 1 && rng.random_bool(0.5) {
+            true => self.generate(Form::Command, 1, rng),
+            false => {
+                let form = Form::ATOMIC[rng.random_range(0..Form::ATOMIC.len())];
+                self.generate(form, rng.random_range(1..=STEPS_MAX.div_ceil(len)), rng)
+            }
+        };
+        (0..len).map(request).collect()
+    }
+
+    fn generate(&mut self, form: Form, count: usize, rng: &mut StdRng) -> Request {
         let step = |_| {
             let list = rng.random_range(0..LISTS);
             self.next_element += 1;
@@ -84,11 +97,11 @@ impl TransactionHistory {
             }
         };
         let steps = (0..count).map(step).collect();
-        Request { form: Form::ALL[rng.random_range(0..Form::ALL.len())], steps }
+        Request { form, steps }
     }
 }
 
-/// A client of one node. It runs one transaction at a time, and records each.
+/// A client of one node. It runs one pipeline at a time, and records each transaction.
 pub(super) struct TransactionClient {
     pub(super) connection: NodeConnection,
     pub(super) history: Rc<RefCell<TransactionHistory>>,
@@ -110,8 +123,8 @@ impl TransactionClient {
                 return Ok(());
             }
             if self.connection.open().await.is_ok() {
-                let request = self.history.borrow_mut().generate(&mut rng);
-                self.invoke(&request).await?;
+                let pipeline = self.history.borrow_mut().generate_pipeline(&mut rng);
+                self.invoke(&pipeline).await?;
             }
         }
     }
@@ -123,7 +136,7 @@ impl TransactionClient {
             (node_name(self.connection.node), Instant::now() + FINAL_READ_TIMEOUT);
         loop {
             self.connection.open().await.with_context(|| format!("the Redis port of {node}"))?;
-            if self.invoke(&request).await? {
+            if self.invoke(std::slice::from_ref(&request)).await? {
                 return Ok(());
             }
             ensure!(
@@ -134,29 +147,39 @@ impl TransactionClient {
         }
     }
 
-    /// Returns whether the transaction was acknowledged.
-    async fn invoke(&mut self, request: &Request) -> anyhow::Result<bool> {
+    /// Returns whether a transaction was acknowledged.
+    async fn invoke(&mut self, pipeline: &[Request]) -> anyhow::Result<bool> {
         let node = self.connection.node;
-        let (index, database, commands) = {
-            let (mut history, steps) = (self.history.borrow_mut(), request.steps.clone());
+        let first = self.history.borrow().transactions.len();
+        let database = self.history.borrow().database;
+        let mut encoded = Vec::new();
+        for (pipeline_position, request) in pipeline.iter().enumerate() {
+            let mut history = self.history.borrow_mut();
             history.transactions.push(Transaction {
                 invoked: now_us(),
-                steps,
+                pipeline_position,
+                steps: request.steps.clone(),
                 outcome: Outcome::Unknown,
             });
             history.origins.push((node, request.form));
-            (history.origins.len() - 1, history.database, request.encode(&history.names))
-        };
-        let Some(replies) = self.connection.call(database, &commands).await else {
+            encoded.push(request.encode(&history.names));
+        }
+
+        let Some(mut all_replies) = self.connection.call(database, &encoded.concat()).await else {
             return Ok(false);
         };
-        let outcome = (request.decode(&replies, now_us()))
-            .with_context(|| format!("{commands:?} at {} got {replies:?}", node_name(node)))?;
-        let is_acknowledged = matches!(outcome, Outcome::Committed(..));
+
+        let mut is_acknowledged = false;
+        for (index, (request, commands)) in (first..).zip(pipeline.iter().zip(encoded)) {
+            let replies: Vec<_> = all_replies.drain(..commands.len()).collect();
+            let outcome = (request.decode(&replies, now_us()))
+                .with_context(|| format!("{commands:?} at {} got {replies:?}", node_name(node)))?;
+            is_acknowledged |= matches!(outcome, Outcome::Committed(..));
+            self.history.borrow_mut().transactions[index].outcome = outcome;
+        }
         if is_acknowledged {
             self.observer.borrow_mut().observe_ack(node);
         }
-        self.history.borrow_mut().transactions[index].outcome = outcome;
         Ok(is_acknowledged)
     }
 }

@@ -19,18 +19,36 @@ fn read(list: List, elements: &[Element]) -> (Step, Observation) {
 /// A transaction that takes 5 units of time.
 fn committed(invoked: u64, pairs: &[(Step, Observation)]) -> Transaction {
     let (steps, observations) = pairs.iter().cloned().unzip();
-    Transaction { invoked, steps, outcome: Outcome::Committed(invoked + 5, observations) }
+    Transaction {
+        pipeline_position: 0,
+        invoked,
+        steps,
+        outcome: Outcome::Committed(invoked + 5, observations),
+    }
 }
 
 /// Appends 1 to `A` and 2 to `B`.
 fn both(invoked: u64, outcome: Outcome) -> Transaction {
-    Transaction { invoked, steps: vec![Step::Append(A, 1), Step::Append(B, 2)], outcome }
+    Transaction {
+        pipeline_position: 0,
+        invoked,
+        steps: vec![Step::Append(A, 1), Step::Append(B, 2)],
+        outcome,
+    }
 }
 
 #[track_caller]
 fn assert_fails(history: &[Transaction], cause: &str) {
     let error = format!("{:#}", check(history).unwrap_err());
     assert!(error.contains(cause), "{error}");
+}
+
+#[test]
+fn a_read_must_not_overtake_a_write_of_its_pipeline() {
+    let writer = committed(0, &[append(A, 1, 1)]);
+    let reader = committed(0, &[read(A, &[])]);
+    check(&[writer.clone(), reader.clone()]).unwrap();
+    assert_fails(&[writer, Transaction { pipeline_position: 1, ..reader }], "not serializable");
 }
 
 #[test]
@@ -128,7 +146,12 @@ fn serial_history(rng: &mut StdRng) -> Vec<Transaction> {
             true => Outcome::Unknown,
             false => Outcome::Committed(instant + rng.random_range(0..50), observations),
         };
-        history.push(Transaction { invoked: instant - rng.random_range(0..50), steps, outcome });
+        history.push(Transaction {
+            pipeline_position: 0,
+            invoked: instant - rng.random_range(0..50),
+            steps,
+            outcome,
+        });
     }
     history.shuffle(rng);
     history

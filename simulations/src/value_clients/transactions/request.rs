@@ -15,6 +15,8 @@ const SCRIPT: &str = "local\nreplies={}\nfor\ni=1,#ARGV,2\ndo\n\
 /// A way to make steps atomic in Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
+    /// One step as a plain command.
+    Command,
     Multi,
     Script,
     /// A script that declares no keys.
@@ -26,7 +28,8 @@ pub(super) enum Form {
 }
 
 impl Form {
-    pub(super) const ALL: [Self; 5] =
+    /// The forms for any number of steps.
+    pub(super) const ATOMIC: [Self; 5] =
         [Self::Multi, Self::Script, Self::UndeclaredScript, Self::MultiWithScripts, Self::Watch];
 }
 
@@ -58,7 +61,9 @@ impl Request {
                 _ => format!("EVAL {SCRIPT} {} {}{pairs}", steps.len(), keys(steps)),
             }
         };
-        if matches!(self.form, Form::Script | Form::UndeclaredScript) {
+        if self.form == Form::Command {
+            return vec![command(&self.steps[0])];
+        } else if matches!(self.form, Form::Script | Form::UndeclaredScript) {
             return vec![script(&self.steps)];
         }
         let (watched, queued) = self.steps.split_at(self.watched_steps());
@@ -77,7 +82,8 @@ impl Request {
             [.., Resp::NilArray] if watched > 0 => return Ok(Outcome::Refused),
             [.., last] if is_refusal(last) => return Ok(Outcome::Refused),
             [.., last] if is_error(last) => return Ok(Outcome::Unknown),
-            [earlier @ .., Resp::Array(results)] => (earlier, results),
+            [_] if self.form == Form::Command => (&[][..], replies),
+            [earlier @ .., Resp::Array(results)] => (earlier, &results[..]),
             _ => bail!("I18: the last reply is no array"),
         };
         if !results.is_empty() && results.iter().all(is_refusal) {
