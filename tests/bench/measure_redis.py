@@ -9,6 +9,9 @@ with a replica and `WAIT 1` after each write or pipeline of writes. `redis-bench
 a client in this file sends those. Clients connect to the primary or the database's owner, and in another run to the
 other node. The one subscriber connects to the server that they don't use. CPU is the total of all servers, including
 their idle usage. The clients share this machine's cores. The p99 is that of a request or of a whole pipeline.
+
+DISTANCE sends pipelines on one connection, with a round trip of about 2 ms to a single Redis, or between three nodes.
+Its client is beside a node that doesn't own the database. This process delays the packets.
 """
 
 import argparse
@@ -16,6 +19,7 @@ import asyncio
 import contextlib
 import csv
 import hashlib
+import itertools
 import pathlib
 import random
 import select
@@ -32,16 +36,28 @@ from harness.benchmark import add_int_options, machine, parser, print_results
 from harness.node import BINARY
 from harness.programs import program
 from harness.redis import RedisClient, owner_first, redis_cluster, redis_server, request
+from harness.redis_distance import DelayRelay, distant_nodes
 
 # Rounds per client in a calibration run, which shows how many requests fit into the time.
 TRIAL_TURNS = 20
-COMMANDS = ("GET", "SET", "PUBLISH", "INCR", "SCRIPT", "JOB")
+COMMANDS = ("GET", "SET", "PUBLISH", "INCR", "SCRIPT", "JOB", "DISTANCE")
 WRITES = ("SET", "INCR", "SCRIPT")
 SCRIPT = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 3600) return n"
 # With several workers, one is always blocked when a job is pushed.
 WORKERS = 4
 # The key format of `redis-benchmark`.
 KEY = "key:{:012}"
+ONE_WAY_DELAY_S = 0.001
+READ_AND_WRITE = request("GET", "session") + request("EXPIRE", "session", 3600)
+# What a pipeline repeats, and the replies.
+DISTANT_UNITS = {
+    "GET and EXPIRE": (READ_AND_WRITE, b"$1\r\nv\r\n:1\r\n"),
+    "MULTI": (
+        request("MULTI") + READ_AND_WRITE + request("EXEC"),
+        b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n$1\r\nv\r\n:1\r\n",
+    ),
+    "MGET": (request("MGET", "session", "session"), request("v", "v")),
+}
 
 
 @dataclass
@@ -79,7 +95,7 @@ def connections_of(command: str, options: argparse.Namespace) -> int:
 
 
 def pipelines_of(command: str, options: argparse.Namespace) -> list[int]:
-    return {"INCR": [1, options.incr_pipeline], "JOB": [1]}.get(command, [1, options.pipeline])
+    return {"INCR": [1, options.incr_pipeline], "JOB": [1], "DISTANCE": []}.get(command, [1, options.pipeline])
 
 
 def p99_ms(latencies: list[float]) -> float:
@@ -218,8 +234,33 @@ async def start_systems(
     return systems
 
 
+async def measure_distance(options: argparse.Namespace) -> dict[str, float]:
+    """The median time of each pipeline at each system, in milliseconds."""
+    times: dict[str, list[float]] = {}
+    async with contextlib.AsyncExitStack() as stack:
+        relay = DelayRelay((await stack.enter_async_context(redis_server())).port, ONE_WAY_DELAY_S)
+        await relay.start(stack)
+        ports = {"one Redis": relay.port}
+        others = [(f"three nodes of {binary}", binary.resolve()) for binary in options.baseline]
+        for name, binary in [("three nodes", BINARY), *others]:
+            nodes, _ = await stack.enter_async_context(distant_nodes(3, ONE_WAY_DELAY_S, binary=binary))
+            ports[name] = nodes[-1].redis_port
+
+        count = options.distant_pipeline
+        for _, unit, system in itertools.product(range(options.rounds), DISTANT_UNITS, ports):
+            requests, replies = (part * count for part in DISTANT_UNITS[unit])
+            with contextlib.closing(await RedisClient.connect(ports[system])) as client:
+                assert await client("SET", "session", "v") == "OK"
+                started = time.monotonic()
+                client.writer.write(requests)
+                assert await asyncio.wait_for(client.reader.readexactly(len(replies)), 120) == replies
+                times.setdefault(f"{count} {unit} at a distance, {system}", []).append(time.monotonic() - started)
+    return {case: statistics.median(seconds) * 1000 for case, seconds in times.items()}
+
+
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
     found: dict[str, Any] = {"machine": machine(), "clients": options.clients, "bytes": options.size, "cases": {}}
+    found["distance_ms"] = await measure_distance(options) if "DISTANCE" in options.commands else {}
     async with contextlib.AsyncExitStack() as stack:
         systems = await start_systems(stack, options.baseline, both_nodes=True)
         for system in systems:
@@ -243,6 +284,7 @@ def main() -> None:
         "clients": (50, "connections"),
         "pipeline": (16, "requests that a connection sends at once, in the cases with pipelining"),
         "incr_pipeline": (100, "the same for INCR"),
+        "distant_pipeline": (500, "the same for DISTANCE"),
         "size": (100, "bytes of a value, a message and a job"),
         "keys": (10_000, "different keys"),
     }
@@ -255,6 +297,7 @@ def main() -> None:
         (case, f"{it['per_second']:>9,.0f} a second, {it['cpu_us']:6.2f} µs of CPU for each, p99 {it['p99_ms']:.2f} ms")
         for case, it in found["cases"].items()
     ]
+    rows += [(case, f"{ms:.1f} ms") for case, ms in found["distance_ms"].items()]
     print_results(found, rows, options.json)
 
 

@@ -81,12 +81,13 @@ RUNS = {
             for mode in ("stopped", "killed")
         ),
     ],
-    "redis --seconds 0 --rounds 1 --clients 4 --keys 50 --incr-pipeline 16": [
+    "redis --seconds 0 --rounds 1 --clients 4 --keys 50 --incr-pipeline 16 --distant-pipeline 5": [
         (f"{command}, {pipeline} at once, {system}", r"[\d,]+ a second, +[\d.]+ µs")
         for command in ("GET", "SET", "PUBLISH", "INCR", "SCRIPT", "JOB")
         for pipeline in ((1,) if command == "JOB" else (1, 16))
         for system in ("one Redis", "Redis and replica", "one node", "two nodes", "two nodes, not at the owner")
-    ],
+    ]
+    + [(f"5 MULTI at a distance, {system}", r"[\d.]+ ms") for system in ("one Redis", "three nodes")],
     "redis_copy --keys 50": [(f"50 {kind}", r"[\d.]+ s") for kind in ("strings", "hashes of three fields")],
     "restart --restarts 1 --nodes 2": [("longest wait, with data_dir", r"p50 \d+ ms, max \d+ ms")],
     "offline --kills 1 --users 6": [
