@@ -4,7 +4,7 @@ use mlua::{Lua, Table, Value};
 
 use crate::resp::Resp;
 
-/// Maximum nesting depth of tables, in a reply or in JSON.
+/// Maximum nesting depth of tables, in a reply or in MessagePack.
 pub(super) const DEPTH_MAX: usize = 100;
 /// Bytes charged for each item of a result. This also bounds the number of items.
 const ITEM_BYTES: usize = 1024;

@@ -1,30 +1,50 @@
 //! `cjson.encode` and `cjson.decode`, configured as in Redis.
 mod decode;
 
-use mlua::{Error, Lua, LuaString, Table, Value};
+use mlua::{Error, Function, Lua, LuaString, Table, Value};
 
 use super::budget::ScriptBudget;
-use super::convert::DEPTH_MAX;
 pub(super) use decode::decode;
 use orbweb_protocol::value::VALUE_BYTES_MAX;
 
+/// The maximum nesting depth. That many calls would overflow a thread's stack, so neither direction is recursive.
+const DEPTH_MAX: usize = 1000;
 /// A sparse array is rejected if it is longer than this and less than half full.
 const SPARSE_LEN_MAX: usize = 10;
 
 pub(super) fn encode(lua: &Lua, budget: &ScriptBudget, value: &Value) -> mlua::Result<LuaString> {
-    let mut writer = Encoder { lua, budget, out: Vec::new() };
-    writer.value(value, 0)?;
+    let mut writer = Encoder {
+        lua,
+        budget,
+        next: lua.globals().raw_get("next")?,
+        open: Vec::new(),
+        out: Vec::new(),
+    };
+    writer.value(value)?;
+    while let Some(table) = writer.open.pop() {
+        writer.next_item(table)?;
+    }
     lua.create_string(writer.out)
 }
 
 struct Encoder<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
+    /// Lua's own function, which no script can replace.
+    next: Function,
+    open: Vec<OpenTable>,
     out: Vec<u8>,
 }
 
+/// A table whose end wasn't written yet.
+enum OpenTable {
+    Array { table: Table, written: usize, len: usize },
+    Object { table: Table, last_key: Value },
+}
+
 impl Encoder<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+    /// Writes a scalar, or the start of a table.
+    fn value(&mut self, value: &Value) -> mlua::Result<()> {
         self.budget.spend(1)?;
         match value {
             Value::Nil | Value::LightUserData(_) => self.write(b"null"),
@@ -36,12 +56,19 @@ impl Encoder<'_> {
                 self.write(&self.to_lua_string(value)?.as_bytes())
             }
             Value::String(text) => self.quoted(&text.as_bytes()),
-            Value::Table(_) if depth == DEPTH_MAX => {
+            Value::Table(_) if self.open.len() == DEPTH_MAX => {
                 Err(serialize_error("table: excessive nesting"))
             }
             Value::Table(table) => match self.array_len(table)? {
-                0 => self.object(table, depth + 1),
-                len => self.array(table, len, depth + 1),
+                0 => {
+                    self.open
+                        .push(OpenTable::Object { table: table.clone(), last_key: Value::Nil });
+                    self.write(b"{")
+                }
+                len => {
+                    self.open.push(OpenTable::Array { table: table.clone(), written: 0, len });
+                    self.write(b"[")
+                }
             },
             other => Err(serialize_error(&format!("{}: type not supported", other.type_name()))),
         }
@@ -59,24 +86,30 @@ impl Encoder<'_> {
         if is_sparse { Err(serialize_error("table: excessively sparse array")) } else { Ok(len) }
     }
 
-    fn array(&mut self, table: &Table, len: usize, depth: usize) -> mlua::Result<()> {
-        for index in 1..=len {
-            self.write(if index == 1 { b"[" } else { b"," })?;
-            self.value(&table.raw_get(index)?, depth)?;
-        }
-        self.write(b"]")
-    }
+    /// Writes the next item of a table, or its end.
+    fn next_item(&mut self, mut open: OpenTable) -> mlua::Result<()> {
+        let item = match &mut open {
+            OpenTable::Array { written, len, .. } if written == len => return self.write(b"]"),
+            OpenTable::Array { table, written, .. } => {
+                self.write(if *written == 0 { b"" } else { b"," })?;
+                *written += 1;
+                table.raw_get(*written)?
+            }
+            OpenTable::Object { table, last_key } => {
+                let (key, item): (Value, Value) = self.next.call((&*table, &*last_key))?;
+                if key.is_nil() {
+                    return self.write(b"}");
+                }
+                self.write(if last_key.is_nil() { b"" } else { b"," })?;
+                self.quoted(&self.to_lua_string(&key)?.as_bytes())?;
+                self.write(b":")?;
+                *last_key = key;
+                item
+            }
+        };
 
-    fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        self.write(b"{")?;
-        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
-            let (key, value) = pair?;
-            self.write(if index == 0 { b"" } else { b"," })?;
-            self.quoted(&self.to_lua_string(&key)?.as_bytes())?;
-            self.write(b":")?;
-            self.value(&value, depth)?;
-        }
-        self.write(b"}")
+        self.open.push(open);
+        self.value(&item)
     }
 
     fn to_lua_string(&self, value: &Value) -> mlua::Result<LuaString> {

@@ -65,7 +65,7 @@ impl Sandbox {
 /// `sandbox.lua`, compiled once.
 static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let lua = Lua::new();
-    let compiled = lua.load(include_str!("sandbox.lua")).into_function();
+    let compiled = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").into_function();
     compiled.expect("sandbox.lua compiles").dump(true)
 });
 

@@ -102,6 +102,24 @@ fn scripts_that_exceed_the_memory_limit_are_aborted() {
 }
 
 #[test]
+fn json_may_have_a_thousand_levels() {
+    let source = "return cjson.encode(cjson.decode(ARGV[1]))";
+    let deepest = format!("{}1{}", r#"{"a":[0,"#.repeat(500), "]}".repeat(500));
+    assert_eq!(sandbox::run(&mut attempt(source, &[&deepest])), Ok(Resp::bulk(&deepest)));
+    assert_fails(
+        sandbox::run(&mut attempt(source, &[&format!("[{deepest}]")])),
+        "too many nested",
+        source,
+    );
+}
+
+#[test]
+fn errors_of_wrapped_functions_name_no_source_file() {
+    let source = "return unpack({}, 1, 1e5)";
+    assert_fails(sandbox::run(&mut attempt(source, &[])), "ERR sandbox:", source);
+}
+
+#[test]
 fn library_functions_reject_input_that_would_block_in_c() {
     for (source, expected) in [
         ("table.insert({}, -2^31, 1)", "out of bounds"),

@@ -2,10 +2,8 @@
 //! A script has often popped a job before it decodes it, so a refusal would lose the job.
 use mlua::{Error, Lua, Table, Value};
 
+use super::DEPTH_MAX;
 use crate::script::budget::ScriptBudget;
-
-/// The maximum nesting depth. The parser is recursive.
-const DEPTH_MAX: usize = 128;
 
 pub(in crate::script) fn decode(
     lua: &Lua,
@@ -13,7 +11,7 @@ pub(in crate::script) fn decode(
     text: &[u8],
 ) -> mlua::Result<Value> {
     let mut parser = Parser { lua, budget, rest: text, len: text.len() };
-    let value = parser.value(0)?;
+    let value = parser.document()?;
     if parser.rest.trim_ascii_start().is_empty() {
         Ok(value)
     } else {
@@ -28,17 +26,46 @@ struct Parser<'a> {
     len: usize,
 }
 
-impl Parser<'_> {
-    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
-        self.budget.spend(1)?;
-        if depth > DEPTH_MAX {
-            return Err(Error::runtime("Found too many nested data structures"));
-        }
+/// An array or an object whose end wasn't read yet.
+struct OpenTable {
+    table: Table,
+    is_object: bool,
+    is_empty: bool,
+}
 
-        if self.take(b"{") {
-            self.table(b"}", |parser, table| parser.field(table, depth + 1))
-        } else if self.take(b"[") {
-            self.table(b"]", |parser, table| table.raw_push(parser.value(depth + 1)?))
+impl Parser<'_> {
+    fn document(&mut self) -> mlua::Result<Value> {
+        let mut open = Vec::new();
+        let root = self.value(&mut open)?;
+
+        while let Some(parent) = open.last_mut() {
+            if self.take(if parent.is_object { b"}" } else { b"]" }) {
+                open.pop();
+                continue;
+            } else if !std::mem::take(&mut parent.is_empty) && !self.take(b",") {
+                return Err(self.expected("comma"));
+            }
+
+            let table = parent.table.clone();
+            match parent.is_object {
+                true => table.raw_set(self.name()?, self.value(&mut open)?)?,
+                false => table.raw_push(self.value(&mut open)?)?,
+            }
+        }
+        Ok(root)
+    }
+
+    /// Reads a scalar, or the start of a table.
+    fn value(&mut self, open: &mut Vec<OpenTable>) -> mlua::Result<Value> {
+        self.budget.spend(1)?;
+        let is_object = self.take(b"{");
+        if is_object || self.take(b"[") {
+            if open.len() == DEPTH_MAX {
+                return Err(Error::runtime("Found too many nested data structures"));
+            }
+            let table = self.lua.create_table()?;
+            open.push(OpenTable { table: table.clone(), is_object, is_empty: true });
+            Ok(Value::Table(table))
         } else if self.take(b"\"") {
             self.string()
         } else if self.take(b"true") {
@@ -52,24 +79,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads the items of an array or an object, and its `end`.
-    fn table(
-        &mut self,
-        end: &[u8],
-        item: impl Fn(&mut Self, &Table) -> mlua::Result<()>,
-    ) -> mlua::Result<Value> {
-        let table = self.lua.create_table()?;
-        let mut is_first = true;
-        while !self.take(end) {
-            if !std::mem::take(&mut is_first) && !self.take(b",") {
-                return Err(self.expected("comma"));
-            }
-            item(self, &table)?;
-        }
-        Ok(Value::Table(table))
-    }
-
-    fn field(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+    /// Reads the name of a field, and its colon.
+    fn name(&mut self) -> mlua::Result<Value> {
         if !self.take(b"\"") {
             return Err(self.expected("object key string"));
         }
@@ -77,7 +88,7 @@ impl Parser<'_> {
         if !self.take(b":") {
             return Err(self.expected("colon"));
         }
-        table.raw_set(name, self.value(depth)?)
+        Ok(name)
     }
 
     fn string(&mut self) -> mlua::Result<Value> {
