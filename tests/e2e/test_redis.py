@@ -70,7 +70,7 @@ async def test_subscribers_get_the_same_messages_as_from_redis(version: int):
             await subscriber.assert_same_messages()
             query = pick(
                 [["NUMPAT"], ["CHANNELS"], ["CHANNELS", "a*"], ["SHARDCHANNELS"], ["CHANNELS", 1, 2]]
-                + [["NUMSUB", *names], ["SHARDNUMSUB", *names]]
+                + [["SHARDCHANNELS", "a*"], ["NUMSUB", *names], ["SHARDNUMSUB", *names]]
             )
             await publisher.assert_same_replies(
                 [[pick(["PUBLISH", "SPUBLISH"]), pick(names), pick(names)], ["PUBSUB", *query]]

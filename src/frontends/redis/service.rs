@@ -31,6 +31,7 @@ impl RedisService {
     /// Creates the service and registers its metrics in `registry`.
     pub fn new(context: RedisContext, registry: &mut Registry) -> Self {
         context.bus.set_syntax(BusSpace::Redis, glob::SYNTAX);
+        context.bus.set_syntax(BusSpace::RedisSharded, glob::SYNTAX);
         let (counts, unknown) = (CommandCounts::default(), UnknownCommands::new(registry));
         let scripts = Scripts::new(
             context.store.clone(),
