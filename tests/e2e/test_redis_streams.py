@@ -52,6 +52,19 @@ async def test_all_blocked_readers_get_each_entry_in_order_through_a_kill() -> N
         assert "no consumer groups" in str(await writer("XGROUP", "CREATE", "events", "workers", "$"))
 
 
+async def test_the_info_of_a_stream_has_the_same_fields_as_from_redis() -> None:
+    async def info(client: RedisClient, command: list[object]) -> object:
+        _, reply = await client.pipeline([command, ["XINFO", "STREAM", "s"]])
+        names = b"length last-generated-id groups first-entry last-entry".split()
+        return [reply[reply.index(name) + 1] for name in names] if isinstance(reply, list) else reply
+
+    async with redis_cluster(1, more=FEW_SLOTS) as c, redis_server() as server:
+        client, reference = [await RedisClient.connect(port) for port in (c[0].redis_port, server.port)]
+        additions = [["XADD", "s", f"1-{number}", "a", number] for number in range(3)]
+        for command in (["PING"], *additions, ["XDEL", "s", "1-2"], ["XTRIM", "s", "MAXLEN", 0], ["SET", "s", 1]):
+            assert await info(client, command) == await info(reference, command)
+
+
 async def test_a_reader_that_is_far_behind_gets_the_entries_in_several_replies() -> None:
     async with redis_cluster(1) as c:
         [client] = await connect(c)

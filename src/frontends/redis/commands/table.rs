@@ -26,6 +26,7 @@ use orbweb_protocol::collection::End::{Back, Front};
 
 const NO_KEY: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
 const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+const KEY_OF_SUBCOMMAND: KeyPositions = KeyPositions { first: 2, last: 2, step: 1 };
 const TWO_KEYS: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
 const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
 const KEYS_AND_TIMEOUT: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
@@ -171,6 +172,8 @@ pub(super) static COMMANDS: &[RedisCommand] = &[
     keyed("xlen", 2, ONE_KEY, Read(streams::xlen)),
     keyed("xrange", -4, ONE_KEY, Read(|call| streams::xrange(call, false))),
     keyed("xrevrange", -4, ONE_KEY, Read(|call| streams::xrange(call, true))),
+    keyless("xinfo", -2, Container),
+    keyed("xinfo|stream", -3, KEY_OF_SUBCOMMAND, Read(streams::info::xinfo_stream)),
     keyless("xread", -4, Read(streams::read::xread)),
     // Expiry
     keyed("ttl", 2, ONE_KEY, Read(|call| expiry::ttl(call, EX))),

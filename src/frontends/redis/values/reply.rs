@@ -3,7 +3,7 @@ use std::convert::identity;
 
 use bytes::Bytes;
 
-use super::collections::{ReplyBuilder, scan_reply};
+use super::collections::{ReplyBuilder, scan_reply, streams};
 use crate::errors::{NOT_AN_INTEGER, OVERFLOW, WRONG_TYPE};
 use crate::resp::Resp;
 use orbweb_protocol::collection::CollectionKind;
@@ -41,6 +41,8 @@ pub enum ReplyKind {
     Collection(ReplyBuilder),
     /// A page of a scan of a collection, with the members that match a pattern.
     Scan(CollectionKind, Option<Bytes>),
+    /// The fields of `XINFO STREAM`.
+    StreamInfo,
 }
 
 impl ReplyKind {
@@ -54,6 +56,7 @@ impl ReplyKind {
             Self::WriteCount => Resp::count(outcomes.filter(StepOutcome::is_done).count()),
             Self::ExistingCount => Resp::count(outcomes.filter_map(|it| it.previous).count()),
             Self::Values => Resp::Array(outcomes.map(|it| string(it.previous).into()).collect()),
+            Self::StreamInfo => streams::info::reply(outcomes).unwrap_or_else(identity),
             _ => outcomes.last().map_or(Resp::Nil, |outcome| self.build_single(outcome)),
         }
     }

@@ -1,4 +1,6 @@
-//! Streams without consumer groups: `XADD`, `XTRIM`, `XDEL`, `XLEN`, `XRANGE` and `XREVRANGE`. `read.rs` has `XREAD`.
+//! Streams without consumer groups: `XADD`, `XTRIM`, `XDEL`, `XLEN`, `XRANGE` and `XREVRANGE`. `read.rs` has `XREAD`,
+//! and `info.rs` has `XINFO STREAM`.
+pub(crate) mod info;
 pub(crate) mod read;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
