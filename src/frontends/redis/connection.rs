@@ -68,6 +68,7 @@ impl PortService for RedisService {
                 let (saved, subscriber) = *resumed;
                 connection.session.restore(saved);
                 connection.session.subscriptions.restore(subscriber);
+                connection.session.update_master_watch();
             }
             let result = connection.serve().await;
             connection.session.subscriptions.clear().await;
@@ -328,8 +329,18 @@ impl RedisConnection {
             let event = self.socket.next_event(true).await?;
             return self.handle_event(event);
         };
+
+        let context = &self.session.service.context;
+        let switch = async {
+            let watch = self.session.master_watch.as_deref_mut()?;
+            Some((watch.next_switch(context).await, watch))
+        };
         tokio::select! {
             biased;
+            Some((switch, watch)) = switch => {
+                watch.write(&switch, &context.sentinel_name, self.session.version, &mut self.socket.output);
+                Ok(())
+            }
             event = self.socket.next_event(true) => self.handle_event(event?),
             () = subscriber.ready() => Ok(()),
         }

@@ -157,6 +157,12 @@ impl RedisSubscriptions {
         Resp::Push(vec![action, name, Resp::count(count)])
     }
 
+    pub(super) fn contains(&self, pubsub_type: PubSubType, name: &[u8]) -> bool {
+        self.subscriber
+            .as_ref()
+            .is_some_and(|subscriber| subscriber.is_subscribed(pubsub_type.topic(name)))
+    }
+
     pub(super) fn count(&self, pubsub_type: PubSubType) -> usize {
         let BusTopic { space, kind, .. } = pubsub_type.topic(b"");
         self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(space, kind))

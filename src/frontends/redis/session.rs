@@ -35,6 +35,7 @@ use orbweb_client::store::set_timeout;
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
 use orbweb_protocol::value::{ClusterLayout, Layout};
 use pipelined::Completion;
+use sentinel::switches::MasterWatch;
 use transaction::RedisTransaction;
 
 /// Size limits of a request. They allow several of the largest values.
@@ -58,6 +59,10 @@ pub struct RedisSession {
     is_read_only: bool,
     /// Whether the client can use another node, through Sentinel or as a cluster client.
     fails_over: bool,
+    /// Whether it uses this connection only as one to a sentinel.
+    is_sentinel: bool,
+    /// `None` unless it has subscribed to the events of a sentinel.
+    pub(super) master_watch: Option<Box<MasterWatch>>,
     /// How long its commands wait for the cluster.
     pub(super) outage_wait: Duration,
     last_command: Option<&'static str>,
@@ -107,6 +112,8 @@ impl RedisSession {
 
         Self {
             fails_over,
+            is_sentinel: false,
+            master_watch: None,
             outage_wait,
             version: RespVersion::Two,
             database: 0,
@@ -159,6 +166,7 @@ impl RedisSession {
                 return Ok((RequestOutcome::Accepted, Some(self.reject(rejection, args)?)));
             }
         };
+        self.is_sentinel |= sentinel::is_handshake(self.last_command, command.name);
         self.last_command = Some(command.name);
         if self.must_wait_for_cluster(command) {
             return Ok((RequestOutcome::WaitForCluster, None));
@@ -255,12 +263,14 @@ impl RedisSession {
                 self.subscriptions
                     .subscribe(new_subscriber, pubsub_type, &args[1..], self.version, out)
                     .await;
+                self.update_master_watch();
                 return RequestOutcome::Accepted;
             }
             CommandKind::Unsubscribe(pubsub_type)
                 if self.pipeline.try_start_subscription_change() =>
             {
                 self.subscriptions.unsubscribe(pubsub_type, &args[1..], self.version, out).await;
+                self.update_master_watch();
                 return RequestOutcome::Accepted;
             }
             _ if !is_idle => return RequestOutcome::WaitForBatch,
@@ -288,6 +298,7 @@ impl RedisSession {
                 // A client that has logged in with another key must not keep what only the earlier one allowed.
                 if command.name == "reset" || !self.rights.is_some_and(|rights| rights.read) {
                     self.subscriptions.clear().await;
+                    self.update_master_watch();
                 }
                 reply
             }

@@ -1,12 +1,20 @@
 //! Sentinel emulation. Each node reports itself as the master and its peers as other sentinels. So a client with a list
 //! of nodes finds a live one when its own node fails. A node that can't serve reports no master, so that the client
-//! asks the next one.
+//! asks the next one. `switches.rs` notifies the clients that wait for an event.
+pub(crate) mod switches;
+
 use rand::seq::IndexedRandom as _;
 
 use super::RedisSession;
 use crate::context::RedisContext;
 use crate::resp::Resp;
 use orbweb_config::HostPort;
+
+/// Whether a client opens its connection as one to a sentinel. StackExchange.Redis then requires that mode in `INFO`,
+/// and refuses it on its other connections, which send `CLIENT` or `CONFIG` first.
+pub(super) fn is_handshake(previous_command: Option<&str>, command: &str) -> bool {
+    command == "sentinel|masters" && matches!(previous_command, None | Some("auth" | "hello"))
+}
 
 /// Returns the address that clients should use, if there is one.
 fn current_master(context: &RedisContext) -> Option<HostPort> {

@@ -18,6 +18,8 @@ pub struct SavedRedisSession {
     is_read_only: bool,
     #[serde(default)]
     fails_over: bool,
+    #[serde(default)]
+    is_sentinel: bool,
     transaction: SavedTransaction,
 }
 
@@ -39,6 +41,7 @@ impl RedisSession {
             names: self.names.clone(),
             is_read_only: self.is_read_only,
             fails_over: self.fails_over,
+            is_sentinel: self.is_sentinel,
             transaction: self.transaction.save(),
         }
     }
@@ -47,6 +50,7 @@ impl RedisSession {
         self.version = if saved.is_resp3 { RespVersion::Three } else { RespVersion::Two };
         (self.database, self.rights, self.names) = (saved.database, saved.rights, saved.names);
         self.is_read_only = saved.is_read_only;
+        self.is_sentinel = saved.is_sentinel;
         if saved.fails_over {
             self.mark_failing_over();
         }

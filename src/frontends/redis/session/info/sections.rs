@@ -82,11 +82,11 @@ impl InfoState {
     }
 }
 
-fn server(RedisSession { service, .. }: &RedisSession) -> String {
+fn server(RedisSession { service, is_sentinel, .. }: &RedisSession) -> String {
     let uptime = service.started_at.elapsed().as_secs();
     fields! {
         redis_version: REPORTED_VERSION,
-        redis_mode: "standalone",
+        redis_mode: if *is_sentinel { "sentinel" } else { "standalone" },
         orbweb_version: env!("CARGO_PKG_VERSION"),
         os: format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
         arch_bits: usize::BITS,
