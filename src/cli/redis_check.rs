@@ -40,9 +40,21 @@ struct CommandFamily {
 }
 
 const FAMILIES: [CommandFamily; 5] = [
-    CommandFamily { name: "consumer groups", commands: "x*", used_by: "Symfony Messenger" },
-    CommandFamily { name: "geo", commands: "geo*", used_by: "searches by distance" },
-    CommandFamily { name: "HyperLogLog", commands: "pf*", used_by: "counts of distinct visitors" },
+    CommandFamily {
+        name: "consumer groups",
+        commands: "x*",
+        used_by: "Symfony Messenger, and the stream brokers of FastStream and Taskiq",
+    },
+    CommandFamily {
+        name: "geo",
+        commands: "geo*",
+        used_by: "searches by distance, as with Redisson's RGeo",
+    },
+    CommandFamily {
+        name: "HyperLogLog",
+        commands: "pf*",
+        used_by: "counts of distinct visitors, as in Mastodon and GitLab",
+    },
     CommandFamily { name: "bitmaps", commands: "bit* getbit setbit", used_by: "daily check-ins" },
     CommandFamily { name: "others", commands: "*", used_by: "" },
 ];
