@@ -18,6 +18,7 @@ mod sizes;
 #[cfg(test)]
 mod tests;
 mod timeout;
+mod withdrawal;
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -52,6 +53,7 @@ use orbweb_runtime::log::LogThrottle;
 use orbweb_runtime::pending_calls::PendingCalls;
 use orbweb_runtime::tasks::lock;
 pub use timeout::{current_timeout_ms, set_timeout, with_own_timeout};
+pub use withdrawal::Withdrawal;
 
 /// The maximum number of pending requests.
 const PENDING_MAX: usize = 65_536;
@@ -323,13 +325,13 @@ impl Store {
     /// Runs a step that only reads. Its outcome may have only the first page of the members: see
     /// [`Self::continue_step`].
     pub fn read_step(&self, step: &ValueStep) -> StoreFuture<StepOutcome> {
+        if let Some(outcome) = self.read_step_locally(step) {
+            return StoreFuture::ready(outcome);
+        }
+
         let key = || step.key.clone();
-        let query = match (&step.edit, self.read_locally(&step.key)) {
-            (ValueEdit::Collection(op), Some(state)) => {
-                return StoreFuture::ready(StepOutcome::of_page(op, state.value.as_ref()));
-            }
-            (_, Some(state)) => return StoreFuture::ready(state.into()),
-            (ValueEdit::Collection(op), None) => ValueQuery::Members(key(), op.clone()),
+        let query = match &step.edit {
+            ValueEdit::Collection(op) => ValueQuery::Members(key(), op.clone()),
             _ if step.return_previous => ValueQuery::Read(key()),
             _ => ValueQuery::Metadata(key()),
         };
@@ -337,6 +339,15 @@ impl Store {
             Reply::Value(ValueResponse::State(state)) => Some(state.into()),
             Reply::Value(ValueResponse::Outcome(outcome)) => Some(outcome),
             _ => None,
+        })
+    }
+
+    /// Like [`Self::read_step`], if this node can do that at once.
+    pub fn read_step_locally(&self, step: &ValueStep) -> Option<StepOutcome> {
+        let state = self.read_locally(&step.key)?;
+        Some(match &step.edit {
+            ValueEdit::Collection(op) => StepOutcome::of_page(op, state.value.as_ref()),
+            _ => state.into(),
         })
     }
 

@@ -1,9 +1,10 @@
 //! The I/O loop of one connection: processes the received requests, writes their replies in one batch, and waits for
 //! more.
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::blocking::{BlockedCommand, StreamWaits};
 use super::errors::NO_MEMORY_FOR_REPLY;
@@ -95,6 +96,8 @@ struct RedisConnection {
     is_eof: bool,
     /// Whether that is because of the client, and not because the node stops.
     has_client_left: bool,
+    /// It fires no later than `WITHDRAW_AFTER` into a round. Setting it for each round would cost more.
+    round_timer: Pin<Box<Sleep>>,
     stream_waits: Option<Box<StreamWaits>>,
     /// The memory for the arguments of the current request.
     args_memory: MemoryTracker,
@@ -129,6 +132,7 @@ impl RedisConnection {
             session,
             is_eof: false,
             has_client_left: false,
+            round_timer: Box::pin(sleep(WITHDRAW_AFTER)),
             stream_waits: None,
             args_memory,
             is_out_of_memory: false,
@@ -139,11 +143,14 @@ impl RedisConnection {
     async fn serve(&mut self) -> Result<(), ConnectionError> {
         loop {
             let stop_reason = self.process_requests().await?;
+            let input_bytes = self.socket.input.len();
             self.drain_pipeline().await?;
             self.session.report_commands();
             match stop_reason {
                 _ if self.socket.is_congested() => self.wait_for_client_to_read().await?,
                 StopReason::OutputCongested => {}
+                // A command has waited, and more input has arrived meanwhile.
+                StopReason::NeedsInput if self.socket.input.len() > input_bytes => {}
                 StopReason::NeedsInput if !self.is_eof => self.wait_for_event().await?,
                 StopReason::NeedsInput => return self.close_or_suspend().await,
                 StopReason::Quit => return self.socket.flush().await,
@@ -184,11 +191,6 @@ impl RedisConnection {
             }
             let Some((outcome, reply)) = self.handle_next_request().await? else {
                 self.socket.expect_input(self.reader.expected_bytes());
-                if !self.session.pipeline.is_idle() {
-                    // More input may arrive meanwhile.
-                    self.drain_pipeline().await?;
-                    continue;
-                }
                 return Ok(self
                     .protocol_error
                     .map_or(StopReason::NeedsInput, StopReason::InvalidInput));
@@ -291,9 +293,12 @@ impl RedisConnection {
 
     /// Runs the next commands of the pipeline, and withdraws them if the client gives up.
     async fn run_round(&mut self) -> Result<(), ConnectionError> {
-        let Self { session, socket, has_client_left, .. } = self;
+        let Self { session, socket, has_client_left, round_timer, .. } = self;
         let end = async {
-            sleep(WITHDRAW_AFTER).await;
+            let deadline = Instant::now() + WITHDRAW_AFTER;
+            round_timer.as_mut().await;
+            round_timer.as_mut().reset(deadline);
+            round_timer.as_mut().await;
             if *has_client_left { Ok(SocketEvent::Eof) } else { end_of_input(socket).await }
         };
         match session.run_round(end).await {

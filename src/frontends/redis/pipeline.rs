@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
-use tokio_util::sync::CancellationToken;
 
 use super::remote::{BATCH_BYTES, BATCH_LEN_MAX};
 use super::resp::Resp;
@@ -21,6 +20,7 @@ use batch::{Batch, BatchResult, Outcome};
 pub(crate) use command::Command;
 use command::{Access, Profile};
 use orbweb_client::bus::Bus;
+use orbweb_client::store::Withdrawal;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::value::ClusterLayout;
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
@@ -160,20 +160,31 @@ impl RedisPipeline {
 
     /// Drops all entries.
     pub(super) fn clear(&mut self) {
-        let mut entries = std::mem::take(&mut self.entries);
-        entries.clear();
-        entries.shrink_to(RETAINED_CAPACITY);
-        *self = Self { entries, slots_max: self.slots_max, ..Self::default() };
+        self.entries.clear();
+        self.entries.shrink_to(RETAINED_CAPACITY);
+        self.layout = None;
+        self.bytes = 0;
+        self.memory = None;
+        self.is_sealed = false;
+        self.len_max = BATCH_LEN_MAX;
     }
 
     /// Runs the next round. Returns the unsupported commands that its scripts have called.
     pub(super) async fn run_round(
         &mut self,
         service: &RedisService,
-        withdrawal: &CancellationToken,
+        withdrawal: &Withdrawal,
     ) -> Vec<String> {
-        let round = self.next_round();
         let layout = self.layout.as_ref().expect("a waiting command has a layout");
+        // Most clients wait for each reply, so there is nothing to group or to adapt.
+        if self.entries.len() == 1 {
+            let commands = SmallVec::from_buf([self.entries[0].waiting()]);
+            let mut result = Batch { service, layout, withdrawal, commands }.run().await;
+            self.entries[0].settle(result.outcomes.pop().expect("a single command has an outcome"));
+            return result.unknown_commands;
+        }
+
+        let round = self.next_round();
         let batch = |indexes: &Indexes| {
             let commands = indexes.iter().map(|index| self.entries[*index].waiting()).collect();
             Batch { service, layout, withdrawal, commands }

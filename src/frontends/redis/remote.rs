@@ -12,13 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::resp::Resp;
 use super::script::{RemoteCall, ScriptEffects};
 use super::values::{ConflictRetry, PartResult, PlanPart};
 pub(crate) use batcher::{BATCH_BYTES, BATCH_LEN_MAX, JobBatcher};
-use orbweb_client::store::{Store, StoreError};
+use orbweb_client::store::{Store, StoreError, Withdrawal};
 use orbweb_protocol::time::BUSY_EXTENSION_MS;
 use orbweb_protocol::value::{
     ClusterLayout, GroupId, ScriptRequest, VALUE_BYTES_MAX, ValueEdit, ValueGuard, ValueKey,
@@ -134,7 +133,7 @@ pub(crate) async fn run_at_owner(
     work: Work,
     watched: Vec<ValueGuard>,
 ) -> Result<RemoteReply, Resp> {
-    run_unless_withdrawn(store, layout, keys, work, watched, &CancellationToken::new()).await
+    run_unless_withdrawn(store, layout, keys, work, watched, &Withdrawal::default()).await
 }
 
 /// Work that is withdrawn before the owner starts it fails with [`StoreError::Busy`].
@@ -144,7 +143,7 @@ async fn run_unless_withdrawn(
     keys: &[ValueKey],
     work: Work,
     watched: Vec<ValueGuard>,
-    withdrawal: &CancellationToken,
+    withdrawal: &Withdrawal,
 ) -> Result<RemoteReply, Resp> {
     store.move_keys(layout, keys).await?;
     let key = &keys[0];
@@ -193,7 +192,7 @@ async fn send(
     store: &Store,
     layout: &ClusterLayout,
     request: ScriptRequest,
-    withdrawal: &CancellationToken,
+    withdrawal: &Withdrawal,
 ) -> Result<RemoteReply, Resp> {
     let mut retry = ConflictRetry::default();
     loop {

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio_util::sync::CancellationToken;
 
 use super::blocking::BlockedCommand;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
@@ -31,7 +30,7 @@ use super::values::{ValueCall, WatchedKeys};
 use activity::ActivityEntry;
 use client::ClientNames;
 use orbweb_client::bus::BusSpace;
-use orbweb_client::store::set_timeout;
+use orbweb_client::store::{Withdrawal, set_timeout};
 use orbweb_ports::{ConnectionEntry, ConnectionError, PortRights};
 use orbweb_protocol::value::{ClusterLayout, Layout};
 use pipelined::Completion;
@@ -68,8 +67,8 @@ pub struct RedisSession {
     last_command: Option<&'static str>,
     activity: ActivityEntry,
     pub(super) pipeline: RedisPipeline,
-    /// Cancelled when the commands that haven't started must not run any more.
-    withdrawal: CancellationToken,
+    /// The writes of the pipeline's current round.
+    withdrawal: Withdrawal,
     transaction: RedisTransaction,
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) throttle: RefusalThrottle,
@@ -124,7 +123,7 @@ impl RedisSession {
             last_command: None,
             activity: service.activities.register(entry.id()),
             pipeline: RedisPipeline::default(),
-            withdrawal: CancellationToken::new(),
+            withdrawal: Withdrawal::default(),
             transaction: RedisTransaction::default(),
             subscriptions: RedisSubscriptions::default(),
             throttle: RefusalThrottle::default(),

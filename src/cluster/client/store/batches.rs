@@ -1,12 +1,9 @@
-//! Requests with several commands for one slot. Cancelling the `withdrawal` of a write drops it, unless the owner has
-//! started it. It then fails with [`StoreError::Busy`].
+//! Requests with several commands for one slot.
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
-use tokio_util::sync::CancellationToken;
 
-use super::{LocalReader, Store, StoreError, StoreFuture};
-use orbweb_delivery::event::{Event, Reply, RequestKind};
-use orbweb_protocol::peer::OperationBody;
+use super::{LocalReader, Store, StoreError, Withdrawal};
+use orbweb_delivery::event::Reply;
 use orbweb_protocol::value::{
     ScriptRequest, StepOutcome, ValueEdit, ValueKey, ValueQuery, ValueRead, ValueReply,
     ValueRequest, ValueResponse, ValueStep, WriteBatch, run_reads,
@@ -20,14 +17,15 @@ impl Store {
     pub async fn run_batch(
         &self,
         batch: WriteBatch,
-        withdrawal: &CancellationToken,
+        withdrawal: &Withdrawal,
     ) -> Result<Outcomes, StoreError> {
         let request = match batch.command_lens.len() {
             1 => ValueRequest::Run(batch.transaction),
             _ => ValueRequest::Batch(batch),
         };
-        match self.write_unless_withdrawn(request, withdrawal).await? {
+        match self.write_unless_withdrawn(request, withdrawal)?.await? {
             ValueReply::Executed(outcomes) => Ok(outcomes),
+            ValueReply::Conflict => Err(StoreError::Busy),
             _ => Err(StoreError::OutcomeUnknown),
         }
     }
@@ -36,40 +34,12 @@ impl Store {
     pub async fn run_script(
         &self,
         script: ScriptRequest,
-        withdrawal: &CancellationToken,
+        withdrawal: &Withdrawal,
     ) -> Result<Option<Bytes>, StoreError> {
-        match self.write_unless_withdrawn(ValueRequest::Script(script), withdrawal).await? {
+        match self.write_unless_withdrawn(ValueRequest::Script(script), withdrawal)?.await? {
             ValueReply::Script(reply) => Ok(Some(reply)),
             ValueReply::Conflict => Ok(None),
             _ => Err(StoreError::OutcomeUnknown),
-        }
-    }
-
-    async fn write_unless_withdrawn(
-        &self,
-        request: ValueRequest,
-        withdrawal: &CancellationToken,
-    ) -> Result<ValueReply, StoreError> {
-        request.check()?;
-        let slot = request.slot(self.inner.slots)?;
-        let sent = self.send(RequestKind::Operation(OperationBody::Values(request.into())))?;
-        let id = sent.id;
-
-        let extract = |reply| if let Reply::Values(reply) = reply { Some(reply) } else { None };
-        let mut reply = StoreFuture::new(Ok(sent), extract, StoreError::OutcomeUnknown);
-        tokio::select! {
-            biased;
-            result = &mut reply => return result,
-            () = withdrawal.cancelled() => {}
-        }
-
-        if let Some(id) = id {
-            // This fails only when the node stops.
-            let _ignored = Box::pin(self.inner.engine.push(Event::Withdraw(id, slot))).await;
-        }
-        match reply.await? {
-            ValueReply::Conflict => Err(StoreError::Busy),
-            reply => Ok(reply),
         }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use tokio_util::sync::CancellationToken;
 
 use super::command::{Access, Command, Profile};
 use crate::errors::is_layout_changed;
@@ -12,14 +11,14 @@ use crate::resp::Resp;
 use crate::script::ScriptOutcome;
 use crate::service::RedisService;
 use crate::values::{PartResult, WatchedKeys};
-use orbweb_client::store::StoreError;
+use orbweb_client::store::{StoreError, Withdrawal};
 use orbweb_protocol::value::{ClusterLayout, StepOutcome, WriteBatch};
 
 /// Consecutive commands of a connection on one slot.
 pub(super) struct Batch<'a> {
     pub(super) service: &'a RedisService,
     pub(super) layout: &'a Arc<ClusterLayout>,
-    pub(super) withdrawal: &'a CancellationToken,
+    pub(super) withdrawal: &'a Withdrawal,
     pub(super) commands: SmallVec<[(&'a Command, &'a Profile); 1]>,
 }
 
@@ -131,8 +130,10 @@ impl Batch<'_> {
         let commands: Vec<_> =
             self.commands.iter().map(|(command, _)| command.to_parts()).collect();
         let key = commands[0][0].declared_keys()[0].clone();
-        let replies =
-            scripts.batcher.run(&context.store, self.layout, key, commands, self.withdrawal).await;
+        let replies = scripts
+            .batcher
+            .run(&context.store, self.layout, key, commands, self.withdrawal.token())
+            .await;
 
         for ((command, _), reply) in self.commands.iter().zip(replies) {
             result.outcomes.push(match reply {

@@ -14,7 +14,9 @@ use tokio_util::sync::CancellationToken;
 use super::{BUSY_TIMEOUT, RemoteReply, Work, run_unless_withdrawn};
 use crate::resp::Resp;
 use crate::values::PlanPart;
-use orbweb_client::store::{Store, StoreError, current_timeout_ms, set_timeout, with_own_timeout};
+use orbweb_client::store::{
+    Store, StoreError, Withdrawal, current_timeout_ms, set_timeout, with_own_timeout,
+};
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::BUSY_TIMEOUT_MS;
 use orbweb_protocol::value::{ClusterLayout, GroupId, ValueKey};
@@ -214,7 +216,7 @@ impl Sender {
         let any_has_left =
             select_all(callers.map(|caller| Box::pin(caller.withdrawal.cancelled())));
 
-        let withdrawal = CancellationToken::new();
+        let withdrawal = Withdrawal::default();
         let work = Work::of_commands(commands);
         let mut job = pin!(run_unless_withdrawn(
             &self.store,
@@ -227,7 +229,7 @@ impl Sender {
         tokio::select! {
             biased;
             result = &mut job => return Some(result.unwrap_or_else(RemoteReply::Failed)),
-            _ = any_has_left => withdrawal.cancel(),
+            _ = any_has_left => self.store.withdraw(&withdrawal).await,
         }
 
         match job.await {

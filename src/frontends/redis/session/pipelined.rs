@@ -53,6 +53,9 @@ impl RedisSession {
         }
 
         match self.prepare(command, args).await? {
+            Command::Plan(plan) if let Some(reply) = self.read_at_once(&plan) => {
+                return Ok(Some(Completion::Reply(reply)));
+            }
             Command::Plan(plan) | Command::Pop(plan, _)
                 if self.has_blocked && Box::pin(self.finds_nothing(&plan)).await =>
             {
@@ -61,6 +64,19 @@ impl RedisSession {
             command => self.push(command),
         }
         Ok(None)
+    }
+
+    /// Answers a small read of a key that this node owns, unless earlier commands have yet to run.
+    fn read_at_once(&self, plan: &ValuePlan) -> Option<Resp> {
+        let ValuePlan::Steps(steps, reply_kind) = plan else { return None };
+        let [step] = &steps[..] else { return None };
+        let is_large = matches!(&step.edit, ValueEdit::Collection(op) if op.is_large());
+        if step.writes() || is_large || !self.pipeline.is_empty() {
+            return None;
+        }
+
+        let outcome = self.service.context.store.read_step_locally(step)?;
+        outcome.rest().is_none().then(|| reply_kind.build(std::iter::once(outcome)))
     }
 
     /// Parses a key-value command or a script. Call [`Self::update_layout`] first.
@@ -103,7 +119,7 @@ impl RedisSession {
                 names = &mut round => (names, None),
                 end = end_of_input => {
                     if !matches!(end, Ok(SocketEvent::Closing)) {
-                        self.withdrawal.cancel();
+                        Box::pin(self.service.context.store.withdraw(&self.withdrawal)).await;
                         self.entry.count_refusal("left");
                     }
                     // A script that has started must still publish its messages.
@@ -112,6 +128,7 @@ impl RedisSession {
             }
         };
 
+        self.withdrawal.clear();
         for name in unknown_commands {
             self.record_unknown_command(&name);
         }

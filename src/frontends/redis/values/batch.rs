@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use smallvec::SmallVec;
 
 use super::commit::{CONCURRENT_REQUESTS_MAX, partial_write_error, record_partial_write};
 use super::parts::as_steps;
@@ -210,10 +209,21 @@ pub(crate) fn build_reply(
     plan: &ValuePlan,
     results: &mut impl Iterator<Item = PartResult>,
 ) -> Resp {
-    if plan.keys().next().is_none() {
-        return plan.run_on(&mut ValueOverlay::default());
+    match plan {
+        ValuePlan::ReadModifyWrite(keys, _) if keys.is_empty() => {
+            return plan.run_on(&mut ValueOverlay::default());
+        }
+        ValuePlan::Steps(steps, reply_kind) if steps.len() == 1 => {
+            return match results.next() {
+                Some(PartResult::Step(outcome)) => reply_kind.build(std::iter::once(outcome)),
+                Some(PartResult::Failed(error)) => error,
+                _ => Resp::Nil,
+            };
+        }
+        _ => {}
     }
-    let mut outcomes = SmallVec::<[_; 1]>::new();
+
+    let mut outcomes = Vec::new();
     let mut final_reply = None;
     let parts = if let ValuePlan::Steps(steps, _) = plan { steps.len() } else { 1 };
     for part_result in results.take(parts) {
