@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use crate::cluster::state::ClusterState;
 use crate::data::slot_data::{DataCounts, DataSize};
 use crate::slot::node_state::NodeState;
-use crate::slot::owned::OwnerState;
+use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::values::Growth;
+use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, Slot};
@@ -41,6 +42,8 @@ pub struct MemoryUsage {
     pub largest_database: Option<(u8, u64)>,
     /// The values of which this node is only a spare replica.
     pub(crate) spare_bytes: u64,
+    /// Whether the data other than values uses over half of what the values leave.
+    pub(crate) is_crowded: bool,
     pub(crate) measured_at: Millis,
 }
 
@@ -69,6 +72,7 @@ impl Default for MemoryUsage {
             queued_bytes,
             largest_database: None,
             spare_bytes: 0,
+            is_crowded: false,
             max_bytes: u64::MAX,
             values_max_bytes: u64::MAX,
             headroom,
@@ -122,6 +126,8 @@ impl MemoryUsage {
                 .min(self.max_bytes),
             false => self.max_bytes,
         };
+        self.is_crowded =
+            self.stored_bytes - self.breakdown.values > max.saturating_sub(self.stored_bytes);
         self.values_max_bytes = values_max.unwrap_or(max / 4 * VALUES_SHARE).min(max);
         let of_values =
             self.headroom.updated_for_values(self.breakdown.values, self.values_max_bytes);
@@ -186,6 +192,23 @@ impl SlotMemory {
         let refused = headroom >= refused_at;
         self.refused += u64::from(refused);
         refused.then_some(ErrorCode::NoMemory)
+    }
+}
+
+impl OwnedSlot<'_> {
+    /// Returns the error for a message that would wait for an offline user. These are refused first, so that they leave
+    /// memory for values, for logins and for the messages of connected users.
+    pub(crate) fn check_waiting_capacity(
+        &self,
+        channel: &Channel,
+        node: &mut NodeState,
+    ) -> Option<ErrorCode> {
+        let is_refused = node.memory.usage.is_crowded
+            && channel.inbox_user().is_some()
+            && !self.state.has_subscribers(channel)
+            && !self.data().and_then(|data| data.user(channel)).is_some_and(|it| it.is_online());
+        node.memory.refused += u64::from(is_refused);
+        is_refused.then_some(ErrorCode::NoMemory)
     }
 }
 

@@ -4,10 +4,13 @@ use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use crate::cluster::departures::REJOIN_WINDOW_MS;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::channel::Channel;
+use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::PositionField;
+
+/// How many messages an inbox keeps beyond its size, until they are received or reported.
+const OVERFLOW_MAX: u64 = 1_000;
 
 impl OwnedSlot<'_> {
     /// The offset up to which a connection has received a user's inbox; 0 if that is unknown.
@@ -39,16 +42,69 @@ impl OwnedSlot<'_> {
         let Some(stream) = stream.filter(|_| user.inbox_user().is_some()) else {
             return true;
         };
-        let (seen, ttl_ms) = (stream.seen_up_to(position), stream.options().history_ttl_ms);
-        let Some(seen) = seen.filter(|it| it.offset > self.received_offset(user)) else {
+        let Some(seen) =
+            stream.seen_up_to(position).filter(|it| it.offset > self.received_offset(user))
+        else {
             return true;
         };
+
         let can_append = self.state.can_append(cx.node);
         if can_append {
-            let change = PositionField::inbox().set(seen, ttl_ms);
-            self.propose_user_change(None, user.clone(), ttl_ms, change, cx);
+            self.advance(user, PositionField::inbox(), seen, cx);
         }
         can_append
+    }
+
+    /// Moves a field of the record forward to a position in the inbox.
+    fn advance(
+        &mut self,
+        user: &Channel,
+        field: PositionField,
+        position: Position,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let stream = self.data().and_then(|data| data.stream(user)).expect("it has the position");
+        let previous = self.offset_in(user, field.clone());
+
+        // The position must outlive the messages that it passes, which may date from a longer `history_ttl`.
+        let passed = (previous + 1..=position.offset).rev().map_while(|it| stream.entry(it));
+        let ttl_ms = passed
+            .map(|(_, entry)| entry.expires_at.since(cx.now))
+            .fold(stream.options().history_ttl_ms, u64::max);
+        self.propose_user_change(None, user.clone(), ttl_ms, field.set(position, ttl_ms), cx);
+    }
+
+    /// The offset up to which all messages of an inbox were received or reported.
+    fn settled_offset(&self, user: &Channel) -> u64 {
+        self.received_offset(user).max(self.offset_in(user, PositionField::reported()))
+    }
+
+    /// The options for a channel's next publication, with which it pushes out no message that may still need its
+    /// `undelivered` event. An event at this moment would be wrong for a client that is just receiving a burst.
+    pub(super) fn retain_unreported(
+        &mut self,
+        channel: &Channel,
+        options: ChannelOptions,
+        cx: &mut SlotContext<'_>,
+    ) -> ChannelOptions {
+        if cx.node.webhook_filter.undelivered_after_ms.is_none() || channel.inbox_user().is_none() {
+            return options;
+        }
+        let stream = self.data().and_then(|data| data.stream(channel));
+        let Some(stream) = stream.filter(|it| it.len() >= options.history_size as usize) else {
+            return options;
+        };
+
+        let last = stream.position().offset;
+        let mut kept = (last - self.settled_offset(channel)).min(stream.len() as u64);
+        if kept >= u64::from(options.history_size) + OVERFLOW_MAX
+            && let Some((_, oldest)) = stream.entry(last + 1 - kept)
+            && oldest.publication.offset <= stream.committed().offset
+        {
+            self.advance(channel, PositionField::reported(), oldest.publication.position(), cx);
+            kept -= 1;
+        }
+        ChannelOptions { history_size: options.history_size.max(kept as u32 + 1), ..options }
     }
 
     /// How many messages in an inbox no device has received.
@@ -87,26 +143,31 @@ impl OwnedSlot<'_> {
         wait_ms: u64,
         cx: &mut SlotContext<'_>,
     ) -> Option<Millis> {
-        let mut offset =
-            self.received_offset(user).max(self.offset_in(user, PositionField::reported()));
-        loop {
-            let stream = self.data()?.stream(user)?;
-            offset = stream.retained_after(offset)? + 1;
-            let (_, entry) = stream.entry(offset)?;
+        let stream = self.data()?.stream(user)?;
+        let unsettled =
+            stream.retained_after(self.settled_offset(user))? + 1..=stream.committed().offset;
+        let entries = unsettled.filter_map(|offset| Some(stream.entry(offset)?.1));
 
-            // Entries store only their expiry.
-            let ttl_ms = stream.options().history_ttl_ms;
-            let due_at = entry.expires_at + wait_ms - ttl_ms;
-            if cx.now < due_at
-                || self.data()?.events().is_half_full()
-                || !self.state.can_append(cx.node)
-            {
-                return Some(due_at);
+        // Entries store only their expiry, so those from a longer `history_ttl` seem too young. But no message is
+        // younger than a later one.
+        let mut next_due_at = Millis::NEVER;
+        let mut due = Vec::new();
+        for entry in entries.rev() {
+            let due_at = entry.expires_at + wait_ms - stream.options().history_ttl_ms;
+            if due.is_empty() && cx.now < due_at {
+                next_due_at = next_due_at.min(due_at);
+            } else {
+                due.push(entry.publication.position());
             }
-
-            // Each replica derives the event from this change, so a new owner neither loses it nor makes another.
-            let change = PositionField::reported().set(entry.publication.position(), ttl_ms);
-            self.propose_user_change(None, user.clone(), ttl_ms, change, cx);
         }
+
+        for position in due.into_iter().rev() {
+            if self.data()?.events().is_half_full() || !self.state.can_append(cx.node) {
+                return Some(cx.now);
+            }
+            // Each replica derives the event from this change, so a new owner neither loses it nor makes another.
+            self.advance(user, PositionField::reported(), position, cx);
+        }
+        Some(next_due_at)
     }
 }

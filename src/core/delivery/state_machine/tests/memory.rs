@@ -240,3 +240,23 @@ fn a_follower_that_never_learns_of_a_commit_frees_the_payload_when_it_expires() 
     mesh.run(OPTIONS.history_ttl_ms + 10_000);
     assert_eq!(payload.strong_count(), 0);
 }
+
+#[test]
+fn messages_for_offline_users_leave_memory_for_other_data() {
+    let mut mesh = Mesh::new();
+    let [_, _, requester] = mesh.roles();
+    for machine in mesh.machines.values_mut() {
+        machine.set_memory_limit(MEMORY_LIMIT);
+    }
+    for number in 0..150 {
+        let inbox = Channel::inbox(&format!("u{number}")).expect("a valid name");
+        mesh.gossip();
+        mesh.request_on(requester, inbox, large_publication());
+    }
+    assert_eq!(mesh.request(requester, large_publication()), Reply::Failed(ErrorCode::NoMemory));
+    assert!(mesh.machines.values().all(|machine| machine.usage().headroom == Headroom::Enough));
+
+    let login = RequestKind::Subscribe { client: ClientId(1), info: None, recover: Recover::No };
+    assert!(matches!(mesh.request(requester, login), Reply::Subscribed(_)));
+    assert!(matches!(mesh.request(requester, large_publication()), Reply::Published { .. }));
+}

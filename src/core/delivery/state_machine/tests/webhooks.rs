@@ -318,3 +318,84 @@ fn each_message_that_no_device_has_received_is_reported_with_one_id_through_a_fa
         assert_eq!(into_response(count), Ok(Response::Undelivered(2)));
     }
 }
+
+/// A mesh that reports messages after 5 s, and the owner of alice's inbox.
+fn mesh_with_undelivered_events() -> (Mesh, Incarnation) {
+    let filter = EventFilter { undelivered_after_ms: Some(5_000), ..EventFilter::default() };
+    let mesh = mesh_with_webhooks(&filter);
+    let [owner, ..] = mesh.roles();
+    (mesh, owner)
+}
+
+impl Mesh {
+    /// Sends alice messages through a node that has these options, and returns the last position.
+    fn send_with(&mut self, node: Incarnation, options: ChannelOptions, count: u64) -> Position {
+        for _ in 0..count {
+            self.last_request_number += 1;
+            let id = RequestId { shard: ShardId(0), number: self.last_request_number };
+            let request = Request { id, channel: alice(), options, kind: publication("1") };
+            self.inject(node, Event::Request(request));
+        }
+        self.run(100);
+        match self.replies.remove(&self.last_request_number) {
+            Some(Reply::Published { position: Some(position), .. }) => position,
+            other => panic!("not published: {other:?}"),
+        }
+    }
+
+    /// The offsets of the messages that are reported in the next 10 s.
+    fn undelivered_offsets(&mut self) -> Vec<u64> {
+        let mut offsets = Vec::new();
+        for _ in 0..100 {
+            self.run(100);
+            for (node, EventBatch { slot, number, events }) in
+                std::mem::take(&mut self.webhook_batches)
+            {
+                self.inject(node, Event::WebhooksAcked { slot, number });
+                offsets.extend(events.into_iter().map(|event| match event.kind {
+                    EventKind::Undelivered { position, message, .. } if message.data == "1" => {
+                        position.offset
+                    }
+                    other => panic!("{other:?}"),
+                }));
+            }
+        }
+        offsets
+    }
+}
+
+#[test]
+fn a_full_inbox_reports_exactly_the_messages_that_were_not_received() {
+    let (mut mesh, owner) = mesh_with_undelivered_events();
+    let [_, _, requester] = mesh.roles();
+    let last = mesh.send_with(owner, OPTIONS, 40);
+    mesh.request(owner, RequestKind::Read(Query::Received(Position { offset: 15, ..last })));
+    mesh.kill(owner);
+    assert_eq!(mesh.undelivered_offsets(), Vec::from_iter(16..=40));
+
+    mesh.send_with(requester, OPTIONS, 1);
+    let count = mesh.request(requester, RequestKind::Read(Query::Undelivered));
+    assert_eq!(into_response(count), Ok(Response::Undelivered(10)), "it has shrunk again");
+}
+
+#[test]
+fn a_flooded_inbox_reports_its_oldest_messages_early() {
+    let (mut mesh, owner) = mesh_with_undelivered_events();
+    for _ in 0..11 {
+        mesh.send_with(owner, OPTIONS, 100);
+    }
+    let count = mesh.request(owner, RequestKind::Read(Query::Undelivered));
+    assert_eq!(into_response(count), Ok(Response::Undelivered(1_010)));
+    assert_eq!(mesh.undelivered_offsets(), Vec::from_iter(1..=1_100));
+}
+
+#[test]
+fn lowering_the_limits_of_an_inbox_neither_delays_nor_repeats_events() {
+    let (mut mesh, owner) = mesh_with_undelivered_events();
+    mesh.send_with(owner, ChannelOptions { history_ttl_ms: 3_600_000, ..OPTIONS }, 5);
+    mesh.send_with(owner, ChannelOptions { history_size: 2, ..OPTIONS }, 1);
+    assert_eq!(mesh.undelivered_offsets(), Vec::from_iter(1..=6));
+
+    mesh.idle(300_000);
+    assert_eq!(mesh.undelivered_offsets(), [0; 0]);
+}

@@ -218,7 +218,7 @@ impl OwnedSlot<'_> {
             true => self.check_key_capacity(cx.node),
             false => self.state.check_capacity(self.id, true, cx.node),
         };
-        if let Some(code) = refusal {
+        if let Some(code) = refusal.or_else(|| self.check_waiting_capacity(&channel, cx.node)) {
             let log = self.log_or_open(cx);
             log.mark_decided(id);
             log.refuse(id, code);
@@ -230,6 +230,7 @@ impl OwnedSlot<'_> {
             return Some(Outcome::Failed(ErrorCode::Internal));
         }
 
+        let options = self.retain_unreported(&channel, options, cx);
         let creates_event = cx.node.webhook_filter.includes_publications(&channel);
         let new = NewPublication::new(channel, options, id, message);
         self.propose_publication(NewPublication { key, creates_event, ..new }, cx)
