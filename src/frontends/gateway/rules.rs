@@ -288,6 +288,14 @@ impl Deref for Rules {
 }
 
 impl Rules {
+    /// Whether owners learn how far clients have received their inboxes. A long history needs that even without
+    /// `offline_messages`: turning those on would otherwise replay and report all of it.
+    pub(super) fn tracks_receipts(&self) -> bool {
+        /// The default of `inbox.history_ttl`. An operator can wait this long, so it isn't worth the writes.
+        const SHORT_HISTORY: Duration = Duration::from_secs(120);
+        self.offline_messages || self.channels.inbox.history_ttl > SHORT_HISTORY
+    }
+
     /// Returns these rules with the reloadable settings from `config`: channels, permissions, tokens, origins, proxies,
     /// per-connection limits and quotas. All counters are preserved.
     pub(super) fn reloaded(&self, mut config: GatewayConfig) -> Result<Self, GatewayConfigError> {

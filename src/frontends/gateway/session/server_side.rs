@@ -87,7 +87,7 @@ impl Session {
         let recoverable = ctx.rules.channels.of(channel).filter(|it| can_recover(grant, it));
         let start = match recoverable.map(Start::default_in) {
             None => Start::Client,
-            Some(_) if self.confirms_receipts(channel, ctx.rules) => Start::Unread,
+            Some(_) if ctx.rules.offline_messages && self.is_own_inbox(channel) => Start::Unread,
             Some(_) if self.dialect.is_some() && start != Start::Last => Start::Client,
             Some(Start::Last) => Start::Last,
             Some(_) => start,
@@ -95,9 +95,9 @@ impl Session {
         SubscribeParams { from, delivery_options, start }
     }
 
-    /// Whether the channel is an inbox whose messages wait until a connection of this user has received them.
+    /// Whether the channel is an inbox whose owner learns how far this connection has received it.
     pub(crate) fn confirms_receipts(&self, channel: &Channel, rules: &Rules) -> bool {
-        rules.offline_messages && self.is_own_inbox(channel)
+        rules.tracks_receipts() && self.is_own_inbox(channel)
     }
 
     /// Requests a server-side subscription that isn't ready.

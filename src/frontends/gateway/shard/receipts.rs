@@ -1,6 +1,8 @@
 //! Reports to the owners of inboxes how far clients have received them, for `session.offline_messages`. A message counts
 //! as received when the client has answered a later ping. A client that answers no pings has received it once it is
 //! written to the socket.
+//!
+//! Without `session.offline_messages`, no message waits for its receipt, so the regular pings suffice.
 use crate::mutant::{Rule, is_disabled};
 use orbweb_delivery::event::{Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
@@ -15,7 +17,7 @@ impl<S: Socket> Shard<S> {
     /// Records that a delivery has brought the subscribers of a channel to a position, if the channel is an inbox.
     pub(super) fn await_receipts(&mut self, channel: &Channel, position: Option<Position>) {
         let Some(position) =
-            position.filter(|_| self.rules.offline_messages && channel.inbox_user().is_some())
+            position.filter(|_| self.rules.tracks_receipts() && channel.inbox_user().is_some())
         else {
             return;
         };
@@ -44,6 +46,10 @@ impl<S: Socket> Shard<S> {
     /// Pings a client that has unconfirmed messages, at most once per tick.
     pub(super) fn request_receipt(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_open(key) else { return };
+        if !self.rules.offline_messages && connection.wire.sends_pongs() {
+            return;
+        }
+
         let is_connected = connection.session.is_connected() && connection.pre_connect.is_none();
         let receipt = connection.receipt.as_mut().filter(|it| is_connected && it.timer.is_none());
         let Some(receipt) = receipt else { return };
@@ -112,6 +118,14 @@ impl<S: Socket> Shard<S> {
         let Some(Connection { receipt, session, .. }) = self.connections.get_mut(key) else {
             return;
         };
+        if let Some(receipt) = receipt
+            && !self.rules.offline_messages
+        {
+            // The client was never asked to confirm its last messages.
+            receipt.record_ping();
+            receipt.record_pong();
+        }
+
         if let Some(position) = receipt.take().and_then(|receipt| receipt.into_received())
             && let Ok(inbox) = Channel::inbox(&session.info.user)
         {

@@ -101,3 +101,27 @@ async fn without_the_setting_a_new_page_gets_nothing_and_no_ping() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_long_history_has_receipts_before_offline_messages_are_turned_on() {
+    let mut config = config();
+    config.channels.inbox.history_ttl = Duration::from_secs(3_600);
+    run(config, async |harness| {
+        harness.core.publish("#u", "1", true);
+        let mut client = harness.connect("u").await;
+        harness.core.publish("#u", "2", true);
+        assert_eq!(offsets_until_ping(&mut client).await, [2], "no message has waited");
+        client.send(json!({})).await;
+        sleep(SETTLE).await;
+        assert_eq!(harness.core.received("u"), 2);
+
+        harness.core.publish("#u", "3", true);
+        client.read().await;
+        sleep(SETTLE).await;
+        assert!(!client.has_unread(), "a message causes no ping");
+        drop(client);
+        sleep(SETTLE).await;
+        assert_eq!(harness.core.received("u"), 3);
+    })
+    .await;
+}
