@@ -12,6 +12,7 @@ use super::shared::SharedHandles;
 use orbweb_client::bus::Bus;
 use orbweb_gateway::{CommandForwarder, CommandSink, ForwardedCommands};
 use orbweb_gatewayworker::{EnvelopeHandler, NodeTransport};
+use orbweb_ownership::serving::Serving;
 use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
@@ -88,6 +89,14 @@ impl NodeTransport for Forwarder {
             }
             None => false,
         }
+    }
+
+    fn protocol_version(&self) -> u16 {
+        self.cluster_state.load().protocol_version
+    }
+
+    fn is_serving(&self) -> bool {
+        self.cluster_state.load().serving != Serving::No
     }
 }
 

@@ -1,12 +1,13 @@
 """With `gatewayworker.resume`, the users of an unchanged chat keep their messages and sessions when a node goes down."""
 
 import asyncio
+import contextlib
 
 import pytest
 from harness import Node, eventually
 from harness.gatewayworker import gateways
 from harness.online_list import Application, Page, application
-from harness.php import browser, call_in_callback, receive, worker
+from harness.php import Socket, browser, call_in_callback, receive, worker
 
 HIT = 1
 USERS = 6
@@ -28,9 +29,9 @@ async def has_no_backlog(node: Node, *users: str) -> None:
 
 @pytest.mark.hosts
 @pytest.mark.parametrize("own_addresses", [False, True], ids=["shared-address", "own-addresses"])
-@pytest.mark.parametrize("fault", ["kill", "terminate"])
-async def test_a_returning_user_misses_no_message(fault: str, own_addresses: bool) -> None:
-    async with application(False, own_addresses, "gatewayworker.resume=messages") as app:
+@pytest.mark.parametrize(("fault", "resume"), [("kill", "messages"), ("terminate", "messages"), ("kill", "connections")])
+async def test_a_returning_user_misses_no_message(fault: str, resume: str, own_addresses: bool) -> None:
+    async with application(False, own_addresses, f"gatewayworker.resume={resume}") as app:
         speaker, bystander = await app.open_page("speaker", 0), await app.open_page("bystander", 2)
         quick = [await app.open_page(f"quick{number}", HIT) for number in range(USERS)]
         late = [await app.open_page(f"late{number}", HIT, returns=False) for number in range(USERS)]
@@ -56,6 +57,7 @@ async def test_a_returning_user_misses_no_message(fault: str, own_addresses: boo
         assert bystander.received == expected
         for of_user in (*zip(quick), *zip(late, returned, strict=True)):
             assert heard(*of_user) == expected, of_user[0].uid
+            assert fault == "kill" or sum(len(page.received) for page in of_user) == len(expected), "none comes twice"
 
 
 async def room_of(page: Page) -> str:
@@ -115,3 +117,71 @@ async def test_a_message_waits_for_the_first_login_and_not_for_the_second(one_ad
                 await node.call("send", users=["bob"], data="last")
                 assert await receive(bob) == "last"
                 await has_no_backlog(node, "bob")
+
+
+class Site:
+    """Logs pages in through the callbacks of one page, whose node stays."""
+
+    def __init__(self, stack: contextlib.AsyncExitStack, admin: Socket) -> None:
+        self.stack, self.admin = stack, admin
+
+    async def log_in(self, node: Node, uid: str, device: str = "") -> tuple[Socket, str]:
+        page = await self.stack.enter_async_context(browser(node, device))
+        [client] = await call_in_callback(page, ["id"])
+        await call_in_callback(self.admin, ["bindUid", client, uid], ["isOnline", client])
+        return page, client
+
+    async def received(self, node: Node, page: Socket, uid: str) -> list[str]:
+        """The page's next messages, up to one that comes only through its inbox."""
+        await eventually(lambda: is_online(node, uid))
+        await node.call("send", users=[uid], data="end")
+        messages = []
+        while (message := await receive(page)) != "end":
+            messages.append(message)
+        return messages
+
+
+async def is_online(node: Node, uid: str) -> bool:
+    return bool((await node.call("connections", user=uid)).get("connections"))
+
+
+@pytest.mark.parametrize("one_address", [False, True])
+async def test_only_a_device_that_was_lost_gets_its_gap(one_address: bool) -> None:
+    async with gateways(3, one_address, resume="connections") as c, worker(c) as process, browser(c[0]) as admin, contextlib.AsyncExitStack() as stack:
+        site = Site(stack, admin)
+        laptop, _ = await site.log_in(c[0], "ann", device="laptop")
+        for uid in ("ann", "asked", "tabs", "tabs", "moved"):
+            page, _ = await site.log_in(c[HIT], uid)
+            await call_in_callback(admin, ["sendToUid", uid, "before"])
+            assert await receive(page) == "before"
+
+        c[HIT].terminate()
+        await c[HIT].exit_code()
+        while not one_address and ((event := await process.next())[0] != "gateways" or c[HIT].php_address in event[1]):
+            pass
+        assert await call_in_callback(admin, ["isUidOnline", "ann"], ["isUidOnline", "asked"]) == [1, 0]
+        uids = ["ann", "asked", "tabs", "moved", "absent"]
+        await call_in_callback(admin, ["sendToUid", ["ann", "orbweb:transient"], "typing"], ["sendToUid", uids, "gap"])
+        assert [await receive(laptop) for _ in range(3)] == ["before", "typing", "gap"]
+
+        for uid in uids:
+            page, _ = await site.log_in(c[2], uid, device="other" if uid == "moved" else "")
+            if uid == "ann":
+                assert await receive(page) == "gap"
+            assert await site.received(c[2], page, uid) == [], uid
+
+
+@pytest.mark.parametrize("one_address", [False, True])
+async def test_the_last_message_of_a_login_does_not_reach_the_next(one_address: bool) -> None:
+    async with gateways(2, one_address, resume="messages") as c, worker(c), browser(c[0]) as admin, contextlib.AsyncExitStack() as stack:
+        site = Site(stack, admin)
+        for uid in ("unbound", "closed"):
+            old, client = await site.log_in(c[1], uid)
+            assert await site.received(c[1], old, uid) == []
+            new = await stack.enter_async_context(browser(c[0]))
+            [successor] = await call_in_callback(new, ["id"])
+
+            end = ["unbindUid", client, uid] if uid == "unbound" else ["closeClient", client]
+            await call_in_callback(admin, ["sendToUid", uid, "logged out"], end, ["bindUid", successor, uid])
+            assert await receive(old) == "logged out"
+            assert await site.received(c[0], new, uid) == [], uid

@@ -25,7 +25,7 @@ mod writing;
 
 pub use commands::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub(super) use deadlines::Deadlines;
-pub use receipt::Receipt;
+use receipt::Receipt;
 pub(super) use setup::ClientSetup;
 pub(super) use writing::WriteOutcome;
 

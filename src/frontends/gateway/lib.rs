@@ -71,7 +71,7 @@ use orbweb_runtime::tasks;
 pub use admission::{
     AdmissionControl, AdmissionError, AdmissionPermit, AdmissionPolicy, ConnectHook,
 };
-pub use connection::{COMMANDS_BURST, COMMANDS_PER_SECOND, Receipt};
+pub use connection::{COMMANDS_BURST, COMMANDS_PER_SECOND};
 pub use endpoints::PATH;
 pub use forwarding::{AckCallback, CommandForwarder, CommandSink, ForwardedCommands};
 pub use hosts::AllowedHosts;

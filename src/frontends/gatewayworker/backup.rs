@@ -10,10 +10,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::frame::{BodyFormat, ClientOrigin, ON_CLOSE};
 use crate::mutant::{Rule, is_disabled};
+use crate::resume::Checkpoint;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeName};
 
-mod lost;
 mod notices;
 mod report_message;
 mod reports;
@@ -22,7 +22,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub(super) use lost::{ClientRef, LostClients};
 pub use report_message::{CloseBatch, ReportMessage};
 pub use reports::{CloseReports, ReportHost};
 pub use sender::BackupSender;
@@ -179,4 +178,7 @@ pub struct BackupUpdate {
     pub removed: Vec<u32>,
     /// Clients that have connected, or whose session has changed.
     pub updated: Vec<ClientBackup>,
+    /// Those of the updated clients that can be continued, and of other clients that have confirmed messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) checkpoints: Vec<(u32, Checkpoint)>,
 }

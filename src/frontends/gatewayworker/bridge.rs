@@ -9,6 +9,7 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::backup::Cluster;
@@ -64,7 +65,7 @@ pub struct BridgeContext {
     pub node: NodeId,
     /// The clock for timestamps, which are only displayed.
     pub wall_clock: WallClock,
-    /// Whether clients get the messages that have waited in their inboxes.
+    /// Whether clients may get the messages for their uids from their inboxes.
     pub stores_messages: bool,
     /// The initial settings.
     pub config: BridgeConfig,
@@ -106,6 +107,8 @@ pub(super) struct Bridge {
     pub(super) active_readers: BTreeSet<u32>,
     /// The client and the kind of each pending request of a reader.
     reader_requests: HashMap<u64, (u32, ReaderRequest)>,
+    /// The callers of [`Bridge::query`], by request number.
+    pub(super) queries: HashMap<u64, oneshot::Sender<Reply>>,
     last_request: u64,
     /// Replies, and messages for inboxes, that didn't fit into the queue of the state machines.
     unsent: VecDeque<Event>,
@@ -151,6 +154,7 @@ impl Bridge {
             readers: HashMap::new(),
             active_readers: BTreeSet::new(),
             reader_requests: HashMap::new(),
+            queries: HashMap::new(),
             last_request: 0,
             unsent: VecDeque::new(),
         };
@@ -277,6 +281,7 @@ impl Bridge {
             chan_info: Bytes::new(),
         });
         let reader = self.readers.get(&client).filter(|reader| reader.inbox == *channel);
+        let has_reader = reader.is_some();
         let recover = reader.map_or(Recover::No, InboxReader::recover);
         let kind = RequestKind::Subscribe { client: self.client_id(client), info, recover };
 
@@ -284,7 +289,7 @@ impl Bridge {
         self.try_send(request_number, channel, namespace.options(), kind)?;
         self.last_request = request_number;
         self.in_flight.insert(request_number, subscription.clone());
-        if recover != Recover::No {
+        if has_reader {
             self.record_reader_request(client, ReaderRequest::Subscribe);
         }
 
@@ -375,6 +380,7 @@ impl Bridge {
         self.admission.record_refusal(Cause::Busy, || reason.to_owned());
         self.in_flight.clear();
         self.reader_requests.clear();
+        self.queries.clear();
         self.readers.values_mut().for_each(InboxReader::forget_requests);
         let subscriptions = self.subscriptions.iter();
         self.dirty.extend(subscriptions.flat_map(|(channel, clients)| {

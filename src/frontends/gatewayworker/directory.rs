@@ -113,6 +113,10 @@ impl Directory {
         self.users.count(user) > 0
     }
 
+    pub(super) fn clients_with_user(&self, user: &[u8]) -> impl Iterator<Item = u32> {
+        self.users.clients(user)
+    }
+
     /// The client's groups.
     pub(super) fn groups(&self, client: u32) -> impl Iterator<Item = &Name> {
         self.clients.get(&client).into_iter().flat_map(|client| &client.groups)

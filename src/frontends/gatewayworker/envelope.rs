@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupUpdate, ClientBackup, ReportMessage};
 use super::peer_gateways::PeerPacket;
+use super::resume::{ResumeRequest, ResumeResponse};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::msgpack;
 
@@ -11,6 +12,12 @@ use orbweb_protocol::msgpack;
 pub trait NodeTransport: Send + Sync {
     /// Never blocks. Returns whether the envelope was sent.
     fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
+
+    /// The lowest protocol version of any member.
+    fn protocol_version(&self) -> u16;
+
+    /// Whether this node reaches enough others to read inboxes.
+    fn is_serving(&self) -> bool;
 }
 
 /// A message to another node. The sender of a request chooses `request_id`, and the response repeats it.
@@ -40,21 +47,26 @@ pub(super) enum Envelope {
         accepted: bool,
     },
     CloseReport(ReportMessage),
-    /// It is repeated until it has a response.
+    /// Only release 0.6 sends this. It is acknowledged and ignored, because it names no device.
     Resume {
         request_id: u64,
-        message: ResumeMessage,
+        message: LegacyResume,
+    },
+    ResumeRequest {
+        request_id: u64,
+        request: ResumeRequest,
+    },
+    ResumeResponse {
+        request_id: u64,
+        response: ResumeResponse,
     },
 }
 
-/// The messages with which a user's new client gets the state of a lost one.
+/// The content of [`Envelope::Resume`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ResumeMessage {
-    /// To all nodes: a client of the sender has got this uid.
+pub(super) enum LegacyResume {
     Login { client: u32, user: Bytes },
-    /// To the backup node: the sender closes this client, because it stops.
     Drained(ClientBackup),
-    /// To the node of a login: its client replaces a lost one.
     Restore { client: u32, lost: ClientBackup },
 }
 
@@ -84,6 +96,7 @@ mod tests {
             complete: false,
             removed,
             updated,
+            checkpoints: Vec::new(),
         };
         for envelope in [
             Envelope::Update { request_id: 1, update },

@@ -4,7 +4,7 @@
 //! Work happens in turns: a turn handles the input from one socket. After all ready tasks have had their turns, the
 //! loop answers queries and writes to each socket once.
 use std::cell::RefCell;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub(super) mod drain;
 pub(super) mod handover;
 mod handshake;
 mod inboxes;
+mod last_receipts;
+mod logins;
 mod lost_clients;
 mod membership;
 mod peer_gateways;
@@ -50,6 +52,7 @@ mod php_connections;
 mod pings;
 mod queries;
 mod readiness;
+mod restore;
 mod rpc;
 mod worker_outage;
 mod writes;
@@ -63,6 +66,7 @@ use clients::Clients;
 pub(super) use commands::serve as serve_php_connection;
 use direct_links::DirectLinks;
 pub(super) use direct_links::serve as serve_direct_link;
+use lost_clients::Resumption;
 pub(super) use membership::watch_missing_nodes;
 pub(super) use peer_gateways::peers_synced;
 pub use php_connections::PHP_CONNECTIONS_MAX;
@@ -82,6 +86,7 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 
 /// The state that all tasks of the thread share.
 pub(super) struct EventLoop {
+    this: Weak<RefCell<Self>>,
     settings: GatewayWorkerSettings,
     local_node: Incarnation,
     admission: AdmissionControl,
@@ -103,6 +108,7 @@ pub(super) struct EventLoop {
     /// Sends updates about the local clients to this node's backup node.
     backup_updates: BackupUpdates,
     backups: Backups,
+    resumption: Resumption,
     reports: CloseReports,
     probes: WorkerProbes,
     /// Tracks periods without workers, and buffers `onClose` events during them.
@@ -153,37 +159,46 @@ impl EventLoop {
             directory.track_members();
         }
         let state_changed = Rc::<Notify>::default();
-        Rc::new(RefCell::new(Self {
-            php_connections: PhpConnections::new(
-                settings.secret.clone(),
-                addresses,
-                state_changed.clone(),
-            ),
-            reports: CloseReports::new(local_node, settings.node_down_close),
-            probes: WorkerProbes::default(),
-            settings,
-            local_node,
-            signing_permits: Rc::new(Semaphore::new(handshake::CONCURRENT_SIGNATURES_MAX)),
-            roster: Roster::default(),
-            remote_gateways: RemoteGateways::default(),
-            writes: PendingWrites::new(memory, admission.clone()),
-            admission,
-            directory,
-            clients: Clients::new(stats),
-            peers: PeerGateways::new(local_node),
-            direct_links: DirectLinks::default(),
-            rpc: NodeRpc::new(transport),
-            queries: PendingQueries::default(),
-            backup_updates: BackupUpdates::default(),
-            backups: Backups::default(),
-            outage: WorkerOutage::default(),
-            state_changed,
-            joined: false,
-            is_draining: false,
-            bridge,
-            read_buffer: vec![0; READ_BYTES],
-            peer_backlog_bytes: 0,
-        }))
+        Rc::new_cyclic(|this| {
+            RefCell::new(Self {
+                this: this.clone(),
+                php_connections: PhpConnections::new(
+                    settings.secret.clone(),
+                    addresses,
+                    state_changed.clone(),
+                ),
+                reports: CloseReports::new(local_node, settings.node_down_close),
+                probes: WorkerProbes::default(),
+                settings,
+                local_node,
+                signing_permits: Rc::new(Semaphore::new(handshake::CONCURRENT_SIGNATURES_MAX)),
+                roster: Roster::default(),
+                remote_gateways: RemoteGateways::default(),
+                writes: PendingWrites::new(memory, admission.clone()),
+                admission,
+                directory,
+                clients: Clients::new(stats),
+                peers: PeerGateways::new(local_node),
+                direct_links: DirectLinks::default(),
+                rpc: NodeRpc::new(transport),
+                queries: PendingQueries::default(),
+                backup_updates: BackupUpdates::default(),
+                backups: Backups::default(),
+                resumption: Resumption::default(),
+                outage: WorkerOutage::default(),
+                state_changed,
+                joined: false,
+                is_draining: false,
+                bridge,
+                read_buffer: vec![0; READ_BYTES],
+                peer_backlog_bytes: 0,
+            })
+        })
+    }
+
+    /// A reference for a task that a turn starts.
+    fn shared(&self) -> EventLoopRef {
+        self.this.upgrade().expect("the caller has borrowed it")
     }
 
     /// Writes the pending output of one socket.
@@ -207,6 +222,7 @@ impl EventLoop {
         self.expire_queries(now);
         self.probes.expire(|it| self.php_connections.by_id.contains_key(&it), now);
         self.advance_reports(None);
+        self.send_withdrawals();
     }
 
     /// Closes the connections that didn't authenticate or finish their handshake in time.

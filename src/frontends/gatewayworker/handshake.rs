@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use httparse::{Header, Request, Status};
 
 use super::query_string::Parameters;
+use super::resume::Device;
 use orbweb_gateway::{AdmissionError, upgrade};
 use orbweb_php::PhpWriter;
 
@@ -21,6 +22,7 @@ pub(super) struct Handshake {
     pub(super) headers: HeaderMap,
     /// The client's address.
     pub(super) from: SocketAddr,
+    pub(super) device: Device,
     /// The HTTP response for the client.
     pub(super) response: Vec<u8>,
     /// The request data for its worker: a serialized PHP array.
@@ -87,6 +89,7 @@ pub(super) fn without_request(from: SocketAddr, port: u16) -> Handshake {
     Handshake {
         headers: HeaderMap::new(),
         from,
+        device: Device::new(from.ip(), "", &HeaderMap::new()),
         response: Vec::new(),
         request_data: writer.finish(),
         length: 0,
@@ -109,7 +112,8 @@ fn accept(
     let response = upgrade::response(key(&headers)?, subprotocol(&headers), None);
     let from = from(&headers);
     let request_data = serialize_request(request, &headers, from, port);
-    Ok(Handshake { headers, from, response, request_data, length })
+    let device = Device::new(from.ip(), request.path.unwrap_or("/"), &headers);
+    Ok(Handshake { headers, from, device, response, request_data, length })
 }
 
 /// The WebSocket key of the request. GatewayWorker requires only the key and the version, and hand-written clients rely

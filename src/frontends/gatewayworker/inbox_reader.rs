@@ -7,8 +7,7 @@
 //!
 //! After `bindUid`, only the inbox has all messages, so its order applies, and PHP's output is *held* until the inbox has
 //! reached it. Later the client gets the direct copies, and the stored ones only advance its receipt.
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,26 +20,48 @@ use crate::event_loop::CLIENT_BACKLOG_MAX;
 use crate::framing::{Framing, Outgoing};
 use crate::roster::FAILURE_TIMEOUT;
 use orbweb_delivery::event::{HistoryQuery, Recover, Reply};
-use orbweb_gateway::Receipt;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::{Message, Publication, READ_LEN_MAX};
 use orbweb_protocol::peer::{Query, Response, Subscribed};
 
+mod multiset;
+mod receipt;
+mod received;
 #[cfg(test)]
 mod tests;
 
+use multiset::Multiset;
+use receipt::Receipt;
+pub(crate) use received::Received;
+
 /// For this long after `bindUid`, earlier messages may still wait for the failover of the inbox's owner.
-const HOLD_TIME: Duration = FAILURE_TIMEOUT;
+const CATCH_UP_TIME: Duration = FAILURE_TIMEOUT;
+/// For this long after `bindUid`, a message for the uid waits for earlier ones, and later output waits behind it.
+const HOLD_TIME: Duration = Duration::from_secs(2);
+/// The same for other output, such as the answer to the login.
+const LOGIN_HOLD_TIME: Duration = Duration::from_millis(250);
 /// The size of a page, and the limit of held output. Both fit into a client's backlog beside another page.
 pub(crate) const PAGE_BYTES: usize = CLIENT_BACKLOG_MAX / 4;
-/// The maximum number of different messages that wait for their other copy. It exceeds a slot's pending operations.
-const UNMATCHED_MAX: usize = 16_384;
+
+/// The first message that a client gets from its inbox.
+#[derive(Debug)]
+pub(crate) enum Start {
+    /// None that PHP has sent before `bindUid`.
+    Now,
+    /// The first that no device has received. `is_stale`: that may have changed since `bindUid`.
+    Unread { is_stale: bool },
+    /// The first after a lost client's position, except for those with the hashes in `seen`.
+    Gap { position: Position, seen: Vec<u64> },
+}
 
 /// The inbox of one client.
 #[derive(Debug)]
 pub(crate) struct InboxReader {
+    pub(crate) user: Bytes,
     pub(crate) inbox: Channel,
+    /// Whether messages wait for offline users, so that the owner needs receipts.
+    pub(crate) messages_wait: bool,
     framing: Framing,
     /// The frames that the caller must send, in order.
     pub(crate) output: Vec<Bytes>,
@@ -51,22 +72,37 @@ pub(crate) struct InboxReader {
     /// Up to here, the inbox was read. `None` until the owner has said where to start.
     position: Option<Position>,
     progress: Progress,
-    receipt_request: Option<u64>,
+    /// Whether it knows its [`Start`]. It reads nothing before that.
+    has_start: bool,
+    /// Whether the client gets the stored copies that have no direct copy.
+    replays: bool,
 
     /// Set while the client gets stored copies: whether a message has arrived since the last poll.
     catching_up: Option<bool>,
-    holds_until: Option<Instant>,
+    bound_at: Instant,
+    hold: Hold,
     /// PHP's output, with the hash of each message that has a stored copy.
     held: VecDeque<(Bytes, Option<u64>)>,
     held_bytes: usize,
 
     /// Direct copies that were sent before their stored copy was read.
     sent_direct: Multiset,
+    /// Messages that were sent and read, but that the receipt can't pass yet.
+    sent_ahead: Multiset,
     /// Stored copies that were sent. Their direct copies are skipped, if they come at all.
     sent_stored: Multiset,
     /// Stored copies that weren't sent. No receipt may pass them until their direct copies were.
     skipped: VecDeque<SkippedCopy>,
     skipped_bytes: usize,
+}
+
+/// The output of PHP that waits for the inbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hold {
+    All,
+    /// From the first message on that has a stored copy.
+    Stored,
+    None,
 }
 
 #[derive(Debug)]
@@ -98,30 +134,78 @@ pub(crate) enum ReaderRequest {
 }
 
 impl InboxReader {
-    pub(crate) fn new(inbox: Channel, framing: Framing, now: Instant) -> Self {
+    pub(crate) fn new(
+        user: Bytes,
+        inbox: Channel,
+        framing: Framing,
+        messages_wait: bool,
+        now: Instant,
+    ) -> Self {
         Self {
+            user,
             inbox,
+            messages_wait,
             framing,
             output: Vec::new(),
             receipt: Receipt::default(),
             has_gap: false,
             position: None,
             progress: Progress::Subscribing(None),
-            receipt_request: None,
+            has_start: false,
+            replays: true,
             catching_up: Some(true),
-            holds_until: Some(now + HOLD_TIME),
+            bound_at: now,
+            hold: Hold::All,
             held: VecDeque::new(),
             held_bytes: 0,
             sent_direct: Multiset::default(),
+            sent_ahead: Multiset::default(),
             sent_stored: Multiset::default(),
             skipped: VecDeque::new(),
             skipped_bytes: 0,
         }
     }
 
+    /// Lets it read. Call this once.
+    pub(crate) fn start_at(&mut self, start: Start) {
+        self.has_start = true;
+        match start {
+            Start::Now => {
+                self.replays = false;
+                self.catching_up = None;
+                self.hold = Hold::None;
+            }
+            Start::Unread { is_stale: false } => {}
+            Start::Unread { is_stale: true } => self.restart_at(None),
+            Start::Gap { position, seen } => {
+                self.restart_at(Some(position));
+                for hash in seen {
+                    self.sent_direct.insert(hash);
+                }
+            }
+        }
+        self.finish_paging();
+        self.release_ready();
+    }
+
+    fn restart_at(&mut self, position: Option<Position>) {
+        self.position = position;
+        self.progress = Progress::Interrupted;
+        self.receipt.start_at(position, false);
+    }
+
+    fn finish_paging(&mut self) {
+        if let Progress::Paging { up_to, .. } = self.progress
+            && self.has_start
+            && self.position.is_none_or(|position| position.offset >= up_to)
+        {
+            self.progress = Progress::Live;
+        }
+    }
+
     /// Whether it would pass on a message without a stored copy at once.
     pub(crate) fn is_transparent(&self) -> bool {
-        self.holds_until.is_none()
+        self.hold == Hold::None
     }
 
     /// Handles a message from PHP. `stored_text` is its content, if it has a stored copy.
@@ -137,7 +221,7 @@ impl InboxReader {
         self.held_bytes += frame.len();
         self.held.push_back((frame, hash));
         if self.held_bytes > PAGE_BYTES {
-            self.holds_until = None;
+            self.hold = Hold::None;
         }
         self.release_ready();
     }
@@ -161,15 +245,12 @@ impl InboxReader {
 
     /// Handles the reply to a request, unless that is outdated.
     pub(crate) fn handle_reply(&mut self, number: u64, reply: &Reply) {
-        if self.receipt_request.take_if(|request| *request == number).is_some() {
-            return self.receipt.record_reply(!matches!(reply, Reply::Failed(_)));
-        }
-
+        self.receipt.record_reply(number, !matches!(reply, Reply::Failed(_)));
         match (self.progress, reply) {
             (Progress::Subscribing(request), Reply::Subscribed(subscribed))
                 if request == Some(number) =>
             {
-                self.start(subscribed)
+                self.handle_subscribed(subscribed)
             }
             (Progress::Paging { up_to, request }, _) if request == Some(number) => match reply {
                 Reply::Read(response)
@@ -184,13 +265,16 @@ impl InboxReader {
         self.release_ready();
     }
 
-    fn start(&mut self, Subscribed { position, replay, .. }: &Subscribed) {
-        self.position = *position;
-        self.progress = Progress::Live;
-        if let Some((position, replay)) = self.position.as_mut().zip(*replay) {
-            self.progress = Progress::Paging { up_to: position.offset, request: None };
-            position.offset = replay.after;
+    fn handle_subscribed(&mut self, Subscribed { position, replay, .. }: &Subscribed) {
+        let up_to = position.map_or(0, |end| end.offset);
+        let offset = replay.map_or(up_to, |replay| replay.after);
+        let start = position.map(|end| Position { offset, ..end });
+        if std::mem::replace(&mut self.position, start).is_none() {
+            self.receipt.start_at(start, true);
         }
+
+        self.progress = Progress::Paging { up_to, request: None };
+        self.finish_paging();
     }
 
     fn read_page(&mut self, page: &[Publication], up_to: u64) {
@@ -208,8 +292,8 @@ impl InboxReader {
         // The rest has expired if the page is empty.
         let offset = page.last().map_or(up_to, |last| last.offset);
         self.position = Some(Position { offset, ..start });
-        self.progress =
-            if offset < up_to { Progress::Paging { up_to, request: None } } else { Progress::Live };
+        self.progress = Progress::Paging { up_to, request: None };
+        self.finish_paging();
     }
 
     /// Advances to the next position of the inbox.
@@ -222,6 +306,7 @@ impl InboxReader {
                 self.match_stored_copy(xxh3_64(&text), frame);
             } else {
                 self.output.push(frame());
+                self.receipt.record_message();
             }
         }
         self.position = Some(position);
@@ -242,6 +327,9 @@ impl InboxReader {
         }
 
         if self.sent_direct.remove(hash) {
+            if !self.skipped.is_empty() {
+                self.sent_ahead.insert(hash);
+            }
             return;
         }
 
@@ -255,8 +343,13 @@ impl InboxReader {
 
     /// Stops waiting for direct copies. One never comes if it preceded `bindUid`, or if its node has died.
     fn send_skipped(&mut self) {
-        self.catching_up = Some(true);
         self.skipped_bytes = 0;
+        if !self.replays {
+            return self.skipped.clear();
+        }
+
+        self.catching_up = Some(true);
+        self.receipt.record_message();
         for SkippedCopy { frame, hash, .. } in std::mem::take(&mut self.skipped) {
             self.sent_stored.insert(hash);
             self.output.push(frame);
@@ -267,16 +360,19 @@ impl InboxReader {
         if let Some(position) = self.position
             && self.skipped.is_empty()
         {
-            self.receipt.record_sent(position);
+            self.receipt.record_position(position);
+            self.sent_ahead = Multiset::default();
         }
     }
 
     /// Sends the held output that can overtake no earlier message.
     fn release_ready(&mut self) {
-        let count = match self.progress {
-            _ if self.is_transparent() => self.held.len(),
-            Progress::Live => self.held.iter().take_while(|(_, hash)| hash.is_none()).count(),
-            _ => 0,
+        let count = match self.hold {
+            Hold::None => self.held.len(),
+            Hold::All if self.progress != Progress::Live => 0,
+            Hold::All | Hold::Stored => {
+                self.held.iter().take_while(|(_, hash)| hash.is_none()).count()
+            }
         };
         self.release(count);
     }
@@ -288,10 +384,12 @@ impl InboxReader {
             self.output.push(frame);
 
             let Some(hash) = hash else { continue };
+            self.receipt.record_message();
             let index = self.skipped.iter().position(|copy| copy.hash == hash);
             match index.and_then(|index| self.skipped.remove(index)) {
                 Some(copy) => {
                     self.skipped_bytes -= copy.frame.len() + size_of::<SkippedCopy>();
+                    self.sent_ahead.insert(hash);
                     self.advance_receipt();
                 }
                 None => self.sent_direct.insert(hash),
@@ -301,7 +399,7 @@ impl InboxReader {
 
     /// Sends all held output, and holds no more.
     pub(crate) fn stop_holding(&mut self) {
-        self.holds_until = None;
+        self.hold = Hold::None;
         self.release_ready();
     }
 
@@ -313,14 +411,18 @@ impl InboxReader {
 
     /// Runs the timeouts. Call it several times a second, until the reader [is idle](Self::is_idle).
     pub(crate) fn poll(&mut self, now: Instant) {
-        if self.holds_until.is_some_and(|deadline| now >= deadline) {
-            self.stop_holding();
+        let age = now - self.bound_at;
+        if age >= HOLD_TIME {
+            self.hold = Hold::None;
+        } else if age >= LOGIN_HOLD_TIME && self.hold == Hold::All {
+            self.hold = Hold::Stored;
         }
+        self.release_ready();
 
         if self
             .skipped
             .front_mut()
-            .is_some_and(|oldest| now >= *oldest.deadline.get_or_insert(now + HOLD_TIME))
+            .is_some_and(|oldest| now >= *oldest.deadline.get_or_insert(now + CATCH_UP_TIME))
         {
             self.send_skipped();
             self.advance_receipt();
@@ -328,7 +430,7 @@ impl InboxReader {
 
         // A message whose other copy is still on its way would come twice, so this waits for a quiet moment.
         let was_busy = self.catching_up.as_mut().is_some_and(std::mem::take);
-        if !was_busy && self.is_transparent() && self.progress == Progress::Live {
+        if !was_busy && age >= CATCH_UP_TIME && self.progress == Progress::Live {
             self.catching_up = None;
             self.sent_stored = Multiset::default();
         }
@@ -341,18 +443,18 @@ impl InboxReader {
             && self.progress == Progress::Live
             && self.skipped.is_empty()
             && !needs_ping
-            && self.receipt.unreported().is_none()
+            && self.next_receipt().is_none()
     }
 
     /// The memory that it uses.
     pub(crate) fn bytes(&self) -> usize {
-        let hashes = [&self.sent_direct, &self.sent_stored].map(|it| it.0.capacity());
+        let hashes = [&self.sent_direct, &self.sent_ahead, &self.sent_stored].map(Multiset::bytes);
         let entries = self.held.capacity() * size_of::<(Bytes, Option<u64>)>();
         size_of::<Self>()
             + self.held_bytes
             + self.skipped_bytes
             + entries
-            + hashes.iter().sum::<usize>() * size_of::<(u64, u32)>()
+            + hashes.iter().sum::<usize>()
     }
 }
 
@@ -360,7 +462,8 @@ impl InboxReader {
 impl InboxReader {
     /// Where a subscription must start.
     pub(crate) fn recover(&self) -> Recover {
-        self.position.map_or(Recover::Unread(None), Recover::Since)
+        let first = if self.messages_wait { Recover::Unread(None) } else { Recover::No };
+        self.position.map_or(first, Recover::Since)
     }
 
     /// Returns true once if the reader must subscribe again.
@@ -374,14 +477,14 @@ impl InboxReader {
 
     /// The query for the next page, if one is due.
     pub(crate) fn next_page(&self) -> Option<Query> {
-        let query = HistoryQuery {
-            limit: READ_LEN_MAX as u32,
-            since: self.position,
-            reverse: false,
-            bytes: PAGE_BYTES as u32,
-        };
-        matches!(self.progress, Progress::Paging { request: None, .. })
-            .then_some(Query::History(query))
+        let is_due =
+            self.has_start && matches!(self.progress, Progress::Paging { request: None, .. });
+        if is_due { self.position.map(page_after) } else { None }
+    }
+
+    /// The report to the owner, if one is due.
+    pub(crate) fn next_receipt(&self) -> Option<Query> {
+        if self.messages_wait { self.receipt.unreported().map(Query::Received) } else { None }
     }
 
     pub(crate) fn record_request(&mut self, kind: ReaderRequest, number: u64) {
@@ -389,43 +492,22 @@ impl InboxReader {
             (ReaderRequest::Subscribe, progress) => *progress = Progress::Subscribing(Some(number)),
             (ReaderRequest::Page, Progress::Paging { request, .. }) => *request = Some(number),
             (ReaderRequest::Page, other) => unreachable!("no page is due while {other:?}"),
-            (ReaderRequest::Receipt, _) => {
-                self.receipt_request = Some(number);
-                self.receipt.record_report();
-            }
+            (ReaderRequest::Receipt, _) => self.receipt.record_report(number),
         }
     }
 
     /// Call this when replies and deliveries were lost. The caller subscribes again.
     pub(crate) fn forget_requests(&mut self) {
         self.progress = Progress::Subscribing(None);
-        self.receipt_request = None;
-        self.receipt.record_reply(false);
+        self.receipt.forget_report();
     }
 }
 
-/// Counts the messages with each hash.
-#[derive(Debug, Default)]
-struct Multiset(HashMap<u64, u32>);
-
-impl Multiset {
-    fn contains(&self, hash: u64) -> bool {
-        self.0.contains_key(&hash)
-    }
-
-    fn insert(&mut self, hash: u64) {
-        if self.0.len() < UNMATCHED_MAX {
-            *self.0.entry(hash).or_default() += 1;
-        }
-    }
-
-    /// Returns whether there was such a message.
-    fn remove(&mut self, hash: u64) -> bool {
-        let Entry::Occupied(mut entry) = self.0.entry(hash) else { return false };
-        *entry.get_mut() -= 1;
-        if *entry.get() == 0 {
-            entry.remove();
-        }
-        true
-    }
+pub(crate) fn page_after(position: Position) -> Query {
+    Query::History(HistoryQuery {
+        limit: READ_LEN_MAX as u32,
+        since: Some(position),
+        reverse: false,
+        bytes: PAGE_BYTES as u32,
+    })
 }

@@ -11,7 +11,8 @@
 //!   errors of PHP processes), `framing` (the protocols of clients), `roster` (which missing nodes have failed),
 //!   `remote_gateways` (PHP gateways at other nodes), `worker_probes` (whether a worker has caught up).
 //! - [`bridge`] connects these clients with all others: groups are channels, and users have their inboxes.
-//!   `inbox_reader` gives a client the messages that have waited there.
+//!   `inbox_reader` gives a client the messages that have waited there, and `resume` decides which lost client a
+//!   login continues.
 //! - [`event_loop`] owns the sockets. `stream` adds TLS, `write_buffer` holds pending writes, and `batching` decides when to wait for more
 //!   input. `announce` registers this node with PHP Registers.
 //!
@@ -40,6 +41,7 @@ mod query_string;
 mod register;
 mod remote_gateways;
 mod request;
+mod resume;
 mod roster;
 mod router;
 mod settings;
@@ -102,6 +104,8 @@ const ENVELOPES_MAX: usize = 4096;
 const ENVELOPE_BATCH_LEN: usize = 64;
 /// Interval between checks of worker availability, handshake timeouts, and unacknowledged messages to peer gateways.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between passes over all lost clients.
+const LOST_CLIENTS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between heartbeats to workers.
 const WORKER_PING_INTERVAL: Duration = Duration::from_secs(25);
 /// Backoff after a failed accept. An immediate retry would only take CPU time from the connections that could free file
@@ -270,8 +274,8 @@ async fn serve(
     mut commands: mpsc::Receiver<ThreadCommand>,
     mut envelope_rx: mpsc::Receiver<(Incarnation, Bytes)>,
 ) {
-    let needs_backup =
-        settings.node_down_close != NodeDownClose::Never || settings.resume == Resume::Sessions;
+    let resumes = settings.resume != Resume::Off;
+    let needs_backup = resumes || settings.node_down_close != NodeDownClose::Never;
     for register in &settings.registers {
         let announcer = announce(*register, settings.node_address, settings.secret.clone());
         tasks::local::spawn_critical("GatewayWorker registration", announcer);
@@ -309,6 +313,13 @@ async fn serve(
     // Each turn also sends the envelopes that are due.
     spawn_periodic("GatewayWorker maintenance", MAINTENANCE_INTERVAL, EventLoop::check_workers);
     spawn_periodic("GatewayWorker timers", MAINTENANCE_INTERVAL, EventLoop::run_timers);
+    if resumes {
+        spawn_periodic(
+            "GatewayWorker lost clients",
+            LOST_CLIENTS_INTERVAL,
+            EventLoop::maintain_lost_clients,
+        );
+    }
     if needs_backup {
         let updates = send_backup_updates(event_loop.clone(), local_node, cluster.clone());
         tasks::local::spawn_critical("GatewayWorker backup reports", updates);

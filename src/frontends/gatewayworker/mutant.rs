@@ -19,4 +19,10 @@ orbweb_protocol::rules! {
     MinorityReportsNobody = "minority-reports-nobody",
     /// A peer gateway whose list of names turns out to be stale gets the messages that were skipped because of it.
     SendSkippedMessages = "send-skipped-messages",
+    /// A login that could continue several lost clients continues none.
+    OneCandidate = "one-candidate",
+    /// Only one login continues a lost client.
+    OneSuccessor = "one-successor",
+    /// A login doesn't inherit what PHP has withdrawn from the lost client.
+    KeepWithdrawn = "keep-withdrawn",
 }

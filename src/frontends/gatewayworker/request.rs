@@ -6,6 +6,9 @@ use thiserror::Error;
 use super::frame::{BodyFormat, Frame};
 use super::json_arrays::{ArrayValues, JsonName};
 
+/// A message with this among its uids is stored for none of them. To GatewayWorker, it is a uid without clients.
+const TRANSIENT_UID: &[u8] = b"orbweb:transient";
+
 /// A request in a frame from PHP.
 #[derive(Debug, PartialEq)]
 pub(super) enum PhpRequest<'a> {
@@ -51,6 +54,13 @@ pub(super) enum Recipients {
         groups: Vec<JsonName>,
         except: Vec<u32>,
     },
+}
+
+impl Recipients {
+    /// Whether they are users whose inboxes may get the message.
+    pub(super) fn are_inboxes(&self) -> bool {
+        matches!(self, Self::Users(users) if users.iter().all(|user| user.as_ref() != TRANSIENT_UID))
+    }
 }
 
 /// A message for clients.

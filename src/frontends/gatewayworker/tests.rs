@@ -74,6 +74,14 @@ impl NodeTransport for TestTransport {
         let handler = self.network.lock().expect("no panic").get(&to).cloned();
         handler.map(|handler| handler(self.local_node, envelope)).is_some()
     }
+
+    fn protocol_version(&self) -> u16 {
+        orbweb_protocol::link::PROTOCOL_MAX
+    }
+
+    fn is_serving(&self) -> bool {
+        true
+    }
 }
 
 fn fixture(change: impl FnOnce(&mut GatewayWorkerSettings, &mut ListenerSettings)) -> Fixture {

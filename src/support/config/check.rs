@@ -184,7 +184,8 @@ impl Config {
         let delivers_all = recovery
             && recovery_mode == RecoveryMode::Stream
             && slow_reader == SlowConsumerPolicy::Disconnect;
-        if self.has_receipts() && !delivers_all {
+        let resumes = self.gatewayworker.resume != crate::Resume::Off;
+        if (self.has_receipts() || resumes) && !delivers_all {
             problems.push("`session.offline_messages` and `gatewayworker.resume` need an inbox that drops nothing: `inbox.recovery`, with the defaults of `inbox.recovery_mode` and `inbox.slow_reader`".to_owned());
         }
         let (client, listen) = (&self.client, self.listen);

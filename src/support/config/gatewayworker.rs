@@ -31,15 +31,17 @@ pub enum Resume {
     /// Nothing, as with GatewayWorker.
     #[default]
     Off,
+    /// The messages for its uid that it has missed, if it continues a client that was lost with its node.
+    Connections,
     /// The messages for its uid that no device has received.
     Messages,
-    /// The groups and the `$_SESSION` of the uid's last client, if that was lost with its node.
+    /// The groups and the `$_SESSION` of the lost client.
     Sessions,
 }
 
 keywords! {
-    Resume: "off, messages or sessions" {
-        "off" = Off, "messages" = Messages, "sessions" = Sessions
+    Resume: "off, connections, messages or sessions" {
+        "off" = Off, "connections" = Connections, "messages" = Messages, "sessions" = Sessions
     }
     NodeDownClose: "same_worker, any_worker or never" {
         "same_worker" = SameWorker, "any_worker" = AnyWorker, "never" = Never
@@ -97,9 +99,10 @@ declare_settings! {
         /// The workers in which `onClose` [may run](gatewayworker.md#onclose-when-a-node-is-down) for the clients of
         /// a node that stops or fails. Must be the same on all nodes.
         pub on_close_if_node_down: NodeDownClose;
-        /// The data that a client [gets](gatewayworker.md#messages-and-sessions-that-survive-a-node) at `bindUid`: the
-        /// messages for its uid that no device has received, and with `"sessions"` also the groups and `$_SESSION` of a
-        /// client that was lost with its node. Must be the same on all nodes.
+        /// The data that a client [gets](gatewayworker.md#messages-and-sessions-that-survive-a-node) at `bindUid`. With
+        /// `"connections"`, a client that was lost with its node gets the messages for its uid that it has missed. With
+        /// `"messages"`, these also wait for offline users. `"sessions"` also restores a lost client's groups and
+        /// `$_SESSION`. Must be the same on all nodes.
         pub resume: Resume => cluster_wide;
         /// Bridges GatewayWorker clients and all other clients: a group is the channel of the same name in this
         /// namespace, and a client with a uid has that user's inbox. See [shared

@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
+use crate::resume::Checkpoint;
 use orbweb_protocol::ids::Incarnation;
 
 /// Approximate size of the clients in one update.
@@ -46,6 +47,26 @@ impl BackupSender {
         self.backup_node.is_some() && self.changes.clients.insert(client)
     }
 
+    /// The same if only a client's checkpoint has changed.
+    pub(crate) fn mark_checkpoint(&mut self, client: u32) -> bool {
+        self.backup_node.is_some() && self.changes.checkpoints.insert(client)
+    }
+
+    /// Completes an update from [`Self::next_update`].
+    pub(crate) fn add_checkpoints(
+        &mut self,
+        update: &mut BackupUpdate,
+        lookup: impl Fn(u32) -> Option<Checkpoint>,
+    ) {
+        let Changes { checkpoints, clients, .. } = &mut self.changes;
+        let changed = std::iter::from_fn(|| checkpoints.pop_first())
+            .take(UPDATE_BYTES / size_of::<Checkpoint>());
+        // The backup of a client with an unsent change may still have another user.
+        let changed = changed.filter(|id| !clients.contains(id));
+        let ids = update.updated.iter().map(|client| client.id).chain(changed);
+        update.checkpoints = ids.filter_map(|id| Some((id, lookup(id)?))).collect();
+    }
+
     /// The next update and its destination; `None` if there is nothing to send. `address` is where workers reach this
     /// node.
     pub fn next_update(
@@ -70,6 +91,7 @@ impl BackupSender {
                 complete: false,
                 removed,
                 updated,
+                checkpoints: Vec::new(),
             },
         ))
     }
@@ -105,12 +127,18 @@ struct Changes {
     /// Whether the next update starts a full sync.
     reset: bool,
     clients: BTreeSet<u32>,
+    checkpoints: BTreeSet<u32>,
 }
 
 impl Changes {
     /// Starts over for a new backup node, or for one that has missed an update.
     fn start_full_sync(&mut self, clients: impl Iterator<Item = u32>) {
-        *self = Self { generation: self.generation + 1, reset: true, clients: clients.collect() };
+        *self = Self {
+            generation: self.generation + 1,
+            reset: true,
+            clients: clients.collect(),
+            checkpoints: BTreeSet::new(),
+        };
     }
 
     /// The next update; `None` if everything has been sent.
@@ -119,7 +147,7 @@ impl Changes {
         node: SocketAddrV4,
         lookup: impl Fn(u32) -> Option<ClientBackup>,
     ) -> Option<BackupUpdate> {
-        if !self.reset && self.clients.is_empty() {
+        if !self.reset && self.clients.is_empty() && self.checkpoints.is_empty() {
             return None;
         }
         let reset = std::mem::take(&mut self.reset);
@@ -145,6 +173,7 @@ impl Changes {
             complete: self.clients.is_empty(),
             removed,
             updated,
+            checkpoints: Vec::new(),
         })
     }
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{BackupUpdate, ClientBackup, Cluster};
 use crate::mutant::{Rule, is_disabled};
+use crate::resume::Checkpoint;
 use crate::roster::{FAILURE_TIMEOUT, Roster, Standing};
 use orbweb_protocol::ids::Incarnation;
 
@@ -38,6 +39,7 @@ struct NodeBackup {
     /// Whether the full sync has finished, so that the backup has all clients.
     complete: bool,
     clients: BTreeMap<u32, ClientBackup>,
+    checkpoints: BTreeMap<u32, Checkpoint>,
     /// The memory that the clients use.
     bytes: usize,
     /// Whether the node was draining when it was last seen.
@@ -52,8 +54,6 @@ struct DeadNode {
     since: Instant,
     /// The nodes that have voted for this node to send `onClose`.
     votes: BTreeSet<Incarnation>,
-    /// Whether [`BackupStore::newly_lost`] has yet to return its clients.
-    is_new: bool,
 }
 
 /// The next action for a dead node.
@@ -70,8 +70,15 @@ pub enum BackupAction {
 impl BackupStore {
     /// Applies a node's update. Returns false if the node must start a full sync.
     pub fn handle_update(&mut self, from: Incarnation, update: BackupUpdate) -> bool {
-        let BackupUpdate { node_address: node, generation, reset, complete, removed, updated } =
-            update;
+        let BackupUpdate {
+            node_address: node,
+            generation,
+            reset,
+            complete,
+            removed,
+            updated,
+            checkpoints,
+        } = update;
         // The update arrived after its sender was declared dead.
         if self.dead_nodes.contains_key(&from) || self.handled.contains(&from) {
             return false;
@@ -82,6 +89,7 @@ impl BackupStore {
                 generation,
                 complete: false,
                 clients: BTreeMap::new(),
+                checkpoints: BTreeMap::new(),
                 bytes: 0,
                 is_draining: false,
                 unreachable_since: None,
@@ -91,21 +99,30 @@ impl BackupStore {
         let Some(backup) = self.nodes.get_mut(&from) else { return false };
         backup.complete |= complete;
         for client in removed {
+            backup.checkpoints.remove(&client);
             backup.bytes -=
                 backup.clients.remove(&client).map_or(0, |client_backup| client_backup.bytes());
         }
         for client_backup in updated {
+            backup.checkpoints.remove(&client_backup.id);
             backup.bytes += client_backup.bytes();
             backup.bytes -=
                 backup.clients.insert(client_backup.id, client_backup).map_or(0, |it| it.bytes());
         }
+        backup
+            .checkpoints
+            .extend(checkpoints.into_iter().filter(|(id, _)| backup.clients.contains_key(id)));
         true
     }
 
     /// The memory that all backups use.
     pub fn bytes(&self) -> usize {
         let dead_node = self.dead_nodes.values().map(|dead_node| &dead_node.backup);
-        self.nodes.values().chain(dead_node).map(|backup| backup.bytes).sum()
+        self.nodes
+            .values()
+            .chain(dead_node)
+            .map(|backup| backup.bytes + 2 * backup.checkpoints.len() * size_of::<Checkpoint>())
+            .sum()
     }
 
     /// Detects dead nodes, and returns the next action for each. Call it several times a second.
@@ -146,10 +163,8 @@ impl BackupStore {
                 // The node has closed its clients itself, and sent an update about that.
                 self.mark_handled(node);
             } else {
-                self.dead_nodes.insert(
-                    node,
-                    DeadNode { backup, since: now, votes: BTreeSet::new(), is_new: true },
-                );
+                self.dead_nodes
+                    .insert(node, DeadNode { backup, since: now, votes: BTreeSet::new() });
             }
         }
         let nodes: Vec<Incarnation> = self.dead_nodes.keys().copied().collect();
@@ -159,17 +174,15 @@ impl BackupStore {
             .collect()
     }
 
-    /// The clients of the nodes that have died since the last call, in the order of their IDs. Call it after each poll.
-    pub(crate) fn newly_lost(&mut self) -> Vec<(Incarnation, ClientBackup)> {
-        let mut lost = Vec::new();
-        for (node, dead_node) in &mut self.dead_nodes {
-            if std::mem::take(&mut dead_node.is_new) {
-                lost.extend(
-                    dead_node.backup.clients.values().map(|client| (*node, client.clone())),
-                );
-            }
-        }
-        lost
+    /// The clients of a node that a login can continue. An incomplete backup has none: it may lack a user's second tab.
+    pub(crate) fn resumable(
+        &self,
+        node: Incarnation,
+    ) -> impl Iterator<Item = (&ClientBackup, Checkpoint)> {
+        let backup = self.nodes.get(&node).filter(|backup| backup.complete);
+        backup
+            .into_iter()
+            .flat_map(|backup| backup.checkpoints.iter().map(|(id, it)| (&backup.clients[id], *it)))
     }
 
     fn next_action(

@@ -60,7 +60,15 @@ fn update_with_generation(
     complete: bool,
     updated: Vec<ClientBackup>,
 ) -> BackupUpdate {
-    BackupUpdate { node_address: ADDRESS, generation, reset, complete, removed: vec![], updated }
+    BackupUpdate {
+        node_address: ADDRESS,
+        generation,
+        reset,
+        complete,
+        removed: vec![],
+        updated,
+        checkpoints: vec![],
+    }
 }
 
 /// The clients for which the store sends `onClose` within two seconds. All other nodes grant their vote.

@@ -1,9 +1,12 @@
 //! Sends the requests of [inbox readers](crate::inbox_reader) to the state machines.
+use tokio::sync::oneshot;
+
 use orbweb_delivery::event::{Reply, RequestKind};
+use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::Query;
 
 use super::{Bridge, Subscription};
-use crate::inbox_reader::{InboxReader, ReaderRequest};
+use crate::inbox_reader::ReaderRequest;
 
 impl Bridge {
     /// Sends the requests that a client's reader needs now. If the state machines are busy, the next poll repeats this.
@@ -15,7 +18,7 @@ impl Bridge {
         }
 
         let page = if can_receive { reader.next_page() } else { None };
-        let receipt = reader.receipt.unreported().map(Query::Received);
+        let receipt = reader.next_receipt();
         let options = self.config.channels.inbox.options();
         for (request, query) in [(ReaderRequest::Page, page), (ReaderRequest::Receipt, receipt)] {
             if let Some(query) = query
@@ -45,10 +48,20 @@ impl Bridge {
         Some(client)
     }
 
-    /// Reports the last receipt of a client that has lost its user or its connection.
-    pub(crate) fn close_reader(&mut self, reader: InboxReader) {
-        if let Some(position) = reader.receipt.into_received() {
-            self.send_reply(reader.inbox, RequestKind::Read(Query::Received(position)));
-        }
+    /// Sends a query for a client that no longer has a reader.
+    pub(crate) fn query(&mut self, inbox: Channel, query: Query) -> oneshot::Receiver<Reply> {
+        let (sender, reply) = oneshot::channel();
+        self.last_request += 1;
+        self.queries.insert(self.last_request, sender);
+
+        let options = self.config.channels.inbox.options();
+        self.unsent.push_back(self.request(
+            self.last_request,
+            inbox,
+            options,
+            RequestKind::Read(query),
+        ));
+        self.flush_unsent();
+        reply
     }
 }

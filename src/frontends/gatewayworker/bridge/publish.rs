@@ -58,6 +58,7 @@ impl Bridge {
     /// it.
     pub(crate) fn publish(&mut self, recipients: &Recipients, message: PhpMessage<'_>) {
         let mut channels: Vec<Option<Channel>> = match recipients {
+            Recipients::Users(_) if !recipients.are_inboxes() => return,
             Recipients::Users(users) => users.iter().map(|user| inbox(user.as_ref())).collect(),
             Recipients::Groups { .. } if self.config.namespace.is_none() => return,
             Recipients::Groups { groups, .. } => {

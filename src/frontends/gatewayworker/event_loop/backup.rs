@@ -7,9 +7,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::writes::PendingWrites;
-use super::{EventLoop, EventLoopRef, run_turn};
-use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, Cluster, LostClients};
+use super::{EventLoop, EventLoopRef};
+use crate::backup::{BackupAction, BackupSender, BackupStore, BackupUpdate, Cluster};
 use crate::envelope::Envelope;
+use crate::resume::Checkpoint;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
 
@@ -17,6 +18,8 @@ use orbweb_runtime::tasks;
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Changes within this time are batched into one update.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// The same with checkpoints. After a crash, a client gets the messages again that it has confirmed within this time.
+const CHECKPOINT_DELAY: Duration = Duration::from_millis(5);
 /// Initial backoff before an update that wasn't accepted is retried; it doubles each time. A node that has just joined
 /// may not know this one yet.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
@@ -41,14 +44,20 @@ impl BackupUpdates {
             self.changed.notify_one();
         }
     }
+
+    /// Schedules an update about this client's checkpoint.
+    pub(super) fn mark_checkpoint(&mut self, client: u32) {
+        if self.sender.mark_checkpoint(client) {
+            self.changed.notify_one();
+        }
+    }
 }
 
 /// The clients of the nodes that this node backs up.
 #[derive(Default)]
 pub(super) struct Backups {
     pub(super) store: BackupStore,
-    pub(super) lost: LostClients,
-    /// Notified when the membership changes: the users of a failed node return within milliseconds.
+    /// Notified when the membership changes.
     pub(super) cluster_changed: Rc<Notify>,
     /// Their memory use, as last accounted.
     accounted_bytes: usize,
@@ -72,7 +81,7 @@ impl Backups {
         } else {
             tracing::debug!(%from, clients, sessions, "gatewayworker.not_kept");
         }
-        writes.account(&mut self.accounted_bytes, self.store.bytes() + self.lost.bytes());
+        writes.account(&mut self.accounted_bytes, self.store.bytes());
         stored
     }
 }
@@ -100,9 +109,10 @@ pub(crate) async fn send_backup_updates(
             }
             continue;
         }
+        let delay = if event_loop.borrow().resumes() { CHECKPOINT_DELAY } else { BATCH_DELAY };
         // Both arms are cancel-safe.
         tokio::select! {
-            () = changed.notified() => sleep(BATCH_DELAY).await,
+            () = changed.notified() => sleep(delay).await,
             // On a standalone node the membership never changes, and the sender is dropped.
             Ok(()) = cluster.changed() => {}
         }
@@ -135,15 +145,9 @@ pub(crate) async fn watch_for_dead_nodes(event_loop: EventLoopRef) {
             let EventLoop { backups, writes, roster, local_node, .. } =
                 &mut *event_loop.borrow_mut();
             let actions = backups.store.poll(roster, *local_node, Instant::now());
-            writes.account(
-                &mut backups.accounted_bytes,
-                backups.store.bytes() + backups.lost.bytes(),
-            );
+            writes.account(&mut backups.accounted_bytes, backups.store.bytes());
             actions
         };
-        if event_loop.borrow().resumes_sessions() {
-            run_turn(&event_loop, EventLoop::collect_lost_clients);
-        }
 
         for (dead, action) in actions {
             match action {
@@ -184,16 +188,26 @@ impl EventLoop {
         cluster: &Cluster,
         local_node: Incarnation,
     ) -> Option<(Incarnation, BackupUpdate)> {
-        let Self { backup_updates, clients, directory, settings, outage, .. } = self;
+        let resumes = self.resumes();
+        let Self { backup_updates, clients, directory, settings, outage, bridge, .. } = self;
         let ids = clients.by_id.keys().chain(outage.closed_clients.keys()).copied();
         backup_updates.sender.set_cluster(cluster, local_node, ids);
-        backup_updates.sender.next_update(settings.node_address, |id| {
+        let (to, mut update) = backup_updates.sender.next_update(settings.node_address, |id| {
             let Some(client) = clients.by_id.get(&id).filter(|client| client.connect_event_sent)
             else {
                 return outage.closed_clients.get(&id).cloned();
             };
             Some(client.to_backup(directory, settings))
-        })
+        })?;
+
+        backup_updates.sender.add_checkpoints(&mut update, |id| {
+            let client = clients.by_id.get(&id)?;
+            let reader = bridge.as_ref().and_then(|bridge| bridge.readers.get(&id));
+            let position = reader.and_then(|reader| reader.receipt.confirmed());
+            let is_resumable = resumes && client.is_open() && directory.user(id).is_some();
+            is_resumable.then_some(Checkpoint { device: client.device, position })
+        });
+        Some((to, update))
     }
 
     fn handle_update_response(&mut self, from: Incarnation, accepted: bool) {
@@ -216,11 +230,14 @@ impl EventLoop {
             Ok(Envelope::Died { request_id, node, generation }) => {
                 (request_id, self.backups.store.handle_vote_request(node, generation))
             }
-            Ok(Envelope::Resume { request_id, message }) => {
-                if self.resumes_sessions() {
-                    self.handle_resume(from, message);
-                }
-                (request_id, true)
+            Ok(Envelope::Resume { request_id, .. }) => (request_id, true),
+            Ok(Envelope::ResumeRequest { request_id, request }) => {
+                let response = self.handle_resume_request(request);
+                self.rpc.send(from, Envelope::ResumeResponse { request_id, response }.encode());
+                return;
+            }
+            Ok(Envelope::ResumeResponse { request_id, response }) => {
+                return self.rpc.handle_resume_response(from, request_id, response);
             }
             Ok(Envelope::Response { request_id, accepted }) => {
                 return self.rpc.handle_response(from, request_id, accepted);

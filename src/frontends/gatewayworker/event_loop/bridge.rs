@@ -1,6 +1,7 @@
 //! Connects GatewayWorker clients with all other clients; see [`crate::bridge`].
 use bytes::Bytes;
 
+use super::last_receipts::LoginEnd;
 use super::{EventLoop, EventLoopRef, run_turn};
 use crate::bridge::text::to_message;
 use crate::bridge::{PublishError, is_from_php};
@@ -64,6 +65,8 @@ impl EventLoop {
                         Reply::Failed(_) => _ = bridge.active_readers.insert(client),
                         _ => self.advance_reader(client),
                     }
+                } else if let Some(caller) = bridge.queries.remove(&id) {
+                    let _timed_out = caller.send(reply);
                 } else if let Some(code) = bridge.handle_reply(id, &reply) {
                     bridge.log_error(&PublishError::Rejected(code.message()));
                 }
@@ -165,6 +168,7 @@ impl EventLoop {
         );
         if let ConnectionAction::Close { code, reason } = action {
             for client in clients {
+                self.end_login(client, LoginEnd::Dismissed);
                 self.close_with_reason(client, *code, reason);
             }
         }

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 
 use super::client_input::read_loop;
 use super::clients::ClientState;
+use super::last_receipts::LoginEnd;
 use super::{Endpoint, EventLoop, EventLoopRef, configure_socket, run_turn};
 use crate::frame::{BodyFormat, ON_CLOSE, ON_CONNECT};
 use crate::framing::Outgoing;
@@ -157,7 +158,7 @@ impl EventLoop {
 
     /// Like [`Self::close_client`], but a WebSocket client first gets a close frame.
     pub(super) fn close_with_reason(&mut self, id: u32, code: u16, reason: &str) {
-        self.close_reader(id);
+        self.end_login(id, LoginEnd::Disconnected);
         if self.clients.by_id.get(&id).is_some_and(|client| client.listener.framing.is_websocket())
         {
             self.clients.send(
@@ -170,21 +171,24 @@ impl EventLoop {
     }
 
     /// Writes a client's backlog, and then closes the connection. If the socket accepts all output, the client is
-    /// removed before this returns.
+    /// unknown to PHP when this returns.
     pub(super) fn close_client(&mut self, id: u32) {
-        self.close_reader(id);
+        self.end_login(id, LoginEnd::Dismissed);
         let Some(client) = self.clients.by_id.get_mut(&id) else { return };
         if client.state == ClientState::Handshaking {
             return self.drop_client(id);
         }
         client.state = ClientState::Closing;
         client.output.socket.set_user_timeout(client.close_timeout());
+        if !client.last_pongs.is_empty() {
+            self.send_close_event(id);
+        }
         self.flush(Endpoint::Client(id));
     }
 
     /// Closes a client's connection at once, and sends `onClose` to its worker.
     pub(super) fn drop_client(&mut self, id: u32) {
-        self.close_reader(id);
+        self.end_login(id, LoginEnd::Disconnected);
         self.send_close_event(id);
         let Some(client) = self.clients.remove(id, &mut self.writes) else { return };
         self.php_connections.router.release(client.worker.local.as_ref());

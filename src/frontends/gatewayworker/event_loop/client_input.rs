@@ -69,8 +69,10 @@ impl EventLoop {
         if self.has_backpressure(id) {
             return;
         }
-        let is_closing =
-            |it: &Client| matches!(it.state, ClientState::Detached | ClientState::Closing);
+        let is_closing = |it: &Client| {
+            matches!(it.state, ClientState::Detached | ClientState::Closing)
+                && it.last_pongs.is_empty()
+        };
         let mut buffer = std::mem::take(&mut self.read_buffer);
         match socket.try_read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -118,7 +120,7 @@ impl EventLoop {
                 &mut self.writes,
             )
         {
-            self.close_with_reason(id, TRY_AGAIN_LATER, "this node has no memory for the message");
+            self.close_for_input(id, TRY_AGAIN_LATER, "this node has no memory for the message");
         }
     }
 
@@ -152,15 +154,17 @@ impl EventLoop {
                 Flow::Continue
             }
             Incoming::Close(_) => {
-                self.close_with_reason(id, NORMAL, "");
+                self.close_for_input(id, NORMAL, "");
                 Flow::Stop
             }
         }
     }
 
     fn handle_message(&mut self, id: u32, message: &[u8]) -> Flow {
-        let Some(client) = self.clients.by_id.get_mut(&id).filter(|it| it.is_open()) else {
-            return Flow::Stop;
+        let client = match self.clients.by_id.get_mut(&id) {
+            Some(client) if client.is_open() => client,
+            Some(client) if !client.last_pongs.is_empty() => return Flow::Continue,
+            Some(_) | None => return Flow::Stop,
         };
         client.idle_checks = 0;
         if HEADER_BYTES + self.directory.session(id).len() + message.len() > FRAME_BYTES_MAX {
@@ -181,6 +185,14 @@ impl EventLoop {
 
     fn refuse_input(&mut self, id: u32, code: u16, reason: &str) {
         self.record_refusal(id, Cause::Framing, || reason.to_owned());
+        self.close_for_input(id, code, reason);
+    }
+
+    /// Closes a client whose further input must not be decoded.
+    fn close_for_input(&mut self, id: u32, code: u16, reason: &str) {
+        if let Some(client) = self.clients.by_id.get_mut(&id) {
+            client.last_pongs.clear();
+        }
         self.close_with_reason(id, code, reason);
     }
 }

@@ -1,5 +1,5 @@
 //! The connections of clients, and the output to them.
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::Endpoint;
-use super::lost_clients::RestoredSession;
+use super::restore::RestoredSession;
 use super::writes::PendingWrites;
 use crate::backup::{ClientBackup, ClientBindings};
 use crate::directory::Directory;
 use crate::frame::ClientOrigin;
 use crate::framing::Outgoing;
+use crate::resume::Device;
 use crate::router::Assignment;
 use crate::settings::{GatewayWorkerSettings, ListenerSettings};
 use crate::stats::GatewayWorkerStats;
@@ -76,6 +78,11 @@ pub(super) struct Client {
     is_admitted: bool,
     /// How many idle checks have run since this client's last message; see [`super::pings`].
     pub(super) idle_checks: u32,
+    pub(super) device: Device,
+    /// The running search for the lost client that it continues.
+    pub(super) search: Option<AbortHandle>,
+    /// One entry for each unanswered ping of a login that has ended. A closing client stays connected for them.
+    pub(super) last_pongs: VecDeque<oneshot::Sender<()>>,
     pub(super) restored: Option<Box<RestoredSession>>,
     /// The memory of its inbox reader.
     pub(super) reader_bytes: usize,
@@ -194,6 +201,9 @@ impl Clients {
             is_closed_by_php: false,
             is_admitted: false,
             idle_checks: 0,
+            device: Device::default(),
+            search: None,
+            last_pongs: VecDeque::new(),
             restored: None,
             reader_bytes: 0,
             partial_bytes: 0,
@@ -235,7 +245,9 @@ impl Clients {
         let Some(client) = self.by_id.get_mut(&id) else { return false };
         let overhead = client.bytes(session);
         let flushed = writes.flush(Endpoint::Client(id), &mut client.output, overhead);
-        flushed.map_or(true, |is_empty| is_empty && client.is_closing())
+        flushed.map_or(true, |is_empty| {
+            is_empty && client.is_closing() && client.last_pongs.is_empty()
+        })
     }
 
     /// Removes a client, and closes its connection.

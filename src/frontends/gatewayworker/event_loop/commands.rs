@@ -8,13 +8,15 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
 
+use super::last_receipts::LoginEnd;
 use super::php_connection::PhpConnection;
 use super::{EventLoop, EventLoopRef, configure_socket, run_turn};
 use crate::error_log::PhpErrorKind;
 use crate::frame::{BodyFormat, ClientOrigin, FRAME_BYTES_MAX, Frame, PING};
 use crate::framing::Outgoing;
 use crate::request::ClientChange::{Join, Leave, SetSession};
-use crate::request::{ClientChange, PhpMessage, PhpRequest, Recipients};
+use crate::request::{ClientChange, PhpMessage, PhpRequest};
+use crate::resume::Withdrawal;
 use crate::stream::Stream;
 use orbweb_config::Resume;
 use orbweb_php::{EMPTY_ARRAY, to_json};
@@ -228,15 +230,16 @@ impl EventLoop {
 
     /// Executes a command on the local clients.
     pub(super) fn execute(&mut self, command: &PhpRequest<'_>) {
+        if self.settings.resume != Resume::Off {
+            let is_gone = |id| !self.directory.contains(id) && !self.peers.is_at_live_peer(id);
+            self.withdraw(Withdrawal::of_command(command, is_gone));
+        }
+
         match command {
             PhpRequest::Send(recipients, message) => {
                 let clients = self.directory.recipients(recipients);
                 if !clients.is_empty() {
-                    self.send_to_clients(
-                        &clients,
-                        *message,
-                        matches!(recipients, Recipients::Users(_)),
-                    );
+                    self.send_to_clients(&clients, *message, recipients.are_inboxes());
                 }
             }
             PhpRequest::Kick(client, last_message) => {
@@ -280,11 +283,10 @@ impl EventLoop {
         if self.resumes_sessions() || !matches!(change, Join(_) | Leave(_)) {
             self.backup_updates.mark_dirty(id);
         }
-        if self.directory.user(id) != previous_user.as_ref() {
-            self.restart_reader(id);
-            if self.resumes_sessions() {
-                self.announce_login(id);
-            }
+        if self.settings.resume != Resume::Off && self.directory.user(id) != previous_user.as_ref()
+        {
+            self.end_login(id, LoginEnd::Dismissed);
+            self.start_login(id);
         }
     }
 
@@ -300,7 +302,7 @@ impl EventLoop {
         &mut self,
         clients: &[u32],
         PhpMessage { format, body }: PhpMessage<'_>,
-        is_for_user: bool,
+        is_for_inbox: bool,
     ) {
         let json = (format == BodyFormat::Serialized).then(|| to_json(body, FRAME_BYTES_MAX));
         let text = match &json {
@@ -316,7 +318,7 @@ impl EventLoop {
         let is_framed = format == BodyFormat::Framed;
         let mut message = if is_framed { Outgoing::framed(text) } else { Outgoing::new(text) };
 
-        let is_stored = is_for_user
+        let is_stored = is_for_inbox
             && !is_framed
             && self.settings.resume != Resume::Off
             && self.bridge.as_ref().is_some_and(|bridge| bridge.can_publish(text));

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::backup::backup_synced;
 use super::clients::ClientState;
 use super::handover::SuspendedConnection;
+use super::last_receipts::LoginEnd;
 use super::{EventLoop, EventLoopRef, flush_all, run_turn, wait_until};
 use crate::router::Route;
 use crate::worker_probes::{PROBE_TIMEOUT, Progress};
@@ -66,7 +67,11 @@ pub(crate) async fn close_all(
     // Workers and the backup node must learn of the last closed clients before this node exits. Otherwise the backup
     // node would send `onClose` a second time.
     flush_all(event_loop);
-    let _timed_out = timeout(BACKUP_SYNC_TIMEOUT, backup_synced(event_loop)).await;
+    let synced = async {
+        wait_until(event_loop, |event_loop| event_loop.resumption.unsettled.is_empty()).await;
+        backup_synced(event_loop).await;
+    };
+    let _timed_out = timeout(BACKUP_SYNC_TIMEOUT, synced).await;
     let _sent = done.send(());
 }
 
@@ -85,6 +90,7 @@ pub(crate) async fn finish_commands(
         Vec::new()
     };
 
+    run_turn(&event_loop, EventLoop::send_withdrawals);
     let sent = event_loop.borrow().peers.queued_counts();
     let are_acked = wait_until(&event_loop, |event_loop| event_loop.peers.have_acked(&sent));
     let _timed_out = timeout(LAST_COMMANDS_TIMEOUT, are_acked).await;
@@ -96,9 +102,7 @@ impl EventLoop {
     fn detach_clients(&mut self, clients: &[u32]) -> BTreeSet<u64> {
         let mut workers = BTreeSet::new();
         for &id in clients {
-            if self.resumes_sessions() {
-                self.hand_over_client(id);
-            }
+            self.end_login(id, LoginEnd::Drained);
             if self.settings.node_down_close == NodeDownClose::Never {
                 self.forget_client(id);
             } else if let Some(Route::Local(connection)) = self.send_close_event(id) {

@@ -178,6 +178,7 @@ impl EventLoop {
     fn complete_handshake(&mut self, id: u32, handshake: Handshake) -> bool {
         let Some(client) = self.clients.by_id.get_mut(&id) else { return false };
         client.from = handshake.from;
+        client.device = handshake.device;
         self.backup_updates.mark_dirty(id);
         // The worker learns of the handshake before the client does.
         if !client.listener.framing.is_websocket() {

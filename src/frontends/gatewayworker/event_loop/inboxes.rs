@@ -1,10 +1,11 @@
 //! Connects each client that has a user with its [inbox reader](crate::inbox_reader).
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Endpoint, EventLoop};
 use crate::bridge::inbox;
 use crate::framing::Outgoing;
-use crate::inbox_reader::{InboxReader, PAGE_BYTES};
+use crate::inbox_reader::{InboxReader, PAGE_BYTES, Start};
 use orbweb_config::Resume;
 use orbweb_gateway::ws;
 
@@ -13,19 +14,23 @@ impl EventLoop {
         self.bridge.as_mut()?.readers.get_mut(&id)
     }
 
-    /// Replaces the reader of a client whose user has changed.
-    pub(super) fn restart_reader(&mut self, id: u32) {
-        if self.settings.resume == Resume::Off {
-            return;
-        }
-        self.close_reader(id);
-
-        if let Some(inbox) = self.directory.user(id).and_then(|user| inbox(user))
+    /// Creates the reader of a client that has got a user.
+    pub(super) fn open_reader(&mut self, id: u32, user: Bytes) {
+        if let Some(inbox) = inbox(&user)
             && let Some((bridge, client)) = self.bridge.as_mut().zip(self.clients.by_id.get(&id))
         {
-            bridge
-                .readers
-                .insert(id, InboxReader::new(inbox, client.listener.framing, Instant::now()));
+            let messages_wait = self.settings.resume >= Resume::Messages;
+            let mut reader = InboxReader::new(
+                user,
+                inbox,
+                client.listener.framing,
+                messages_wait,
+                Instant::now(),
+            );
+            if !self.rpc.transport.is_serving() {
+                reader.stop_holding();
+            }
+            bridge.readers.insert(id, reader);
             bridge.active_readers.insert(id);
         }
 
@@ -33,15 +38,11 @@ impl EventLoop {
         self.sync_subscriptions();
     }
 
-    /// Sends a client its held output, and removes its reader.
-    pub(super) fn close_reader(&mut self, id: u32) {
-        let Some(bridge) = &mut self.bridge else { return };
-        let Some(mut reader) = bridge.readers.remove(&id) else { return };
-        reader.stop_holding();
-        for frame in reader.output.drain(..) {
-            self.clients.send_frame(id, frame, &mut self.writes);
+    pub(super) fn start_reader(&mut self, id: u32, start: Start) {
+        if let Some(reader) = self.reader(id) {
+            reader.start_at(start);
+            self.advance_reader(id);
         }
-        bridge.close_reader(reader);
     }
 
     /// Queues a message from PHP for a client. `stored_text` is its content, if it also goes to the client's inbox.
@@ -64,7 +65,10 @@ impl EventLoop {
 
     /// Handles a WebSocket pong, which confirms the messages before its ping.
     pub(super) fn handle_pong(&mut self, id: u32) {
-        if let Some(reader) = self.reader(id) {
+        if let Some(pong) = self.clients.by_id.get_mut(&id).and_then(|it| it.last_pongs.pop_front())
+        {
+            let _timed_out = pong.send(());
+        } else if let Some(reader) = self.reader(id) {
             reader.receipt.record_pong();
             self.advance_reader(id);
         }
@@ -72,7 +76,9 @@ impl EventLoop {
 
     /// Sends what a reader has for its client and for the inbox's owner.
     pub(super) fn advance_reader(&mut self, id: u32) {
-        let Self { bridge: Some(bridge), clients, writes, .. } = self else { return };
+        let Self { bridge: Some(bridge), clients, writes, backup_updates, .. } = self else {
+            return;
+        };
         let Some(reader) = bridge.readers.get_mut(&id) else { return };
         for frame in reader.output.drain(..) {
             reader.has_gap |= !clients.send_frame(id, frame, writes);
@@ -90,6 +96,10 @@ impl EventLoop {
                 reader.receipt.record_ping();
                 reader.receipt.record_pong();
             }
+        }
+
+        if reader.receipt.take_has_advanced() {
+            backup_updates.mark_checkpoint(id);
         }
 
         // The flush accounts for the memory.

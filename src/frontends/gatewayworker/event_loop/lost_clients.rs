@@ -1,190 +1,239 @@
-//! Gives a user's new client the groups and the session of the one that was lost with its node. The backup node has
-//! those; see [`LostClients`](crate::backup::LostClients).
-use std::collections::BTreeSet;
+//! Keeps lost clients and withdrawals, and answers the requests about them; see [`crate::resume`].
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::EventLoop;
 use super::backup::RESPONSE_TIMEOUT;
-use super::rpc::NodeRpc;
-use crate::backup::{ClientBackup, ClientRef};
-use crate::envelope::{Envelope, ResumeMessage};
-use crate::error_log::PhpErrorKind;
-use crate::request::{ClientChange, PhpQuery};
+use super::{EventLoop, EventLoopRef};
+use crate::backup::{ClientBackup, Cluster};
+use crate::resume::{
+    Checkpoint, ClientRef, Login, LostClient, LostClients, PROTOCOL_OF_CHECKPOINTS, ResumeRequest,
+    ResumeResponse, Withdrawal,
+};
 use crate::roster::{FAILURE_TIMEOUT, Standing};
 use orbweb_config::Resume;
-use orbweb_php::EMPTY_ARRAY;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::tasks;
 
-/// A lost session that the client's worker may not have seen yet. A worker writes the whole `$_SESSION` after its
-/// callback, so the login would erase the restored keys.
-pub(super) struct RestoredSession {
-    session: Bytes,
-    /// Whether an event has carried it. The worker then queries the session before its callback.
-    pub(super) is_sent: bool,
-    /// A worker that is new to the client sends no such query.
-    expires_at: Instant,
+/// Backoff before a request is repeated.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// The state with which clients continue lost ones.
+#[derive(Default)]
+pub(super) struct Resumption {
+    pub(super) lost: LostClients,
+    /// For each user, the number of tasks whose results a login must wait for.
+    pub(super) unsettled: BTreeMap<Bytes, usize>,
+    /// Wakes all logins that wait for responses when the live nodes change.
+    pub(super) nodes_changed: Rc<Notify>,
+    /// Whether the backup node gets checkpoints.
+    sends_checkpoints: bool,
+    accounted_bytes: usize,
 }
 
 impl EventLoop {
-    pub(super) fn resumes_sessions(&self) -> bool {
-        self.settings.resume == Resume::Sessions
+    /// Whether logins continue lost clients. Nodes of release 0.6 report no withdrawals, so none does beside them.
+    pub(super) fn resumes(&self) -> bool {
+        self.settings.resume != Resume::Off
+            && self.rpc.transport.protocol_version() >= PROTOCOL_OF_CHECKPOINTS
     }
 
-    /// Notifies all nodes of a client's new user. Any of them may have that user's lost client.
-    pub(super) fn announce_login(&mut self, id: u32) {
-        if let Some(client) = self.clients.by_id.get_mut(&id) {
-            client.restored = None;
-        }
+    pub(super) fn live_nodes(&self) -> BTreeSet<Incarnation> {
+        self.roster.cluster().nodes.keys().copied().chain([self.local_node]).collect()
+    }
 
-        let Some(user) = self.directory.user(id).map(|user| Bytes::copy_from_slice(user)) else {
-            return;
-        };
-        let nodes: Vec<_> = self.roster.nodes(Standing::Suspected).collect();
-        for (node, _) in nodes {
-            self.send_resume(node, ResumeMessage::Login { client: id, user: user.clone() });
+    /// Takes the clients of the nodes that are missing in the next membership from their backups.
+    pub(super) fn collect_lost_clients(&mut self, next: &Cluster) {
+        let before = self.live_nodes();
+        let after: BTreeSet<_> = next.nodes.keys().copied().chain([self.local_node]).collect();
+        for &node in before.difference(&after) {
+            let backups = self.backups.store.resumable(node);
+            let lost: Vec<_> =
+                backups.filter_map(|(client, it)| self.to_lost(node, client.clone(), it)).collect();
+            for client in lost {
+                self.keep(client);
+            }
+        }
+        for &node in after.difference(&before) {
+            if self.roster.standing(node) != Standing::Gone {
+                self.resumption.lost.remove_node(node);
+            }
+        }
+        if before != after {
+            self.resumption.nodes_changed.notify_waiters();
         }
     }
 
-    /// Leaves the state of a client at the backup node, before this node closes it in a drain.
-    pub(super) fn hand_over_client(&mut self, id: u32) {
-        if let Some(client) = self.clients.by_id.get(&id)
-            && self.directory.user(id).is_some()
-            && let Some(node) = self.roster.cluster().backup_node(self.local_node)
-        {
-            let backup = client.to_backup(&self.directory, &self.settings);
-            self.send_resume(node, ResumeMessage::Drained(backup));
+    /// `None` if the client has no user.
+    pub(super) fn to_lost(
+        &self,
+        node: Incarnation,
+        backup: ClientBackup,
+        checkpoint: Checkpoint,
+    ) -> Option<LostClient> {
+        let client = ClientRef { node, id: backup.id };
+        Some(LostClient {
+            login: Login { user: backup.bindings.user?, device: checkpoint.device, client },
+            position: checkpoint.position,
+            seen: Vec::new(),
+            groups: backup.bindings.groups,
+            session: if self.resumes_sessions() { backup.session } else { Bytes::new() },
+            withdrawals: BTreeSet::new(),
+            age_ms: 0,
+        })
+    }
+
+    pub(super) fn keep(&mut self, client: LostClient) {
+        if self.clients.is_draining {
+            self.hand_over(client.clone());
         }
+        self.resumption.lost.add(client, Instant::now());
     }
 
     /// Passes on the clients of other nodes whose users haven't returned, as in a rolling restart.
     pub(super) fn hand_over_lost_clients(&mut self) {
-        let Some(node) = self.roster.cluster().backup_node(self.local_node) else { return };
-        for lost in std::mem::take(&mut self.backups.lost).into_clients() {
-            self.send_resume(node, ResumeMessage::Drained(lost));
+        for client in self.resumption.lost.unclaimed(Instant::now()) {
+            self.hand_over(client);
         }
     }
 
-    /// Takes the last client of each user from the backups of nodes that have just failed.
-    pub(super) fn collect_lost_clients(&mut self) {
-        self.backups.lost.expire(Instant::now());
+    fn hand_over(&mut self, client: LostClient) {
+        if let Some(node) = self.roster.cluster().backup_node(self.local_node) {
+            let user = client.login.user.clone();
+            let request = ResumeRequest::Keep(Box::new(client));
+            self.spawn_before_logins(user, send_until_answered(self.shared(), node, request));
+        }
+    }
 
-        let mut users = BTreeSet::new();
-        for (node, client) in self.backups.store.newly_lost().into_iter().rev() {
-            if users.insert(client.user().cloned()) {
-                self.handle_loss(node, self.roster.has_exited(node), client);
+    /// Runs a task for which the user's logins on all nodes wait.
+    pub(super) fn spawn_before_logins(
+        &mut self,
+        user: Bytes,
+        task: impl Future<Output = ()> + 'static,
+    ) {
+        *self.resumption.unsettled.entry(user.clone()).or_default() += 1;
+        let event_loop = self.shared();
+        tasks::local::spawn_background("GatewayWorker closed client", async move {
+            task.await;
+
+            let EventLoop { resumption, state_changed, .. } = &mut *event_loop.borrow_mut();
+            let count = resumption.unsettled.get_mut(&user).expect("this task is counted");
+            *count -= 1;
+            if *count == 0 {
+                resumption.unsettled.remove(&user);
+                state_changed.notify_waiters();
             }
-        }
+        });
     }
 
-    pub(super) fn handle_resume(&mut self, from: Incarnation, message: ResumeMessage) {
-        match message {
-            ResumeMessage::Login { client, user } => {
-                let login = ClientRef { node: from, id: client };
-                if let Some(lost) = self.backups.lost.handle_login(user, login, Instant::now()) {
-                    self.send_resume(from, ResumeMessage::Restore { client, lost });
+    pub(super) fn handle_resume_request(&mut self, request: ResumeRequest) -> ResumeResponse {
+        let now = Instant::now();
+        match request {
+            _ if self.settings.resume == Resume::Off => ResumeResponse::Done,
+            ResumeRequest::Find { login, .. } | ResumeRequest::Claim { lost: login, .. }
+                if self.resumption.unsettled.contains_key(&login.user) =>
+            {
+                ResumeResponse::Retry
+            }
+            // Either the sender must ask another node, or this one has yet to notice that node's failure.
+            ResumeRequest::Find { nodes, .. } if !self.live_nodes().is_subset(&nodes) => {
+                ResumeResponse::Retry
+            }
+            ResumeRequest::Find { login, .. } => {
+                let others = self
+                    .directory
+                    .clients_with_user(&login.user)
+                    .filter(|id| *id != login.client.id);
+                let oldest = others.map(|id| self.clients.by_id[&id].connected_at).min();
+                ResumeResponse::Found {
+                    candidates: self.resumption.lost.candidates(&login, now),
+                    online_ms: oldest.map_or(0, |since| (now - since).as_millis() as u64),
                 }
             }
-            ResumeMessage::Drained(lost) => self.handle_loss(from, true, lost),
-            ResumeMessage::Restore { client, lost } => self.restore(client, lost),
+            ResumeRequest::Claim { lost, successor, withdrawals } => {
+                let claimed = self.resumption.lost.claim(&lost, successor, withdrawals);
+                claimed.map_or(ResumeResponse::Taken, ResumeResponse::Claimed)
+            }
+            ResumeRequest::Keep(client) => {
+                self.keep(*client);
+                ResumeResponse::Done
+            }
+            ResumeRequest::Withdraw(withdrawals) => {
+                for withdrawal in withdrawals {
+                    self.resumption.lost.withdrawals.add(withdrawal, now);
+                }
+                ResumeResponse::Done
+            }
         }
     }
 
-    fn handle_loss(&mut self, node: Incarnation, has_exited: bool, lost: ClientBackup) {
-        let Some(user) = lost.user().cloned() else { return };
-        let now = Instant::now();
-        match self.backups.lost.successor(&user, node, has_exited, now) {
-            Some(ClientRef { node, id }) => {
-                self.send_resume(node, ResumeMessage::Restore { client: id, lost })
+    pub(super) fn withdraw(&mut self, withdrawals: impl IntoIterator<Item = Withdrawal>) {
+        for withdrawal in withdrawals {
+            if self.resumes_sessions() || !withdrawal.is_about_state() {
+                self.resumption.lost.withdrawals.add_local(withdrawal, Instant::now());
             }
-            None => self.backups.lost.keep(user, lost, now + self.settings.session_ttl),
         }
     }
 
-    fn restore(&mut self, id: u32, lost: ClientBackup) {
-        if self.directory.user(id).map(|user| &**user) != lost.user().map(|user| &**user) {
-            // That login has ended. This node hears of the next one, too.
-            if let Some(user) = lost.user().cloned() {
-                self.backups.lost.keep(user, lost, Instant::now() + self.settings.session_ttl);
-            }
+    /// Sends the new withdrawals to all other nodes. Call it several times a second.
+    pub(super) fn send_withdrawals(&mut self) {
+        let withdrawals = self.resumption.lost.withdrawals.take_unsent();
+        if withdrawals.is_empty() {
             return;
         }
-
-        for group in lost.groups() {
-            self.change_client(id, ClientChange::Join(group));
-        }
-        if let Some(client) = self.clients.by_id.get_mut(&id)
-            && !lost.session.is_empty()
+        for (node, _) in
+            self.roster.nodes(Standing::Suspected).filter(|(it, _)| *it != self.local_node)
         {
-            let expires_at = Instant::now() + FAILURE_TIMEOUT;
-            client.restored = Some(Box::new(RestoredSession {
-                session: lost.session,
-                is_sent: false,
-                expires_at,
-            }));
-            self.add_restored_keys(id);
+            let request = ResumeRequest::Withdraw(withdrawals.clone());
+            tasks::local::spawn_background(
+                "GatewayWorker withdrawals",
+                send_until_answered(self.shared(), node, request),
+            );
         }
     }
 
-    /// Adds the keys of a restored session that the client's own lacks.
-    pub(super) fn add_restored_keys(&mut self, id: u32) {
-        let Some(client) = self.clients.by_id.get_mut(&id) else { return };
-        client.restored.take_if(|restored| Instant::now() >= restored.expires_at);
-        let Some(restored) = &client.restored else { return };
+    /// Expires lost clients, and notices the end of an upgrade. Call it about once a second.
+    pub(crate) fn maintain_lost_clients(&mut self) {
+        let resumes = self.resumes();
+        let Resumption { lost, accounted_bytes, sends_checkpoints, .. } = &mut self.resumption;
+        // Logins beside an older node claim nothing, and their predecessors must not wait for a later one.
+        let ttl = if resumes { self.settings.session_ttl } else { Duration::ZERO };
+        lost.expire(ttl, Instant::now());
+        self.writes.account(accounted_bytes, lost.bytes());
 
-        let own = Some(self.directory.session(id)).filter(|own| !own.is_empty());
-        let merged = orbweb_php::replace(&restored.session, own.unwrap_or(EMPTY_ARRAY));
-        if own.zip(merged.as_ref().ok()).is_some_and(|(own, merged)| own.len() == merged.len()) {
-            // The worker has set all keys itself, so it would send no query, and a logout would bring them back.
-            client.restored = None;
-            return;
-        }
-
-        let result = merged
-            .map_err(Into::into)
-            .and_then(|session| self.directory.change(id, ClientChange::SetSession(&session)));
-        match result {
-            Ok(()) => self.backup_updates.mark_dirty(id),
-            Err(error) => {
-                self.php_connections
-                    .errors
-                    .record(PhpErrorKind::InvalidCommand, None, || error.to_string())
+        if std::mem::replace(sends_checkpoints, resumes) != resumes {
+            for id in self.clients.by_id.keys() {
+                self.backup_updates.mark_dirty(*id);
             }
         }
-    }
-
-    /// Notices when a worker reads a restored session. From then on, it can delete keys.
-    pub(super) fn observe_query(&mut self, query: &PhpQuery<'_>) {
-        if let PhpQuery::Session(id) = query
-            && let Some(client) = self.clients.by_id.get_mut(id)
-        {
-            client.restored.take_if(|restored| restored.is_sent);
-        }
-    }
-
-    fn send_resume(&mut self, to: Incarnation, message: ResumeMessage) {
-        if to == self.local_node {
-            return self.handle_resume(to, message);
-        }
-        tasks::local::spawn_background(
-            "GatewayWorker resume",
-            send_until_answered(self.rpc.clone(), to, message),
-        );
     }
 }
 
-/// Gives up when the receiver would count as failed.
-async fn send_until_answered(rpc: NodeRpc, to: Incarnation, message: ResumeMessage) {
-    let started_at = Instant::now();
-    while started_at.elapsed() < FAILURE_TIMEOUT {
-        let retry_at = Instant::now() + RESPONSE_TIMEOUT;
-        let response =
-            rpc.request(to, |request_id| Envelope::Resume { request_id, message: message.clone() });
-        if let Ok(Some(_)) = timeout_at(retry_at, response).await {
-            return;
+/// Sends a request to any node, including this one. `None` if no response arrives in time.
+pub(super) async fn ask(
+    event_loop: EventLoopRef,
+    to: Incarnation,
+    request: ResumeRequest,
+) -> Option<ResumeResponse> {
+    let response = match &mut *event_loop.borrow_mut() {
+        local if local.local_node == to => return Some(local.handle_resume_request(request)),
+        local if !local.resumes() => return Some(ResumeResponse::Done),
+        local => local.rpc.request_resume(to, request),
+    };
+    timeout(RESPONSE_TIMEOUT, response).await.ok()?
+}
+
+/// Gives up when the receiver has failed, or would count as failed.
+async fn send_until_answered(event_loop: EventLoopRef, to: Incarnation, request: ResumeRequest) {
+    let may_run = || event_loop.borrow().roster.standing(to) < Standing::Failed;
+    let attempts = async {
+        while may_run() && ask(event_loop.clone(), to, request.clone()).await.is_none() {
+            sleep(RETRY_DELAY).await;
         }
-        sleep_until(retry_at).await;
-    }
+    };
+    let _timed_out = timeout(FAILURE_TIMEOUT, attempts).await;
 }

@@ -49,6 +49,7 @@ impl EventLoop {
         if let Some(bridge) = &mut self.bridge {
             bridge.set_cluster(cluster.clone());
         }
+        self.collect_lost_clients(&cluster);
         self.roster.set_cluster(cluster, now);
         self.backups.cluster_changed.notify_one();
         self.remote_gateways.update(&self.roster, now);

@@ -11,6 +11,8 @@ use crate::error_log::PhpErrorKind;
 use crate::frame::Frame;
 use crate::peer_gateways::PeerMessage;
 use crate::request::{PhpQuery, PhpRequest};
+use crate::resume::Withdrawal;
+use orbweb_config::Resume;
 use orbweb_protocol::ids::Incarnation;
 
 /// With a larger backlog for a peer gateway, its queries are deferred. Otherwise a few large responses would overflow
@@ -146,6 +148,10 @@ impl EventLoop {
         for it in responses.into_values().filter_map(|response| response.result) {
             result.merge(it);
         }
+        if self.settings.resume != Resume::Off {
+            with_query(&frame, |query| self.withdraw(Withdrawal::of_query(query, &result)));
+        }
+
         let Some(connection) = self.php_connections.by_id.get_mut(&id) else { return };
         connection.pending_query = None;
         connection.query_done.notify_one();

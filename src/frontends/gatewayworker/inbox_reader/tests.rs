@@ -17,8 +17,15 @@ fn stored(digit: u8) -> Message {
     Message { data: vec![digit].into(), tags, ..Message::default() }
 }
 
+fn unstarted_reader() -> InboxReader {
+    let inbox = Channel::inbox("ann").expect("a name");
+    InboxReader::new("ann".into(), inbox, Framing::None, true, Instant::now())
+}
+
 fn reader() -> InboxReader {
-    InboxReader::new(Channel::inbox("ann").expect("a name"), Framing::None, Instant::now())
+    let mut reader = unstarted_reader();
+    reader.start_at(Start::Unread { is_stale: false });
+    reader
 }
 
 impl InboxReader {
@@ -58,7 +65,7 @@ impl InboxReader {
 
     fn wait_out_the_hold(&mut self) {
         for _ in 0..2 {
-            self.poll(Instant::now() + HOLD_TIME);
+            self.poll(Instant::now() + CATCH_UP_TIME);
         }
     }
 }
@@ -145,4 +152,68 @@ fn a_stored_copy_replaces_a_direct_copy_that_never_comes() {
 
     reader.wait_out_the_hold();
     assert_eq!((reader.output.concat(), reader.confirmed()), (b"1".to_vec(), 1));
+}
+
+#[test]
+fn an_unreadable_inbox_delays_a_login_only_briefly() {
+    let mut reader = unstarted_reader();
+    reader.handle_direct("a".into(), None);
+    reader.direct(b'1');
+    for (time, output) in [(LOGIN_HOLD_TIME, "a"), (HOLD_TIME, "a1")] {
+        reader.poll(reader.bound_at + time);
+        assert_eq!(reader.output.concat(), output.as_bytes());
+    }
+}
+
+#[test]
+fn a_client_that_starts_now_gets_no_message_from_before_its_login() {
+    let mut reader = unstarted_reader();
+    reader.answer(&[]);
+    reader.start_at(Start::Now);
+    reader.direct(b'2');
+    for (offset, digit) in [(1, b'1'), (2, b'2')] {
+        reader.handle_delivery(Some(&stored(digit)), at(offset), true);
+    }
+    reader.poll(Instant::now());
+    reader.wait_out_the_hold();
+    assert_eq!((reader.output.concat(), reader.confirmed()), (b"2".to_vec(), 2));
+}
+
+#[test]
+fn a_pong_confirms_a_message_whose_position_comes_later() {
+    let mut reader = reader();
+    reader.answer(&[]);
+    reader.wait_out_the_hold();
+    reader.direct(b'1');
+    assert_eq!(reader.confirmed(), 0);
+    reader.handle_delivery(Some(&stored(b'1')), at(1), true);
+    reader.direct(b'2');
+    reader.handle_delivery(Some(&stored(b'2')), at(2), true);
+    assert_eq!(reader.receipt.confirmed(), Some(at(1)));
+}
+
+proptest! {
+    #[test]
+    fn a_successor_gets_exactly_what_a_drained_client_did_not(got in vec(any::<bool>(), 6), read in 0..=6_usize) {
+        let inbox = b"123456";
+        let with = |has: bool| inbox.iter().zip(&got).filter(move |(_, it)| **it == has).map(|(digit, _)| *digit);
+        let mut drained = reader();
+        drained.answer(&[]);
+        drained.wait_out_the_hold();
+        for digit in with(true) {
+            drained.direct(digit);
+        }
+        for (offset, digit) in (1..).zip(&inbox[..read]) {
+            drained.handle_delivery(Some(&stored(*digit)), at(offset), true);
+        }
+
+        let received = drained.received(true);
+        let mut successor = unstarted_reader();
+        successor.answer(inbox);
+        successor.start_at(Start::Gap { position: received.position.expect("it has read"), seen: received.seen() });
+        for _ in inbox {
+            successor.answer(inbox);
+        }
+        prop_assert_eq!(successor.output.concat(), Vec::from_iter(with(false)));
+    }
 }

@@ -76,6 +76,12 @@ impl PeerGateways {
         }
     }
 
+    /// Whether a command for a client is forwarded to a peer that is live.
+    pub(crate) fn is_at_live_peer(&self, client: u32) -> bool {
+        let peer = self.block_owners.get(&block_of(client)).and_then(|node| self.peers.get(node));
+        peer.is_some_and(|peer| peer.standing == Standing::Live)
+    }
+
     fn all(&self) -> NodeList {
         self.peers.keys().copied().collect()
     }

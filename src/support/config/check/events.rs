@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::events::NO_NAMESPACE;
-use crate::{Channels, Config, EventsConfig, HookName};
+use crate::{Channels, Config, EventsConfig, HookName, Resume};
 
 /// Maximum `timeout` of a hook that receives events: unacknowledged events are redelivered soon afterwards.
 const TIMEOUT_MAX: Duration = Duration::from_secs(4);
@@ -52,7 +52,9 @@ impl Config {
         }
 
         let wait = self.events.undelivered_after;
-        if !wait.is_zero() && !self.has_receipts() {
+        if !wait.is_zero() && self.gatewayworker.resume == Resume::Connections {
+            problems.push("`events.undelivered_after` needs messages that wait for their users: set `gatewayworker.resume` to \"messages\" instead of \"connections\"".to_owned());
+        } else if !wait.is_zero() && !self.has_receipts() {
             problems.push("`events.undelivered_after` needs clients that confirm their messages: set `session.offline_messages` or `gatewayworker.resume`".to_owned());
         }
         // A message must outlast a failover at the time when it is due.
@@ -102,6 +104,11 @@ mod tests {
         let mut problems = Vec::new();
         config.event_conflicts(&mut problems);
         assert!(problems[0].contains("offline_messages") && problems[1].contains("history_ttl"));
+
+        config.session.offline_messages = true;
+        config.gatewayworker.resume = Resume::Connections;
+        config.event_conflicts(&mut problems);
+        assert!(problems[2].contains("connections"), "{problems:?}");
     }
 
     #[test]
