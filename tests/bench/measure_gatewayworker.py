@@ -11,6 +11,7 @@ the same worker. The option names a directory in which `composer require workerm
 import argparse
 import asyncio
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -70,9 +71,9 @@ def cpu_seconds(pid: int) -> float:
 
 @contextlib.asynccontextmanager
 async def orbweb(
-    size: int, one_address: bool = False, linger: str = "0s", only_quic: bool = False
+    size: int, one_address: bool = False, linger: str = "0s", only_quic: bool = False, resume: str = "off"
 ) -> AsyncIterator[Servers]:
-    async with gateways(size, one_address, linger, only_quic=only_quic) as c:
+    async with gateways(size, one_address, linger, only_quic=only_quic, resume=resume) as c:
         if size > 1:
             # Until then, nodes are still transferring snapshots.
             await c.wait_healthy()
@@ -236,6 +237,8 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
     if options.linger:
         linger = options.linger
         systems[f"{ONE_ADDRESS} and linger"] = lambda size: orbweb(size, one_address=True, linger=linger)
+    for resume in options.resume:
+        systems[f"{ONE_ADDRESS} and {resume}"] = functools.partial(orbweb, one_address=True, resume=resume)
     if options.original:
         systems["GatewayWorker"] = lambda size: original(options.original, size)
     cpu: dict[str, dict[str, list[float]]] = {}
@@ -282,6 +285,7 @@ def main() -> None:
     arguments.add_argument("--sizes", type=sizes, default=[2, 4], help="numbers of nodes [2,4]")
     arguments.add_argument("--quic", action="store_true", help="also measure one address without direct links")
     arguments.add_argument("--linger", help="also measure one address with this setting, such as 5ms")
+    arguments.add_argument("--resume", nargs="+", default=[], help="also measure one address with these values")
     arguments.add_argument("--original", type=pathlib.Path, help="also measure the GatewayWorker of this folder")
     options = arguments.parse_args()
     if options.original and not (options.original / "vendor" / "autoload.php").exists():

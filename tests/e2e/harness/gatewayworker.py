@@ -104,6 +104,9 @@ class Browser:
 
     async def next(self) -> str:
         kind, length = await self.reader.readexactly(2)
+        while (kind, length) == (0x89, 0):
+            self.writer.write(b"\x8a\x80" + os.urandom(4))  # the pong for that ping
+            kind, length = await self.reader.readexactly(2)
         assert kind == 0x81 and length < 126, (kind, length)
         return (await self.reader.readexactly(length)).decode()
 
