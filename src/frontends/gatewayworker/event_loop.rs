@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -26,6 +25,7 @@ use super::stats::GatewayWorkerStats;
 use super::stream::Stream;
 use super::worker_probes::WorkerProbes;
 use orbweb_gateway::AdmissionControl;
+use orbweb_gateway::socket::Socket as _;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::tasks;
@@ -302,7 +302,7 @@ pub(super) fn flush_all(shared: &EventLoopRef) {
 /// Resumes writing when the socket becomes writable.
 async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, socket: Rc<Stream>) {
     // An error means that the connection is closed, which the next write detects.
-    let _closed = socket.tcp().writable().await;
+    let _closed = socket.writable().await;
     drop(socket);
     run_turn(&event_loop, |event_loop| {
         let buffer = match endpoint {
@@ -324,7 +324,8 @@ async fn resume_when_writable(event_loop: EventLoopRef, endpoint: Endpoint, sock
 }
 
 /// Sets `TCP_NODELAY`, and enables keep-alive to detect a failed host on an idle connection.
-fn configure_socket(socket: &TcpStream) {
+fn configure_socket(socket: &Stream) {
+    let Some(socket) = socket.tcp() else { return };
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME / 4);
     // An error means that the connection is closed, which the next read detects.
     let _result = SockRef::from(socket).set_tcp_keepalive(&keepalive);

@@ -61,10 +61,10 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::runtime::LocalRuntime;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use announce::announce;
@@ -76,6 +76,8 @@ use event_loop::{
 };
 use orbweb_config::{NodeDownClose, Resume};
 use orbweb_gateway::AdmissionControl;
+use orbweb_gateway::socket::Listener as _;
+use orbweb_gateway::socket::memory::MemoryListener;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::linger;
 use orbweb_runtime::memory::MemoryBudget;
@@ -83,6 +85,7 @@ use orbweb_runtime::tasks;
 use orbweb_transport::DirectLink;
 
 use register::GatewayAddresses;
+use stream::Stream;
 
 pub use backup::{Cluster, ServingNode};
 pub use envelope::NodeTransport;
@@ -125,6 +128,15 @@ pub struct Sockets {
     pub workers: std::net::TcpListener,
     /// The connections of PHP processes that the node's previous process has suspended.
     pub inherited: Vec<SuspendedConnection>,
+}
+
+/// The listeners of a simulated node.
+#[derive(Debug)]
+pub struct MemorySockets {
+    /// For WebSocket clients.
+    pub clients: MemoryListener,
+    /// For PHP processes.
+    pub workers: MemoryListener,
 }
 
 /// The components of the node that this frontend uses.
@@ -195,6 +207,34 @@ impl GatewayWorker {
         Ok(Self { commands, envelopes })
     }
 
+    /// Runs the event loop on the caller's thread, and so under its clock.
+    pub fn start_in_memory(
+        settings: GatewayWorkerSettings,
+        sockets: MemorySockets,
+        dependencies: Dependencies,
+    ) -> Self {
+        let (commands, command_rx) = mpsc::channel(COMMANDS_MAX);
+        let (envelopes, envelope_rx) = mpsc::channel(ENVELOPES_MAX);
+        let websocket = ListenerSettings {
+            port: 0,
+            framing: Framing::WebSocketText,
+            pings: Pings::default(),
+            certificate: None,
+        };
+        let listeners = Listeners {
+            clients: vec![(Listener::Memory(sockets.clients), websocket)],
+            workers: Listener::Memory(sockets.workers),
+            inherited: Vec::new(),
+        };
+
+        // All tasks end with their set, as they would with the thread.
+        let served = serve(settings, listeners, dependencies, command_rx, envelope_rx);
+        tasks::local::spawn_critical("gatewayworker", async {
+            LocalSet::new().run_until(served).await
+        });
+        Self { commands, envelopes }
+    }
+
     /// Stops accepting clients, closes all connections, spread evenly over `period`, and returns when all are closed.
     pub async fn drain(&self, period: Duration) {
         let (done, drained) = oneshot::channel();
@@ -233,9 +273,27 @@ impl GatewayWorker {
 
 /// The [`Sockets`], registered with the thread's runtime.
 struct Listeners {
-    clients: Vec<(TcpListener, ListenerSettings)>,
-    workers: TcpListener,
+    clients: Vec<(Listener, ListenerSettings)>,
+    workers: Listener,
     inherited: Vec<SuspendedConnection>,
+}
+
+enum Listener {
+    Tcp(TcpListener),
+    Memory(MemoryListener),
+}
+
+impl Listener {
+    async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
+        match self {
+            Self::Tcp(tcp) => {
+                TcpListener::accept(tcp).await.map(|(it, from)| (Stream::Plain(it), from))
+            }
+            Self::Memory(memory) => {
+                memory.accept().await.map(|(it, from)| (Stream::Memory(it), from))
+            }
+        }
+    }
 }
 
 /// Builds the thread's runtime, and registers the listeners for clients and PHP processes with it.
@@ -244,7 +302,7 @@ fn build_runtime(sockets: Sockets, linger: Duration) -> io::Result<(LocalRuntime
     let runtime_guard = runtime.enter();
     let listen = |socket: std::net::TcpListener| {
         socket.set_nonblocking(true)?;
-        TcpListener::from_std(socket)
+        TcpListener::from_std(socket).map(Listener::Tcp)
     };
     let clients =
         sockets.clients.into_iter().map(|(socket, settings)| Ok((listen(socket)?, settings)));
@@ -370,7 +428,7 @@ async fn serve(
 /// Starts to accept and ping the clients of a listener. Aborting the returned task closes the listener.
 fn listen_for_clients(
     event_loop: &EventLoopRef,
-    socket: TcpListener,
+    socket: Listener,
     settings: ListenerSettings,
 ) -> AbortHandle {
     let listener = Rc::new(settings);
@@ -393,9 +451,9 @@ fn listen_for_clients(
 }
 
 async fn accept(
-    listener: TcpListener,
+    mut listener: Listener,
     event_loop: EventLoopRef,
-    serve: impl Fn(&EventLoopRef, TcpStream, SocketAddr),
+    serve: impl Fn(&EventLoopRef, Stream, SocketAddr),
 ) {
     loop {
         match listener.accept().await {
@@ -426,7 +484,7 @@ async fn run_periodically(
 
 /// Accepts PHP processes once this node knows its peers. Before that, their commands would reach only local clients.
 async fn accept_workers(
-    listener: TcpListener,
+    listener: Listener,
     inherited: Vec<SuspendedConnection>,
     event_loop: EventLoopRef,
 ) {

@@ -1,10 +1,8 @@
 //! The write buffer of one socket.
 use std::io;
-use std::net::Shutdown;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use socket2::SockRef;
 
 use crate::stream::Stream;
 use orbweb_gateway::backlog::{Backlog, Full};
@@ -82,8 +80,7 @@ impl WriteBuffer {
 
     /// Shuts the connection down at once. This wakes the tasks that wait for the socket.
     pub(super) fn shutdown(&self) {
-        // An error means that it is already closed.
-        let _closed = SockRef::from(self.socket.tcp()).shutdown(Shutdown::Both);
+        self.socket.shutdown();
     }
 
     /// Records that the socket is writable again.

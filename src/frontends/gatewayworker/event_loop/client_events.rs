@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
 
 use super::client_input::read_loop;
 use super::clients::ClientState;
@@ -27,21 +26,23 @@ use orbweb_runtime::tasks;
 pub(crate) fn serve(
     event_loop: &EventLoopRef,
     listener: &Rc<ListenerSettings>,
-    socket: TcpStream,
+    socket: Stream,
     from: SocketAddr,
 ) {
     configure_socket(&socket);
-    let socket = Rc::new(match &listener.certificate {
-        None => Stream::Plain(socket),
-        Some(certificate) => match TlsSocket::new(socket, certificate.config()) {
-            Ok(tls) => Stream::Tls(Box::new(tls)),
-            Err(error) => {
-                return event_loop
-                    .borrow()
-                    .admission
-                    .record_refusal(Cause::Tls, || error.to_string());
+    let socket = Rc::new(match (socket, &listener.certificate) {
+        (Stream::Plain(socket), Some(certificate)) => {
+            match TlsSocket::new(socket, certificate.config()) {
+                Ok(tls) => Stream::Tls(Box::new(tls)),
+                Err(error) => {
+                    return event_loop
+                        .borrow()
+                        .admission
+                        .record_refusal(Cause::Tls, || error.to_string());
+                }
             }
-        },
+        }
+        (socket, _) => socket,
     });
     let Some(id) =
         run_turn(event_loop, |event_loop| event_loop.add_client(listener, &socket, from))

@@ -289,9 +289,9 @@ async fn close_gracefully(
     let read = async {
         let mut discarded = [0; 1024];
         loop {
-            let _closed = socket.tcp().readable().await;
-            match socket.tcp().try_read(&mut discarded) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            socket.raw_readable().await;
+            match socket.read_raw(&mut discarded) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => socket.clear_readable(),
                 Ok(0) | Err(_) => return,
                 Ok(_) => {}
             }

@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tokio::task::yield_now;
 
 use super::last_receipts::LoginEnd;
@@ -28,14 +26,14 @@ pub(super) const READ_BUDGET_BYTES: usize = 256 * 1024;
 const READ_ALL_BYTES: usize = 2 * FRAME_BYTES_MAX;
 
 /// Serves a newly connected PHP process.
-pub(crate) fn serve(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAddr) {
+pub(crate) fn serve(event_loop: &EventLoopRef, socket: Stream, from: SocketAddr) {
     start(event_loop, socket, from);
 }
 
 /// Starts to read from a connection, and returns its ID.
-pub(super) fn start(event_loop: &EventLoopRef, socket: TcpStream, from: SocketAddr) -> u64 {
+pub(super) fn start(event_loop: &EventLoopRef, socket: Stream, from: SocketAddr) -> u64 {
     configure_socket(&socket);
-    let socket = Rc::new(Stream::Plain(socket));
+    let socket = Rc::new(socket);
     let id = run_turn(event_loop, |event_loop| {
         event_loop.php_connections.add(&socket, from, &mut event_loop.writes)
     });
@@ -64,17 +62,13 @@ async fn read_loop(event_loop: EventLoopRef, socket: Rc<Stream>, id: u64) {
             query_done.notified().await;
             continue;
         }
-        // An error means that the connection is closed, which the read detects.
-        let _closed = socket.tcp().readable().await;
+        socket.raw_readable().await;
         let drained = run_turn(&event_loop, |event_loop| event_loop.read_in_order(id));
         if !drained {
             yield_now().await;
             continue;
         }
-        // Clears the readiness flag, so that the next wait is for new bytes.
-        let _would_block = socket
-            .tcp()
-            .try_io(Interest::READABLE, || io::Result::<()>::Err(io::ErrorKind::WouldBlock.into()));
+        socket.clear_readable();
     }
 }
 

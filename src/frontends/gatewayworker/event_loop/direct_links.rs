@@ -1,11 +1,9 @@
 //! Direct links to peer gateways; see [`orbweb_transport::DirectLink`]. Packets use a direct link where one exists.
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use socket2::SockRef;
-use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -62,19 +60,15 @@ async fn read_loop(event_loop: EventLoopRef, node: Incarnation, socket: Rc<Strea
             yield_now().await;
             continue;
         }
-        // Clears the readiness flag, so that the next wait is for new bytes.
-        let _would_block = socket
-            .tcp()
-            .try_io(Interest::READABLE, || io::Result::<()>::Err(ErrorKind::WouldBlock.into()));
-        // An error means that the connection is closed, which the read detects.
-        let _closed = socket.tcp().readable().await;
+        socket.clear_readable();
+        socket.raw_readable().await;
     }
 }
 
 impl DirectLinkEndpoint {
     /// Reads once. Returns the received envelopes, and whether the socket is drained.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<(Vec<Bytes>, bool)> {
-        let read = match (&*SockRef::from(self.output.socket.tcp())).read(buffer) {
+        let read = match self.output.socket.read_raw(buffer) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok((Vec::new(), false)),

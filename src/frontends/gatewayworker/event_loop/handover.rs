@@ -7,6 +7,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 
 use super::{EventLoop, EventLoopRef, commands, run_turn};
+use crate::stream::Stream;
 
 /// A connection, and the input that its next reader must handle first.
 pub type SuspendedConnection = (std::net::TcpStream, Bytes);
@@ -20,7 +21,8 @@ impl EventLoop {
             let connection = &connections.by_id[&id];
             if !connection.eof
                 && connection.output.bytes() == 0
-                && let Ok(socket) = SockRef::from(connection.output.socket.tcp()).try_clone()
+                && let Some(tcp) = connection.output.socket.tcp()
+                && let Ok(socket) = SockRef::from(tcp).try_clone()
             {
                 suspended.push((socket.into(), connection.input_to_replay()));
                 connections.remove(id, &mut self.writes);
@@ -36,7 +38,7 @@ pub(crate) fn resume(
     (socket, input): SuspendedConnection,
 ) -> io::Result<()> {
     let from = socket.peer_addr()?;
-    let id = commands::start(event_loop, TcpStream::from_std(socket)?, from);
+    let id = commands::start(event_loop, Stream::Plain(TcpStream::from_std(socket)?), from);
 
     run_turn(event_loop, |event_loop| {
         let connections = &mut event_loop.php_connections;

@@ -58,7 +58,7 @@ pub(super) async fn perform_handshake(
             // Both arms are cancel-safe.
             Ok(hook_call) => tokio::select! {
                 decision = hook_call.decision() => decision,
-                () = wait_for_disconnect(socket.tcp()) => {
+                () = wait_for_disconnect(socket) => {
                     run_turn(event_loop, |event_loop| event_loop.drop_client(id));
                     return None;
                 }
@@ -123,8 +123,9 @@ async fn read_request(
 }
 
 /// Completes when the client disconnects. That can't be detected if it has sent more data after its request.
-async fn wait_for_disconnect(socket: &TcpStream) {
-    if let Ok(1..) = socket.peek(&mut [0]).await {
+async fn wait_for_disconnect(socket: &Stream) {
+    let Some(tcp) = socket.tcp() else { return pending().await };
+    if let Ok(1..) = tcp.peek(&mut [0]).await {
         pending().await
     }
 }

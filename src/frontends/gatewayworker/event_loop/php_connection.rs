@@ -1,11 +1,10 @@
 //! The connection to one PHP process. The first byte shows whether it sends binary frames or the JSON lines of the
 //! Register protocol.
-use std::io::{self, Read as _};
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use socket2::SockRef;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -84,10 +83,9 @@ impl PhpConnection {
         self.output.bytes() >= WORKER_BACKLOG_MAX
     }
 
-    /// Reads once, directly from the OS, because the runtime learns of new bytes only between turns. Returns the number
-    /// of bytes read; 0 at EOF.
+    /// Reads once. Returns the number of bytes read; 0 at EOF.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = (&*SockRef::from(self.output.socket.tcp())).read(buffer)?;
+        let length = self.output.socket.read_raw(buffer)?;
         self.input.extend_from_slice(&buffer[..length]);
         Ok(length)
     }

@@ -74,7 +74,7 @@ impl PhpConnections {
         let authenticated = self.secret.is_empty();
         self.by_id
             .insert(id, PhpConnection::new(WriteBuffer::new(socket.clone()), from, authenticated));
-        self.readiness.register(id, socket.tcp());
+        self.readiness.register(id, socket);
         self.unauthenticated.add(id, from.ip(), Instant::now());
         while let Some(evicted) = self.unauthenticated.next_to_evict() {
             let reason = || {
@@ -254,7 +254,7 @@ impl PhpConnections {
     /// Handles the end of a connection's input. The connection is closed once all output is written.
     pub(super) fn handle_eof(&mut self, id: u64, writes: &mut PendingWrites) {
         let Some(connection) = self.by_id.get_mut(&id) else { return };
-        self.readiness.deregister(connection.output.socket.tcp());
+        self.readiness.deregister(&connection.output.socket);
         if let Some(worker) = &connection.worker {
             // The worker gets no more events.
             self.router.remove_worker(worker, id);
@@ -291,7 +291,7 @@ impl PhpConnections {
         self.unauthenticated.remove(id);
         self.congested.remove(&id);
         let mut connection = self.by_id.remove(&id)?;
-        self.readiness.deregister(connection.output.socket.tcp());
+        self.readiness.deregister(&connection.output.socket);
         writes.account(&mut connection.output.accounted_bytes, 0);
         if let Some(worker) = &connection.worker {
             // Clients that were waiting for this worker get another one.

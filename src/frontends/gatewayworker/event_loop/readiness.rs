@@ -1,26 +1,38 @@
 //! Finds the readable PHP connections, at a cost that doesn't depend on the number of idle ones. It polls the OS
 //! directly, because the runtime learns of new bytes only between turns.
-use tokio::net::TcpStream;
+use crate::stream::Stream;
 
 /// The set of PHP connections to poll for readability.
 #[derive(Default)]
-pub(super) struct Readiness(system::Poller);
+pub(super) struct Readiness {
+    poller: system::Poller,
+    /// Whether there was a connection that the OS doesn't know.
+    is_in_memory: bool,
+}
 
 impl Readiness {
     /// Starts polling the socket of a connection.
-    pub(super) fn register(&mut self, connection: u64, socket: &TcpStream) {
-        self.0.add(connection, socket);
+    pub(super) fn register(&mut self, connection: u64, socket: &Stream) {
+        match socket.tcp() {
+            Some(tcp) => self.poller.add(connection, tcp),
+            None => self.is_in_memory = true,
+        }
     }
 
     /// Stops polling the socket of a connection. A closed socket would otherwise be readable forever.
-    pub(super) fn deregister(&self, socket: &TcpStream) {
-        self.0.remove(socket);
+    pub(super) fn deregister(&self, socket: &Stream) {
+        if let Some(tcp) = socket.tcp() {
+            self.poller.remove(tcp);
+        }
     }
 
     /// The readable connections, in the order in which they connected. `None` if the OS can't tell, so that any may be
     /// readable. `limit` is the total number of connections.
     pub(super) fn readable(&mut self, limit: usize) -> Option<Vec<u64>> {
-        let mut connections = self.0.ready(limit)?;
+        if self.is_in_memory {
+            return None;
+        }
+        let mut connections = self.poller.ready(limit)?;
         connections.sort_unstable();
         Some(connections)
     }
@@ -126,7 +138,8 @@ mod tests {
             .map(|connection| {
                 let local = std::net::TcpStream::connect(address).expect("connected");
                 local.set_nonblocking(true).expect("set");
-                let local = TcpStream::from_std(local).expect("a runtime");
+                let local =
+                    Stream::Plain(tokio::net::TcpStream::from_std(local).expect("a runtime"));
                 readiness.register(connection, &local);
                 (local, Some(listener.accept().expect("accepted").0))
             })
