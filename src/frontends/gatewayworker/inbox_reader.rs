@@ -37,7 +37,8 @@ pub(crate) use received::Received;
 
 /// For this long after `bindUid`, earlier messages may still wait for the failover of the inbox's owner.
 const CATCH_UP_TIME: Duration = FAILURE_TIMEOUT;
-/// For this long after `bindUid`, a message for the uid waits for earlier ones, and later output waits behind it.
+/// For this long after `bindUid`, a message for the uid waits for earlier ones, and later output waits behind it. A client
+/// that may have a gap waits for [`CATCH_UP_TIME`] instead, because its return coincides with a failover.
 const HOLD_TIME: Duration = Duration::from_secs(2);
 /// The same for other output, such as the answer to the login.
 const LOGIN_HOLD_TIME: Duration = Duration::from_millis(250);
@@ -81,6 +82,7 @@ pub(crate) struct InboxReader {
     catching_up: Option<bool>,
     bound_at: Instant,
     hold: Hold,
+    hold_time: Duration,
     /// PHP's output, with the hash of each message that has a stored copy.
     held: VecDeque<(Bytes, Option<u64>)>,
     held_bytes: usize,
@@ -156,6 +158,7 @@ impl InboxReader {
             catching_up: Some(true),
             bound_at: now,
             hold: Hold::All,
+            hold_time: CATCH_UP_TIME,
             held: VecDeque::new(),
             held_bytes: 0,
             sent_direct: Multiset::default(),
@@ -175,8 +178,12 @@ impl InboxReader {
                 self.catching_up = None;
                 self.hold = Hold::None;
             }
-            Start::Unread { is_stale: false } => {}
-            Start::Unread { is_stale: true } => self.restart_at(None),
+            Start::Unread { is_stale } => {
+                self.hold_time = HOLD_TIME;
+                if is_stale {
+                    self.restart_at(None);
+                }
+            }
             Start::Gap { position, seen } => {
                 self.restart_at(Some(position));
                 for hash in seen {
@@ -412,7 +419,7 @@ impl InboxReader {
     /// Runs the timeouts. Call it several times a second, until the reader [is idle](Self::is_idle).
     pub(crate) fn poll(&mut self, now: Instant) {
         let age = now - self.bound_at;
-        if age >= HOLD_TIME {
+        if age >= self.hold_time {
             self.hold = Hold::None;
         } else if age >= LOGIN_HOLD_TIME && self.hold == Hold::All {
             self.hold = Hold::Stored;

@@ -156,13 +156,25 @@ fn a_stored_copy_replaces_a_direct_copy_that_never_comes() {
 
 #[test]
 fn an_unreadable_inbox_delays_a_login_only_briefly() {
-    let mut reader = unstarted_reader();
+    let mut reader = reader();
     reader.handle_direct("a".into(), None);
     reader.direct(b'1');
     for (time, output) in [(LOGIN_HOLD_TIME, "a"), (HOLD_TIME, "a1")] {
         reader.poll(reader.bound_at + time);
         assert_eq!(reader.output.concat(), output.as_bytes());
     }
+}
+
+#[test]
+fn a_gap_keeps_its_order_through_a_slow_failover() {
+    let mut reader = unstarted_reader();
+    reader.direct(b'2');
+    reader.start_at(Start::Gap { position: at(0), seen: Vec::new() });
+    reader.poll(reader.bound_at + CATCH_UP_TIME / 2);
+    for _ in 0..2 {
+        reader.answer(b"12");
+    }
+    assert_eq!(reader.output.concat(), b"12");
 }
 
 #[test]
