@@ -223,6 +223,7 @@ impl EventLoop {
         self.probes.expire(|it| self.php_connections.by_id.contains_key(&it), now);
         self.advance_reports(None);
         self.send_withdrawals();
+        self.send_handovers();
     }
 
     /// Closes the connections that didn't authenticate or finish their handshake in time.

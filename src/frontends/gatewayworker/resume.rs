@@ -82,6 +82,13 @@ pub(crate) struct LostClient {
 }
 
 impl LostClient {
+    /// Its approximate size, without the withdrawals.
+    pub(crate) fn bytes(&self) -> usize {
+        let Self { login, seen, groups, session, .. } = self;
+        let groups: usize = groups.iter().map(|group| size_of::<Bytes>() + group.len()).sum();
+        size_of::<Self>() + login.user.len() + size_of_val(&**seen) + groups + session.len()
+    }
+
     /// All withdrawals that would concern it.
     pub(crate) fn possible_withdrawals(&self) -> impl Iterator<Item = Withdrawal> {
         let of_groups =
@@ -172,7 +179,7 @@ pub(crate) enum ResumeRequest {
         withdrawals: Vec<Withdrawal>,
     },
     /// To the backup node of a node that stops.
-    Keep(Box<LostClient>),
+    Keep(Vec<LostClient>),
     Withdraw(Vec<Withdrawal>),
 }
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backup::RESPONSE_TIMEOUT;
@@ -21,6 +21,8 @@ use orbweb_runtime::tasks;
 
 /// Backoff before a request is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// Approximate size of the lost clients in one request.
+const HANDOVER_BYTES: usize = 64 * 1024;
 
 /// The state with which clients continue lost ones.
 #[derive(Default)]
@@ -28,6 +30,8 @@ pub(super) struct Resumption {
     pub(super) lost: LostClients,
     /// For each user, the number of tasks whose results a login must wait for.
     pub(super) unsettled: BTreeMap<Bytes, usize>,
+    /// The clients that wait for the next batch to the backup node. Dropping a sender lets that user log in.
+    handovers: Vec<(LostClient, oneshot::Sender<()>)>,
     /// Wakes all logins that wait for responses when the live nodes change.
     pub(super) nodes_changed: Rc<Notify>,
     /// Whether the backup node gets checkpoints.
@@ -102,10 +106,31 @@ impl EventLoop {
     }
 
     fn hand_over(&mut self, client: LostClient) {
-        if let Some(node) = self.roster.cluster().backup_node(self.local_node) {
-            let user = client.login.user.clone();
-            let request = ResumeRequest::Keep(Box::new(client));
-            self.spawn_before_logins(user, send_until_answered(self.shared(), node, request));
+        let (pending, done) = oneshot::channel();
+        self.spawn_before_logins(client.login.user.clone(), async { _ = done.await });
+        self.resumption.handovers.push((client, pending));
+    }
+
+    /// Sends the lost clients in batches: a request for each client would overflow the backup node's queue.
+    pub(super) fn send_handovers(&mut self) {
+        let mut handovers = std::mem::take(&mut self.resumption.handovers);
+        let Some(node) = self.roster.cluster().backup_node(self.local_node) else { return };
+        while !handovers.is_empty() {
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            while bytes < HANDOVER_BYTES
+                && let Some((client, pending)) = handovers.pop()
+            {
+                bytes += client.bytes();
+                batch.push((client, pending));
+            }
+
+            let (clients, pending): (_, Vec<_>) = batch.into_iter().unzip();
+            let sent = send_until_answered(self.shared(), node, ResumeRequest::Keep(clients));
+            tasks::local::spawn_background("GatewayWorker handover", async {
+                sent.await;
+                drop(pending);
+            });
         }
     }
 
@@ -158,8 +183,10 @@ impl EventLoop {
                 let claimed = self.resumption.lost.claim(&lost, successor, withdrawals);
                 claimed.map_or(ResumeResponse::Taken, ResumeResponse::Claimed)
             }
-            ResumeRequest::Keep(client) => {
-                self.keep(*client);
+            ResumeRequest::Keep(clients) => {
+                for client in clients {
+                    self.keep(client);
+                }
                 ResumeResponse::Done
             }
             ResumeRequest::Withdraw(withdrawals) => {

@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{ClientRef, Login, LostClient, RecentWithdrawals, Withdrawal};
@@ -48,13 +47,7 @@ impl Entry {
     }
 
     fn bytes(&self) -> usize {
-        let LostClient { login, seen, groups, session, .. } = &self.client;
-        let groups: usize = groups.iter().map(|group| size_of::<Bytes>() + group.len()).sum();
-        2 * size_of::<(Login, Self)>()
-            + login.user.len()
-            + size_of_val(&**seen)
-            + groups
-            + session.len()
+        size_of::<(Login, Self)>() + self.client.bytes()
     }
 }
 
