@@ -182,6 +182,8 @@ async def test_the_last_message_of_a_login_does_not_reach_the_next(one_address: 
             [successor] = await call_in_callback(new, ["id"])
 
             end = ["unbindUid", client, uid] if uid == "unbound" else ["closeClient", client]
-            await call_in_callback(admin, ["sendToUid", uid, "logged out"], end, ["bindUid", successor, uid])
+            # With per-node addresses, only a query orders the commands for two nodes.
+            barrier = [] if one_address else [["isOnline", client]]
+            await call_in_callback(admin, ["sendToUid", uid, "logged out"], end, *barrier, ["bindUid", successor, uid])
             assert await receive(old) == "logged out"
             assert await site.received(c[0], new, uid) == [], uid
