@@ -358,7 +358,7 @@ impl Config {
 
     /// Whether clients confirm the messages in their inboxes.
     pub fn has_receipts(&self) -> bool {
-        self.session.offline_messages || self.gatewayworker.resume != crate::Resume::Off
+        self.session.offline_messages || self.gatewayworker.resume >= crate::Resume::Messages
     }
 
     /// Whether any backend receives events.
