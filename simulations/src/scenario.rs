@@ -101,6 +101,8 @@ pub(crate) enum Scenario {
     Clocks,
     /// Whole nodes: clients connect and sign in while the replicas of their records are away.
     Logins,
+    /// Whole nodes: the devices of a GatewayWorker application lose their node, and log in again.
+    PhpDevices,
     /// Whole nodes: all replicas of some revocations are lost for good.
     LostRecords,
     /// Whole nodes: a foreign cluster runs on the same network.
@@ -127,7 +129,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 53] = [
+    pub(crate) const WHOLE_NODE: [Self; 54] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -171,6 +173,7 @@ impl Scenario {
         Self::FullTarget,
         Self::Clocks,
         Self::Logins,
+        Self::PhpDevices,
         Self::LostRecords,
         Self::Strangers,
         Self::Misfits,

@@ -5,7 +5,7 @@
 //! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes, [`disks`] stores
 //! their data, and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
 //! runs nodes that don't belong to the cluster. [`sessions`] adds devices that come and go, and their backend.
-//! [`redis_ports`] connects Redis clients, and [`probe`] checks that a node serves.
+//! [`redis_ports`] connects Redis clients, [`php_site`] runs a PHP application, and [`probe`] checks that a node serves.
 //! [`watcher`] records their status, and [`convergence`] waits for
 //! recovery. [`plan`] is the fault plan of the `swarm` scenario, [`run_spec`] identifies a run, [`run`] executes it,
 //! and [`report`] renders it as HTML. [`runner`] executes the runs that the command line asks for, and [`shrink`]
@@ -18,6 +18,7 @@ mod foreign_nodes;
 pub(crate) mod frozen;
 mod network;
 mod pause_switch;
+mod php_site;
 mod plan;
 mod probe;
 mod redis_ports;
@@ -63,6 +64,7 @@ use crate::harness::{clock, history};
 use disks::Disks;
 use network::Network;
 use pause_switch::PauseSwitch;
+use php_site::PhpSite;
 use redis_ports::RedisPorts;
 use udp_socket::VirtualSocket;
 
@@ -110,6 +112,7 @@ pub(crate) struct Cluster {
     nodes: Nodes,
     endpoints: MemoryEndpoints,
     redis_ports: RedisPorts,
+    php_site: PhpSite,
     disks: RefCell<Disks>,
     /// The switches that pause nodes, by machine.
     pause_switches: RefCell<BTreeMap<usize, PauseSwitch>>,
@@ -137,6 +140,7 @@ impl Cluster {
             nodes: Nodes::default(),
             endpoints: MemoryEndpoints::default(),
             redis_ports: RedisPorts::default(),
+            php_site: PhpSite::default(),
             disks: RefCell::new(Disks::new(seed)),
             pause_switches: RefCell::default(),
             paused_nodes: watch::Sender::default(),
@@ -222,6 +226,7 @@ impl Cluster {
                 .then(|| self.redis_ports.open(machine))
                 .into_iter()
                 .collect(),
+            gatewayworker: self.setup.gatewayworker.map(|_| self.php_site.open(machine)),
             client_files_max: usize::MAX,
             clocks: clock::clocks(machine),
             threads: Threads::Shared,
@@ -309,6 +314,9 @@ impl Cluster {
     fn power_off(&self, node: usize) {
         self.network.unbind(mesh_address(node));
         self.endpoints.close(node);
+        if self.setup.gatewayworker.is_some() {
+            self.php_site.power_off(node);
+        }
         self.disks.borrow_mut().lose_power(node);
         self.trace.log(format_args!("node {} killed", node_name(node)));
         self.event_log.record(RunEvent::Killed(node));

@@ -43,6 +43,8 @@ pub struct Environment<L = TcpListener> {
     pub mesh: Option<MeshSockets>,
     /// Ports for application processes, in addition to those that the node binds from its configuration.
     pub ports: Vec<PortListener>,
+    /// Listeners in place of those that `[gatewayworker]` names.
+    pub gatewayworker: Option<orbweb_gatewayworker::MemorySockets>,
     /// The maximum number of file descriptors for all clients together.
     pub client_files_max: usize,
     /// The clocks that the node reads.
@@ -104,6 +106,7 @@ impl Environment {
             local_address,
             mesh,
             ports,
+            gatewayworker,
             client_files_max,
             clocks,
             threads,
@@ -118,6 +121,7 @@ impl Environment {
             local_address,
             mesh,
             ports,
+            gatewayworker,
             client_files_max,
             clocks,
             threads,
@@ -234,6 +238,7 @@ impl NodeSockets {
             local_address,
             mesh,
             ports: Vec::new(),
+            gatewayworker: None,
             client_files_max,
             clocks,
             threads,

@@ -18,8 +18,8 @@ use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gatewayworker::bridge::{BridgeConfig, BridgeContext};
 use orbweb_gatewayworker::{
-    Cluster, Dependencies, Framing, GatewayWorker, GatewayWorkerSettings, ListenerSettings, Pings,
-    ServingNode, Sockets, SuspendedConnection,
+    Cluster, Dependencies, Framing, GatewayWorker, GatewayWorkerSettings, ListenerSettings,
+    MemorySockets, Pings, ServingNode, Sockets, SuspendedConnection,
 };
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
@@ -35,13 +35,20 @@ const HANDOVER_PROTOCOL: &str = "gatewayworker";
 
 /// The bound sockets and the settings of the GatewayWorker frontend.
 pub(super) struct GatewayWorkerSetup {
-    sockets: Sockets,
+    sockets: BoundSockets,
     settings: GatewayWorkerSettings,
     /// The bridge to the state machines, if a setting needs it.
     bridge: Option<BridgeContext>,
     direct_links: DirectLinkChannels,
     /// The certificates of the listeners with TLS.
-    certificates: Vec<(CertificateFiles, Arc<Certificate>)>,
+    certificates: Certificates,
+}
+
+type Certificates = Vec<(CertificateFiles, Arc<Certificate>)>;
+
+enum BoundSockets {
+    Tcp(Sockets),
+    Memory(MemorySockets),
 }
 
 impl GatewayWorkerSetup {
@@ -50,6 +57,7 @@ impl GatewayWorkerSetup {
     pub(super) fn bind(
         shared: &SharedHandles,
         mesh: Option<SocketAddr>,
+        in_memory: Option<MemorySockets>,
         shards: &mut ShardMailboxes,
     ) -> anyhow::Result<Option<(Self, DirectLinkConfig)>> {
         let SharedHandles { config, id, clocks, engine, .. } = shared;
@@ -58,25 +66,16 @@ impl GatewayWorkerSetup {
         }
         let (config, linger, bridge_settings) =
             (&config.gatewayworker, config.linger, bridge_config(config));
-        let bind = |key: &str, address| {
-            listen(address).with_context(|| format!("`{key}`: cannot listen on {address}"))
-        };
-        let (mut clients, mut certificates) = (Vec::new(), Vec::new());
-        for (table, listener) in config.all_listeners() {
-            let socket = bind(&format!("{table}.listen"), listener.listen)?;
-            let files = CertificateFiles::new(&format!("{table}.tls"), &listener.tls);
-            let certificate = files.as_ref().map(CertificateFiles::load).transpose()?;
-            certificates.extend(files.zip(certificate.clone()));
-            let settings = listener_settings(listener, socket.local_addr()?.port(), certificate);
-            clients.push((socket, settings));
-        }
-        let sockets = Sockets {
-            clients,
-            workers: bind("gatewayworker.workers_listen", config.workers_listen)?,
-            inherited: inherited_connections(config.workers_listen),
+        let (sockets, bound, certificates) = match in_memory {
+            Some(sockets) => (BoundSockets::Memory(sockets), config.workers_listen, Vec::new()),
+            None => {
+                let (sockets, certificates) = bind_sockets(config)?;
+                let bound = sockets.workers.local_addr()?;
+                (BoundSockets::Tcp(sockets), bound, certificates)
+            }
         };
         let settings = GatewayWorkerSettings {
-            node_address: advertised_workers_address(config, sockets.workers.local_addr()?, mesh)?,
+            node_address: advertised_workers_address(config, bound, mesh)?,
             secret: config.secret.as_ref().map_or("", |secret| secret.expose()).to_owned(),
             node_down_close: config.on_close_if_node_down,
             resume: config.resume,
@@ -84,9 +83,11 @@ impl GatewayWorkerSetup {
             registers: config.registers.clone(),
             linger,
         };
-        for (socket, _) in &sockets.clients {
-            let clients = socket.local_addr()?;
-            tracing::info!(%clients, workers = %settings.node_address, "gatewayworker.listening");
+        if let BoundSockets::Tcp(sockets) = &sockets {
+            for (socket, _) in &sockets.clients {
+                let clients = socket.local_addr()?;
+                tracing::info!(%clients, workers = %settings.node_address, "gatewayworker.listening");
+            }
         }
         let bridge = bridge_settings.map(|bridge_settings| {
             let Shard { id: shard, mailbox } = shards.add();
@@ -155,9 +156,37 @@ impl GatewayWorkerSetup {
             direct_links,
             bridge_context: bridge,
         };
-        let started = GatewayWorker::start(self.settings, self.sockets, dependencies);
+        let started = match self.sockets {
+            BoundSockets::Tcp(sockets) => {
+                GatewayWorker::start(self.settings, sockets, dependencies)
+            }
+            BoundSockets::Memory(sockets) => {
+                Ok(GatewayWorker::start_in_memory(self.settings, sockets, dependencies))
+            }
+        };
         started.context("cannot serve GatewayWorker applications")
     }
+}
+
+fn bind_sockets(config: &config::GatewayWorkerConfig) -> anyhow::Result<(Sockets, Certificates)> {
+    let bind = |key: &str, address| {
+        listen(address).with_context(|| format!("`{key}`: cannot listen on {address}"))
+    };
+    let (mut clients, mut certificates) = (Vec::new(), Vec::new());
+    for (table, listener) in config.all_listeners() {
+        let socket = bind(&format!("{table}.listen"), listener.listen)?;
+        let files = CertificateFiles::new(&format!("{table}.tls"), &listener.tls);
+        let certificate = files.as_ref().map(CertificateFiles::load).transpose()?;
+        certificates.extend(files.zip(certificate.clone()));
+        let settings = listener_settings(listener, socket.local_addr()?.port(), certificate);
+        clients.push((socket, settings));
+    }
+    let sockets = Sockets {
+        clients,
+        workers: bind("gatewayworker.workers_listen", config.workers_listen)?,
+        inherited: inherited_connections(config.workers_listen),
+    };
+    Ok((sockets, certificates))
 }
 
 /// The connections that the previous process has suspended, unless workers must now use another address.

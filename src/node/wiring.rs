@@ -43,7 +43,7 @@ use orbweb_engine::{Engine, EngineHandle, Executor, LinkNotification, Outputs, P
 use orbweb_gateway::socket::Listener;
 use orbweb_gateway::socket::tls::Certificate;
 use orbweb_gateway::{ForwardedCommands, Gateway, GatewayConfig, Listeners, Threads};
-use orbweb_gatewayworker::GatewayWorker;
+use orbweb_gatewayworker::{GatewayWorker, MemorySockets};
 use orbweb_hooks::webhooks::{self, BATCHES_MAX, LocalEvents};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_membership::Membership;
@@ -109,7 +109,14 @@ pub(super) async fn start<L: Listener>(
     let (api_shard, store_shard, namespace_shard) = (shards.add(), shards.add(), shards.add());
     let state_machine = new_state_machine(&shared);
     let store = start_store(&shared, &state_machine, store_shard, &mut tasks);
-    let (sockets, member) = bind(&shared, mesh.as_ref(), ports, loaded_data.as_ref(), &mut shards)?;
+    let (sockets, member) = bind(
+        &shared,
+        mesh.as_ref(),
+        ports,
+        environment.gatewayworker,
+        loaded_data.as_ref(),
+        &mut shards,
+    )?;
     let (joined, peer_events) = join(&shared, member, mesh, &mut tasks)?;
     let (peers, membership) = joined.unzip();
     let inputs = EngineInputs { state_machine, mailbox, calls, peer_events };
@@ -291,12 +298,13 @@ fn bind(
     shared: &SharedHandles,
     mesh: Option<&MeshSockets>,
     ports: Vec<PortListener>,
+    in_memory: Option<MemorySockets>,
     loaded_data: Option<&LoadedData>,
     shards: &mut ShardMailboxes,
 ) -> anyhow::Result<(ProcessSockets, LocalMember)> {
     let advertised = mesh.map(|mesh| mesh.advertise);
     let (gatewayworker, direct_links) =
-        GatewayWorkerSetup::bind(shared, advertised, shards)?.unzip();
+        GatewayWorkerSetup::bind(shared, advertised, in_memory, shards)?.unzip();
     let ports = PortSockets::bind(&shared.config, ports)?;
     let redis = ports.redis_address(&shared.config, advertised.map(|address| address.ip()));
     let member = LocalMember {

@@ -71,6 +71,8 @@ pub(crate) struct Setup {
     pub(crate) attributes: bool,
     /// Whether nodes have a Redis port.
     pub(crate) redis_port: bool,
+    /// If set, nodes serve a GatewayWorker application at a shared address, with this `resume`.
+    pub(crate) gatewayworker: Option<config::Resume>,
     /// The setting `values.memory_max`.
     pub(crate) value_bytes_max: Option<u64>,
     /// The data directory, if nodes have disks. Such nodes acknowledge only synced writes.
@@ -112,6 +114,7 @@ impl Setup {
             history_ttl: HISTORY_TTL,
             attributes: false,
             redis_port: false,
+            gatewayworker: None,
             value_bytes_max: None,
             data_dir: None,
             network_quality: NetworkQuality {
@@ -316,6 +319,10 @@ impl Setup {
         config.values.replica_wait = self.replica_wait.unwrap_or(config.values.replica_wait);
         config.channels.inbox = inbox;
         config.channels.namespaces.insert("chat".to_owned(), chat);
+        if let Some(resume) = self.gatewayworker {
+            config.gatewayworker.listen = Some((host(node), 8_282).into());
+            config.gatewayworker.resume = resume;
+        }
 
         let live = Namespace { allow_subscribe: true, allow_publish: true, ..Namespace::default() };
         config.channels.namespaces.insert(ephemeral::NAMESPACE.to_owned(), live);

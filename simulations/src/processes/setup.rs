@@ -30,6 +30,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
         history_ttl: HISTORY_TTL,
         attributes: false,
         redis_port: true,
+        gatewayworker: None,
         value_bytes_max: None,
         replica_wait: None,
         data_dir: None,

@@ -97,6 +97,18 @@ impl RunSpec {
             }
             .with_clock_skew()
             .resized(None, Some(6)),
+            Scenario::PhpDevices => {
+                use orbweb_config::Resume::{Connections, Messages, Sessions};
+                let gatewayworker = Some([Messages, Sessions, Connections][self.seed as usize % 3]);
+                Setup {
+                    gatewayworker,
+                    copies: 2,
+                    slots: 32,
+                    publish_interval_ms: 1_000,
+                    ..generated
+                }
+                .resized(Some(4), Some(4))
+            }
             Scenario::Lookalikes => generated.with_disks(),
             Scenario::Strangers => generated.with_foreign_cluster(),
             Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {

@@ -38,6 +38,7 @@ mod outage;
 mod overflow;
 mod overload;
 mod pause;
+mod php_devices;
 mod reconnect_storm;
 mod records;
 mod rolling_restart;
@@ -139,6 +140,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::FullTarget => full_target::run(cluster).await,
         Scenario::Clocks => clocks::run(cluster).await,
         Scenario::Logins => logins::run(cluster).await,
+        Scenario::PhpDevices => php_devices::run(cluster).await,
         Scenario::LostRecords => lost_records::run(cluster).await,
         Scenario::Strangers => strangers::run(cluster).await,
         Scenario::Lookalikes => lookalikes::run(cluster).await,
