@@ -172,7 +172,7 @@ async def test_only_a_device_that_was_lost_gets_its_gap(one_address: bool) -> No
 
 
 @pytest.mark.parametrize("one_address", [False, True])
-async def test_the_last_message_of_a_login_does_not_reach_the_next(one_address: bool) -> None:
+async def test_the_last_message_of_a_login_does_not_reach_a_later_one(one_address: bool) -> None:
     async with gateways(2, one_address, resume="messages") as c, worker(c), browser(c[0]) as admin, contextlib.AsyncExitStack() as stack:
         site = Site(stack, admin)
         for uid in ("unbound", "closed"):
@@ -182,8 +182,13 @@ async def test_the_last_message_of_a_login_does_not_reach_the_next(one_address: 
             [successor] = await call_in_callback(new, ["id"])
 
             end = ["unbindUid", client, uid] if uid == "unbound" else ["closeClient", client]
-            # With per-node addresses, only a query orders the commands for two nodes.
-            barrier = [] if one_address else [["isOnline", client]]
-            await call_in_callback(admin, ["sendToUid", uid, "logged out"], end, *barrier, ["bindUid", successor, uid])
+            await call_in_callback(admin, ["sendToUid", uid, "logged out"], end)
             assert await receive(old) == "logged out"
+
+            async def is_stored(uid: str = uid) -> bool:
+                return (await c[0].call("history", channel=f"#{uid}"))["offset"] == 2
+
+            await eventually(is_stored)
+            await has_no_backlog(c[0], uid)
+            await call_in_callback(admin, ["bindUid", successor, uid])
             assert await site.received(c[0], new, uid) == [], uid
