@@ -173,7 +173,9 @@ impl NodeContext for FakeContext {
                 json!(true)
             }
             ClusterQuery::Forget { .. } => json!("forgotten"),
-            ClusterQuery::GiveUpValues => json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]}),
+            ClusterQuery::GiveUpValues | ClusterQuery::GiveUpOnlyValues => {
+                json!({"waiting": 3, "abandoned": 0, "nodes": ["n2"]})
+            }
         };
         let responses = vec![("n1".parse().expect("a name"), response.to_string().into())];
         QueryResponses { responses, missing: Vec::new() }

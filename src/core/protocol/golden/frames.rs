@@ -307,7 +307,7 @@ pub(super) fn link_frames() -> Vec<LinkFrame> {
         addresses: Vec::new(),
     };
     let identity = Identity { cluster: Some(ClusterId::new(1, 2)), disk: Some(DiskId(3)) };
-    let provenance = Some(Provenance { identity, is_renamed: true, is_unattached: false });
+    let provenance = Some(Provenance { identity, is_renamed: true, ..Provenance::default() });
     let addresses = vec![MemberAddress { name: hello.node.name.clone(), address: hello.advertise }];
     vec![
         LinkFrame::Hello(Box::new(Hello { provenance, addresses, ..hello.clone() })),
