@@ -149,8 +149,22 @@ fn an_operator_can_give_up_missing_revocations() {
 
     for node in rest {
         mesh.inject(node, Event::AbandonValues);
+        mesh.inject(node, Event::AbandonRevocations);
     }
-    assert!(loss_age_ms(&mut mesh, rest[0]) < 6_000, "older tokens stay refused");
+    assert_eq!(connect(&mut mesh, rest[0]), Ok(0));
+}
+
+#[test]
+fn older_tokens_stay_refused_if_an_operator_gives_up_only_the_values() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(true);
+    revoke(&mut mesh, owner);
+    run_without(&mut mesh, &[owner, follower], 6_000);
+
+    for node in rest {
+        mesh.inject(node, Event::AbandonValues);
+    }
+    mesh.run(6_000);
+    assert!((6_000..7_000).contains(&loss_age_ms(&mut mesh, rest[0])));
 
     for node in rest {
         mesh.inject(node, Event::AbandonRevocations);
