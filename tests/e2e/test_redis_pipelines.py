@@ -93,7 +93,7 @@ async def test_commands_that_wait_for_a_script_are_dropped_when_their_clients_le
         owner, other = await owner_first(c)
         runner, operator = [await RedisClient.connect(owner.redis_port) for _ in range(2)]
         await operator(*INCREMENT)
-        runner.send([["EVAL", "while true do end", 1, "n"]])
+        runner.send([["EVAL", "local text = ('a'):rep(1e6) while true do text:upper() end", 1, "n"]])
         probes = []
 
         async def is_busy() -> bool:
