@@ -72,7 +72,19 @@ impl Mesh {
 
         let own = self.provenance();
         let me = self.incarnation();
-        let answer = Answer { me, own, address, peer: &hello.node, theirs, now_ms: self.age_ms() };
+        let is_me = |member: &MemberAddress| {
+            member.name == self.config.node.name && member.address == self.config.advertise
+        };
+        let remembers_me = hello.addresses.iter().any(is_me);
+        let answer = Answer {
+            me,
+            own,
+            address,
+            peer: &hello.node,
+            theirs,
+            remembers_me,
+            now_ms: self.age_ms(),
+        };
         let admission = lock(&self.admission);
         let mut is_admitted = false;
         self.history.send_modify(|history| is_admitted = admission.admit(&answer, history));

@@ -111,6 +111,8 @@ pub struct Answer<'a> {
     pub peer: &'a NodeId,
     /// The peer's identities.
     pub theirs: Provenance,
+    /// Whether the peer's cluster has had a member with this node's name and address.
+    pub remembers_me: bool,
     /// This node's uptime.
     pub now_ms: u64,
 }
@@ -134,6 +136,16 @@ impl Admission {
         let ours = own.identity.cluster.or_else(|| history.joining(now_ms));
         let is_ours = |cluster| Some(cluster) == ours || history.has_had(cluster);
         if theirs.identity.cluster.is_some_and(is_ours) || self.members.contains(&peer.incarnation)
+        {
+            return true;
+        }
+
+        // Nodes that start together create an identity each, and a disk may fail before it has the common one. Without
+        // this rule, its node would stay apart for good once all nodes have restarted.
+        let member = ours.and_then(|ours| history.own_member(ours, address));
+        if member == Some(&peer.name)
+            && answer.remembers_me
+            && !is_disabled(Rule::MutualMembersLink)
         {
             return true;
         }

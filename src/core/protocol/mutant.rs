@@ -49,6 +49,8 @@ rules! {
     JoinUndisputedSeeds = "join-undisputed-seeds",
     /// A new node waits for its other seeds if one says that another cluster has had its address.
     WaitAtReusedSeed = "wait-at-reused-seed",
+    /// Two nodes that remember each other as members link, even if their disks have different identities.
+    MutualMembersLink = "mutual-members-link",
     /// A node merges no two clusters that have both had a member at one of its seeds.
     SharedSeedMergesNothing = "shared-seed-merges-nothing",
     /// A node with a copy of a running node's disk is refused.

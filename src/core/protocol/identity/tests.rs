@@ -33,6 +33,8 @@ struct Dialler {
     admission: Admission,
     history: AddressHistory,
     now_ms: u64,
+    /// Whether the nodes that answer have had it as a member.
+    is_remembered: bool,
 }
 
 impl Dialler {
@@ -46,7 +48,7 @@ impl Dialler {
         };
         let mut history = AddressHistory::default();
         history.record_own(&admission, 0);
-        Self { own, admission, history, now_ms: 0 }
+        Self { own, admission, history, now_ms: 0, is_remembered: false }
     }
 
     /// Reads the hello of a node that reports these addresses.
@@ -78,6 +80,7 @@ impl Dialler {
             address: host(number),
             peer: &node(name, 1),
             theirs,
+            remembers_me: self.is_remembered,
             now_ms: self.now_ms,
         };
         self.admission.admit(&answer, &mut self.history)
@@ -133,6 +136,19 @@ fn a_member_that_has_missed_a_merge_is_taken_back() {
     dialler.admission.cluster = merged.identity.cluster;
     dialler.history.record_own(&dialler.admission, 0);
     assert!(dialler.admits("b", 1, earlier));
+}
+
+#[test]
+fn a_member_whose_disk_has_an_earlier_identity_is_taken_back_if_it_remembers_this_node() {
+    let [ours, earlier] = [Some(1), Some(2)].map(of_cluster);
+    for host in [1, 9] {
+        let mut dialler = Dialler::new(ours, &[member("b", host)]);
+        assert!(!dialler.admits("b", host, earlier));
+
+        dialler.is_remembered = true;
+        assert!(!dialler.admits("x", host, earlier));
+        assert!(dialler.admits("b", host, earlier));
+    }
 }
 
 #[test]
