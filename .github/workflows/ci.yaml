@@ -61,7 +61,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [seeds, model, mutants, fuzz, guided, timing, threads, upgrade, kubernetes, hosts, instructions, image, advisories]
+        stage: [seeds, model, mutants, fuzz, guided, timing, threads, upgrade, kubernetes, hosts, originals, instructions, image, advisories]
     container:
       image: rust:1.95-bookworm
       # Network namespaces and images need the privileges.
