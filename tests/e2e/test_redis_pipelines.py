@@ -7,7 +7,7 @@ from harness import Cluster, Node, eventually
 from harness.advice import restart
 from harness.layouts import in_both_layouts, in_both_versions_and_layouts
 from harness.node import BINARY
-from harness.redis import RedisClient, RedisError, owner_first, redis_cluster, redis_server, wait_replicated
+from harness.redis import RedisClient, RedisError, owner_first, redis_cluster, redis_server, start_all, wait_replicated
 from harness.redis_differential import ConnectionPair, MixedPipelines
 from harness.redis_distance import distant_nodes
 from test_redis_collections import FEW_SLOTS
@@ -145,3 +145,38 @@ async def read_beside_a_writer(node: Node, members: int) -> None:
 async def test_a_large_read_beside_a_writer_sees_one_version() -> None:
     async with redis_cluster(1) as c:
         await read_beside_a_writer(c[0], members=18)
+
+
+@in_both_layouts
+async def test_patches_of_a_large_string_are_stored_without_the_string(layout: str) -> None:
+    setbit = "return redis.call('BITFIELD', KEYS[1], 'SET', 'u1', ARGV[1], 1)"
+    commands = [
+        ["BITFIELD", "bits", "SET", "u1", 77, 1, "INCRBY", "i16", 8 * MIB - 3, -2, "GET", "u8", 72],
+        ["EXPIRE", "bits", 1000],
+        ["SETRANGE", "bits", MIB + 10, "end"],
+        ["APPEND", "bits", "!"],
+        ["EVAL", setbit, 1, "bits", 78],
+        ["MULTI"],
+        ["SETRANGE", "bits", 9, "a"],
+        ["BITFIELD", "bits", "INCRBY", "u8", 72, 1],
+        ["STRLEN", "bits"],
+        ["EXEC"],
+    ]
+    more = FEW_SLOTS + 'data_sync = "0s"\n' + layout
+    async with redis_cluster(3, on_disk=True, more=more) as c, redis_server() as reference:
+        pair = await ConnectionPair.connect(reference.port, c[0].redis_port, 2)
+        await pair.assert_same_replies([["SETRANGE", "bits", MIB - 1, "x"]])
+        await wait_replicated(c)
+
+        async def written_bytes() -> float:
+            return sum([await node.counter("orbweb_data_written_bytes_total") for node in c])
+
+        before = await written_bytes()
+        await pair.assert_same_replies(commands)
+        assert 0 < await written_bytes() - before < MIB
+
+        for node in c:
+            node.kill()
+        await start_all(c)
+        pair = await ConnectionPair.connect(reference.port, c[1].redis_port, 2)
+        await pair.assert_same_replies([["GET", "bits"]])

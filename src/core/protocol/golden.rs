@@ -139,7 +139,7 @@ fn peer_frames_match_released_versions() {
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
         replicas::with_lost_revocations(),
         replicas::with_waits(),
-        vec![replicas::gaps()],
+        vec![replicas::gaps(), batches::patch()],
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));

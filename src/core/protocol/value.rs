@@ -6,6 +6,7 @@ mod cache;
 mod group;
 mod key;
 mod layout;
+mod patch;
 mod script;
 mod step;
 mod summary;
@@ -26,11 +27,10 @@ pub use cache::{CacheRule, ValueSettings, ValueUsage};
 pub use group::{BUILT_IN_GROUPS, GroupId, KeyGroups};
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
 pub use layout::{ClusterLayout, InvalidLayout, Layout};
+pub use patch::{PROTOCOL_OF_PATCHES, Patch, PatchLog};
 pub use script::{ScriptJob, ScriptRequest, ScriptResult};
 pub(crate) use step::add_to_integer;
-pub use step::{
-    Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep, append_bytes,
-};
+pub use step::{Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep};
 pub use summary::{CollectionCount, KeyCount, KeySummary, SlotBitmap, ValueCounts};
 
 /// Maximum size of a value or a job in bytes. A frame can carry one that is written and one that is returned.

@@ -34,7 +34,7 @@ use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{ValueKey, ValueRequest};
+use orbweb_protocol::value::{PROTOCOL_OF_PATCHES, ValueKey, ValueRequest};
 pub(crate) use paged_reads::PagedReads;
 pub(super) use reads::scope;
 pub(crate) use removal::KEYS_PER_CHANGE;
@@ -200,6 +200,7 @@ impl OwnedValues<'_, '_> {
             is_partial: cx.node.has_missing_replicas(self.0.id),
             needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
             reports_expiry: cx.node.memory.value_settings.reports_expiry,
+            allows_patches: cx.node.cluster.protocol_version >= PROTOCOL_OF_PATCHES,
             set_chosen_at: Stamp {
                 epoch: self.0.epoch,
                 index: self.0.state.values.chosen_at_index,

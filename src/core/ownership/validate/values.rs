@@ -11,7 +11,7 @@ use orbweb_protocol::peer::{
     KnownReplicaSet, KnownRevocations, RangeTerm, Registration, ReplicaSet, TablePart,
     TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
 };
-use orbweb_protocol::value::{VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueRequest};
+use orbweb_protocol::value::{Patch, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueRequest};
 
 pub(super) fn check_request(
     request: &ValueRequest,
@@ -41,6 +41,10 @@ pub(super) fn check_snapshot(
         if let ValueDelta::Update { appended, ttl_ms, .. } = delta {
             let is_within_limits =
                 appended.len() <= VALUE_BYTES_MAX && *ttl_ms <= Some(VALUE_TTL_MS_MAX);
+            ensure(is_within_limits, InvalidFrame::Value)?;
+        } else if let ValueDelta::Patch { patches, ttl_ms, .. } = delta {
+            let is_within_limits =
+                patches.iter().all(Patch::fits) && *ttl_ms <= Some(VALUE_TTL_MS_MAX);
             ensure(is_within_limits, InvalidFrame::Value)?;
         } else if let ValueDelta::Members { ttl_ms, .. } = delta {
             ensure(*ttl_ms <= Some(VALUE_TTL_MS_MAX), InvalidFrame::Value)?;

@@ -1,4 +1,4 @@
-//! Samples of what version 8 adds for pipelines and large reads.
+//! Samples of what version 8 adds for pipelines, large reads and large strings.
 use super::*;
 use crate::collection::{CollectionOp, StreamOp};
 use crate::value::*;
@@ -36,4 +36,13 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         response(ValueResponse::Outcomes(vec![outcome.clone()])),
         response(ValueResponse::Page(outcome, ValueVersion::ABSENT.into())),
     ]
+}
+
+pub(super) fn patch() -> PeerFrame {
+    let key = Layout::default().key(2, b"k").expect("a short key");
+    let patches = vec![Patch { offset: 70_000, bytes: "b".into() }];
+    let deltas = vec![ValueDelta::Patch { key, patches, ttl_ms: Some(5), in_transaction: true }];
+    let change = ValuesSnapshot { deltas, ..ValuesSnapshot::new(EPOCH) }.into();
+    let changes = [Arc::new(Change::Values { change, lowest_pending: 1, link: None })].into();
+    PeerFrame::Replicate { tails: vec![SlotTail { changes, ..replicas::tail() }] }
 }

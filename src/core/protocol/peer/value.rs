@@ -11,7 +11,7 @@ use crate::collection::{CollectionKind, MemberChange};
 use crate::ids::Epoch;
 use crate::message::OperationId;
 use crate::user::Stamp;
-use crate::value::{STEP_OVERHEAD_BYTES, StoredValue, ValueKey, ValueReply};
+use crate::value::{Patch, STEP_OVERHEAD_BYTES, StoredValue, ValueKey, ValueReply};
 
 /// The last change of a key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -85,6 +85,19 @@ pub enum ValueDelta {
         /// Any key of that space in the slot.
         key: ValueKey,
     },
+
+    // Version 8.
+    /// Like `Update`, but it changes any parts of the value.
+    Patch {
+        /// The key whose current value is changed.
+        key: ValueKey,
+        /// The changes, in order.
+        patches: Vec<Patch>,
+        /// The new TTL; `None` = the value never expires.
+        ttl_ms: Option<u64>,
+        /// See [`ValueSnapshot::in_transaction`].
+        in_transaction: bool,
+    },
 }
 
 /// The members that a collection has before a change.
@@ -104,6 +117,7 @@ impl ValueDelta {
     /// The key that the delta changes.
     pub fn key(&self) -> &ValueKey {
         let (Self::Update { key, .. }
+        | Self::Patch { key, .. }
         | Self::Remove { key, .. }
         | Self::Members { key, .. }
         | Self::FlushSpace { key }) = self;
@@ -114,6 +128,7 @@ impl ValueDelta {
     pub fn size_bytes(&self) -> usize {
         let content = match self {
             Self::Update { appended, .. } => appended.len(),
+            Self::Patch { patches, .. } => patches.iter().map(Patch::size_bytes).sum(),
             Self::Remove { .. } | Self::FlushSpace { .. } => 0,
             Self::Members { changes, .. } => {
                 changes.iter().map(|change| change.payload_bytes() + STEP_OVERHEAD_BYTES).sum()

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::key::ValueKey;
-use super::{SCRIPT_CHANGE_BYTES_MAX, STEP_OVERHEAD_BYTES, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX};
+use super::{Patch, SCRIPT_CHANGE_BYTES_MAX, STEP_OVERHEAD_BYTES, VALUE_TTL_MS_MAX};
 use crate::collection::{
     Collection, CollectionKind, CollectionOp, CollectionOutput, Edits, Evaluation, MemberStamp,
     OverBudget, PAGE_BYTES,
@@ -123,6 +123,11 @@ pub enum ValueEdit {
     /// Remove all values that the key's space had in the slot before the transaction. The other steps still see them,
     /// so each must first delete or replace its key. Only an owner can run this.
     FlushSpace,
+
+    // Version 8.
+    /// Replace a part of the value. A missing value counts as empty. The TTL is unchanged. It is part of a script's
+    /// result, which stays on the owner's node.
+    Patch(Patch),
 }
 
 impl From<CollectionOp> for ValueEdit {
@@ -135,7 +140,9 @@ impl ValueEdit {
     /// The size of the edit's payload in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Self::Set(bytes, _) | Self::Append(bytes) => bytes.len(),
+            Self::Set(bytes, _) | Self::Append(bytes) | Self::Patch(Patch { bytes, .. }) => {
+                bytes.len()
+            }
             Self::Collection(op) => op.size_bytes(),
             Self::CopyCollection(source) => source.name().len(),
             _ => 0,
@@ -145,9 +152,27 @@ impl ValueEdit {
     /// Whether the edit may create a value or make one larger.
     pub fn may_grow(&self) -> bool {
         match self {
-            Self::Set(..) | Self::Add(_) | Self::Append(_) | Self::CopyCollection(_) => true,
+            Self::Set(..)
+            | Self::Add(_)
+            | Self::Append(_)
+            | Self::Patch(_)
+            | Self::CopyCollection(_) => true,
             Self::Collection(op) => op.may_grow(),
             _ => false,
+        }
+    }
+
+    /// Whether the edit writes a whole new string.
+    pub fn replaces_string(&self) -> bool {
+        matches!(self, Self::Set(..) | Self::Add(_))
+    }
+
+    /// The edit as a patch of a string of this length, if it changes only a part.
+    pub(super) fn to_patch(&self, len: usize) -> Option<Patch> {
+        match self {
+            Self::Append(bytes) => Some(Patch { offset: len, bytes: bytes.clone() }),
+            Self::Patch(patch) => Some(patch.clone()),
+            _ => None,
         }
     }
 }
@@ -168,8 +193,8 @@ pub struct ValueStep {
 /// The status of a finished step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StepStatus {
-    /// The change was made. The number is the sum after `Add`, the length after `Append` or `Length`, the number of
-    /// an operation on a collection, and otherwise 0.
+    /// The change was made. The number is the sum after `Add`, the length after `Append`, `Patch` or `Length`, the
+    /// number of an operation on a collection, and otherwise 0.
     Done(i64),
     /// The condition wasn't met, or there was nothing to change.
     Skipped,
@@ -177,7 +202,7 @@ pub enum StepStatus {
     NotANumber,
     /// The sum doesn't fit into 64 bits.
     Overflow,
-    /// `Append` would make the value too long, or an operation on a collection exceeds a limit.
+    /// `Append` or `Patch` would make the value too long, or an operation on a collection exceeds a limit.
     TooLong,
 
     // Version 5.
@@ -292,10 +317,20 @@ impl ValueStep {
             && !self.return_previous
     }
 
+    /// Whether its outcome depends on the bytes of a string, and not only on their number.
+    pub fn reads_bytes(&self) -> bool {
+        self.return_previous
+            || matches!(self.condition, Condition::Equals(_))
+            || matches!(self.edit, ValueEdit::Add(_))
+    }
+
     /// Whether the step fails on a collection.
     pub fn needs_string(&self) -> bool {
         self.return_previous
-            || matches!(self.edit, ValueEdit::Add(_) | ValueEdit::Append(_) | ValueEdit::Length)
+            || matches!(
+                self.edit,
+                ValueEdit::Add(_) | ValueEdit::Append(_) | ValueEdit::Patch(_) | ValueEdit::Length
+            )
     }
 
     /// Runs the step on a value. The value was written if the step [`writes`](Self::writes) and its outcome [is
@@ -337,7 +372,7 @@ fn run_on_collection(op: &CollectionOp, value: &mut Option<StoredValue>) -> Step
 }
 
 impl Condition {
-    fn is_met(&self, value: Option<&StoredValue>) -> bool {
+    pub(super) fn is_met(&self, value: Option<&StoredValue>) -> bool {
         match self {
             Self::Always => true,
             Self::Absent => value.is_none(),
@@ -385,32 +420,18 @@ impl ValueEdit {
                 Ok(sum) => (sum.to_string().into(), Ttl::Unchanged, sum),
                 Err(status) => return status,
             },
-            (Self::Append(operand), _) => {
-                let length = previous.map_or(0, Bytes::len) + operand.len();
-                if length > VALUE_BYTES_MAX {
-                    return StepStatus::TooLong;
-                }
-                append_bytes(&mut value.get_or_insert_default().bytes, operand);
-                return StepStatus::Done(length as i64);
+            (Self::Append(_) | Self::Patch(_), _) => {
+                let patch = self.to_patch(previous.map_or(0, Bytes::len)).filter(Patch::fits);
+                let Some(patch) = patch else { return StepStatus::TooLong };
+
+                let string = &mut value.get_or_insert_default().bytes;
+                patch.apply(string);
+                return StepStatus::Done(string.len() as i64);
             }
         };
         *value = Some(StoredValue::string(bytes, ttl.resolve(ttl_ms)));
         StepStatus::Done(number)
     }
-}
-
-/// Appends to a buffer, in place if nothing else refers to it. A buffer grows by an eighth, so that a series of
-/// appends takes linear time and wastes little memory.
-pub fn append_bytes(bytes: &mut Bytes, suffix: &[u8]) {
-    if suffix.is_empty() {
-        return;
-    }
-    let mut buffer = Vec::from(std::mem::take(bytes));
-    if buffer.capacity() - buffer.len() < suffix.len() {
-        buffer.reserve_exact(suffix.len() + buffer.len() / 8);
-    }
-    buffer.extend_from_slice(suffix);
-    *bytes = buffer.into();
 }
 
 /// Adds to a decimal integer. A missing one counts as 0.

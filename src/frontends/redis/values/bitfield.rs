@@ -1,8 +1,10 @@
 //! `BITFIELD` and `BITFIELD_RO`: integers of any width at any bit of a string.
+use std::collections::BTreeMap;
+
 use super::{PlanResult, ValueCall, ValuePlan};
 use crate::errors::{SYNTAX, integer_arg};
 use crate::resp::{Resp, parse_integer};
-use orbweb_protocol::value::{Ttl, VALUE_BYTES_MAX, ValueEdit, ValueStep};
+use orbweb_protocol::value::{Patch, VALUE_BYTES_MAX, ValueEdit, ValueStep};
 
 /// The type and the place of an integer. Its highest bit comes first.
 #[derive(Clone, Copy)]
@@ -25,6 +27,37 @@ enum Action {
     Get,
     Set(i64, Overflow),
     Increment(i64, Overflow),
+}
+
+/// A string with the bytes that a command has written.
+struct Bits<'a> {
+    stored: &'a [u8],
+    written: BTreeMap<usize, u8>,
+}
+
+impl Bits<'_> {
+    fn byte(&self, index: usize) -> u8 {
+        *self.written.get(&index).or(self.stored.get(index)).unwrap_or(&0)
+    }
+
+    fn get(&self, at: usize) -> bool {
+        self.byte(at / 8) & 0x80 >> (at % 8) != 0
+    }
+
+    fn set(&mut self, at: usize, is_set: bool) {
+        let mask = 0x80 >> (at % 8);
+        let byte = self.byte(at / 8);
+        self.written.insert(at / 8, if is_set { byte | mask } else { byte & !mask });
+    }
+
+    /// A patch for each run of bytes that differ from the stored ones.
+    fn into_patches(self) -> Vec<Patch> {
+        let is_changed = |(index, byte): &(usize, u8)| self.stored.get(*index) != Some(byte);
+        let changed: Vec<_> = self.written.into_iter().filter(is_changed).collect();
+        let runs = changed.chunk_by(|(previous, _), (index, _)| previous + 1 == *index);
+        runs.map(|run| Patch { offset: run[0].0, bytes: run.iter().map(|it| it.1).collect() })
+            .collect()
+    }
 }
 
 impl Field {
@@ -67,26 +100,21 @@ impl Field {
         }
     }
 
-    fn read(self, bytes: &[u8]) -> i128 {
-        let bit = |at: usize| i128::from(bytes.get(at / 8).unwrap_or(&0) >> (7 - at % 8) & 1);
+    fn read(self, bits: &Bits<'_>) -> i128 {
+        let bit = |at| i128::from(bits.get(at));
         let sign = if self.is_signed { -bit(self.offset) } else { 0 };
         (self.offset..self.offset + self.bits).fold(sign, |number, at| number << 1 | bit(at))
     }
 
-    fn write(self, number: i128, bytes: &mut [u8]) {
+    fn write(self, number: i128, bits: &mut Bits<'_>) {
         for (shift, at) in (self.offset..self.offset + self.bits).rev().enumerate() {
-            let mask = 0x80 >> (at % 8);
-            if number >> shift & 1 == 1 {
-                bytes[at / 8] |= mask;
-            } else {
-                bytes[at / 8] &= !mask;
-            }
+            bits.set(at, number >> shift & 1 == 1);
         }
     }
 
     /// Returns the number for the reply, unless the result doesn't fit.
-    fn apply(self, action: Action, bytes: &mut [u8]) -> Option<i128> {
-        let old = self.read(bytes);
+    fn apply(self, action: Action, bits: &mut Bits<'_>) -> Option<i128> {
+        let old = self.read(bits);
         let new = match action {
             Action::Get => return Some(old),
             Action::Set(number, overflow) if self.is_signed => self.fit(number.into(), overflow)?,
@@ -94,7 +122,7 @@ impl Field {
             Action::Increment(amount, overflow) => self.fit(old + i128::from(amount), overflow)?,
         };
 
-        self.write(new, bytes);
+        self.write(new, bits);
         Some(if matches!(action, Action::Set(..)) { old } else { new })
     }
 }
@@ -141,22 +169,20 @@ pub(crate) fn bitfield(call: &ValueCall<'_>, may_write: bool) -> PlanResult {
     }
 
     Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
-        let before = values.string(&key)?.unwrap_or_default();
-        let reply = |number: i128| Resp::Integer(number as i64);
-        let Some(end) = written_end else {
-            return Ok(Resp::Array(
-                actions.iter().map(|(field, _)| reply(field.read(before))).collect(),
-            ));
-        };
+        let stored = values.string(&key)?.unwrap_or_default();
+        let mut bits = Bits { stored, written: BTreeMap::new() };
+        // The string grows even if each write fails.
+        bits.written.extend(written_end.filter(|end| *end > stored.len()).map(|end| (end - 1, 0)));
 
-        let mut bytes = before.to_vec();
-        bytes.resize(end.max(before.len()), 0);
+        let reply = |number: i128| Resp::Integer(number as i64);
         let replies = actions
             .iter()
-            .map(|(field, action)| field.apply(*action, &mut bytes).map_or(Resp::Nil, reply))
+            .map(|(field, action)| field.apply(*action, &mut bits).map_or(Resp::Nil, reply))
             .collect();
-        if bytes != before {
-            values.run(&ValueStep::new(key.clone(), ValueEdit::Set(bytes.into(), Ttl::Unchanged)));
+
+        // The last one comes first, so that the string grows at most once.
+        for patch in bits.into_patches().into_iter().rev() {
+            values.run(&ValueStep::new(key.clone(), ValueEdit::Patch(patch)));
         }
         Ok(Resp::Array(replies))
     }))

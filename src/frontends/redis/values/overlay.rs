@@ -6,6 +6,8 @@ mod database;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::OpResult;
 use super::commit::{commit, partial_write_error, read_keys};
 use crate::errors::WRONG_TYPE;
@@ -16,14 +18,14 @@ use orbweb_protocol::collection::{
     Collection, CollectionKind, CollectionOp, ListOp, MemberChange, MemberStamp, PAGE_BYTES, Pair,
 };
 use orbweb_protocol::value::{
-    STEP_OVERHEAD_BYTES, StepOutcome, StepStatus, StoredValue, Transaction, Ttl, ValueEdit,
-    ValueGuard, ValueKey, ValueState, ValueStep, ValueVersion,
+    PatchLog, STEP_OVERHEAD_BYTES, StepOutcome, StepStatus, StoredValue, Transaction, Ttl,
+    ValueEdit, ValueGuard, ValueKey, ValueState, ValueStep, ValueVersion,
 };
 
 /// Maximum size of an overlay that is read from other nodes. It allows several of the largest values.
 const OVERLAY_BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes that the steps on one overlay may copy. A step on a large value copies all of it and blocks a thread
-/// meanwhile.
+/// Maximum bytes that the steps on one overlay may copy. A read after a patch may copy the whole value, and blocks a
+/// thread meanwhile.
 const COPIED_BYTES_MAX: u64 = 2 << 30;
 
 /// The keys that a client watches, with their versions at the time of `WATCH`.
@@ -59,6 +61,8 @@ pub struct ValueOverlay {
 struct OverlayEntry {
     /// The current value in the overlay, and the version that was read.
     state: ValueState,
+    /// The changes of its string, which `state` may not have yet.
+    patches: PatchLog,
     /// The edits that have changed it, each without its condition.
     edits: Vec<ValueEdit>,
     /// Whether the result depends on the value that was read.
@@ -67,7 +71,19 @@ struct OverlayEntry {
 
 impl OverlayEntry {
     fn read(state: ValueState) -> Self {
-        Self { state, edits: Vec::new(), is_guarded: true }
+        Self { state, is_guarded: true, ..Self::default() }
+    }
+
+    /// The length of its string.
+    fn len(&self) -> usize {
+        self.state.value.as_ref().map_or(0, |value| self.patches.len_of(value))
+    }
+
+    /// Brings its string up to date, and returns how many bytes that may have copied.
+    fn apply_patches(&mut self) -> u64 {
+        let copied = if self.patches.has_pending() { self.len() } else { 0 };
+        self.patches.apply(&mut self.state.value);
+        copied as u64
     }
 
     fn record(&mut self, edit: ValueEdit) {
@@ -86,10 +102,27 @@ impl OverlayEntry {
         self.edits.push(edit);
     }
 
+    /// Makes its edits write a patched string as a whole, because an owner of release 0.6 knows no patches.
+    fn replace_patches(&mut self) {
+        self.apply_patches();
+        if !self.edits.iter().any(|edit| matches!(edit, ValueEdit::Patch(_))) {
+            return;
+        }
+
+        for edit in self.edits.iter_mut().filter(|edit| matches!(edit, ValueEdit::Patch(_))) {
+            // The next edit may set the TTL of a value that the patch has created.
+            *edit = ValueEdit::Set(Bytes::new(), Ttl::Unchanged);
+        }
+        if let Some(StoredValue { bytes, collection: None, .. }) = &self.state.value {
+            self.edits.push(ValueEdit::Set(bytes.clone(), Ttl::Unchanged));
+        }
+    }
+
     /// Deletes the value, whatever it was, and returns its size.
     fn delete(&mut self) -> usize {
-        let len = value_len(&self.state);
+        let len = self.len();
         self.state.value = None;
+        self.patches = PatchLog::default();
         self.record(ValueEdit::Delete);
         len
     }
@@ -145,7 +178,7 @@ impl ValueOverlay {
                 true => OverlayEntry { edits: vec![ValueEdit::Delete], ..OverlayEntry::default() },
                 false => OverlayEntry::read(state),
             };
-            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&entry.state);
+            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + entry.len();
             self.keys.insert(key.clone(), entry);
         }
         true
@@ -171,8 +204,9 @@ impl ValueOverlay {
         let missing_keys = missing_keys.into_iter().cloned().collect();
         read_keys(store, missing_keys, needs_bytes, move |key, state| {
             let state = if needs_bytes { state } else { ValueState { value: None, ..state } };
-            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + value_len(&state);
-            self.keys.insert(key, OverlayEntry::read(state));
+            let entry = OverlayEntry::read(state);
+            self.size_bytes += STEP_OVERHEAD_BYTES + key.name().len() + entry.len();
+            self.keys.insert(key, entry);
             self.check_size()
         })
     }
@@ -191,16 +225,21 @@ impl ValueOverlay {
         self.slot.as_ref().map_or(0, |slot| slot.bytes_max).max(OVERLAY_BYTES_MAX)
     }
 
-    /// The value of a loaded key.
+    /// The value of a loaded key. Only [`Self::string`] has the current bytes of a string.
     pub fn value(&self, key: &ValueKey) -> Option<&StoredValue> {
         self.keys.get(key)?.state.value.as_ref()
     }
 
     /// The string of a loaded key.
-    pub(super) fn string(&self, key: &ValueKey) -> Result<Option<&[u8]>, Resp> {
+    pub(super) fn string(&mut self, key: &ValueKey) -> Result<Option<&[u8]>, Resp> {
+        self.apply_patches(key);
         self.value(key)
             .map(|it| it.kind().is_none().then_some(&it.bytes[..]).ok_or(WRONG_TYPE))
             .transpose()
+    }
+
+    fn apply_patches(&mut self, key: &ValueKey) {
+        self.copied_bytes += self.keys.get_mut(key).map_or(0, OverlayEntry::apply_patches);
     }
 
     /// The collection of a loaded key, which must have this type.
@@ -248,12 +287,15 @@ impl ValueOverlay {
     pub fn run(&mut self, step: &ValueStep) -> StepOutcome {
         let bytes_max = self.bytes_max();
         let key = self.keys.entry(step.key.clone()).or_default();
-        self.size_bytes -= value_len(&key.state);
-        let outcome = step.run(&mut key.state.value);
-        self.size_bytes += value_len(&key.state);
+        if step.reads_bytes() {
+            self.copied_bytes += key.apply_patches();
+        }
+
+        self.size_bytes -= key.len();
+        let outcome = key.patches.run(step, &mut key.state.value);
+        self.size_bytes += key.len();
         if step.writes() && outcome.is_done() {
-            self.copied_bytes +=
-                if step.edit.may_grow() { value_len(&key.state) as u64 } else { 0 };
+            self.copied_bytes += step.edit.size_bytes() as u64;
             self.size_bytes += match step.edit {
                 ValueEdit::Delete | ValueEdit::Set(_, Ttl::Infinite | Ttl::Ms(_)) => 0,
                 _ => step.edit.size_bytes() + STEP_OVERHEAD_BYTES,
@@ -286,6 +328,7 @@ impl ValueOverlay {
 
     /// Replaces the value of a key with that of another, including its TTL.
     pub(super) fn copy(&mut self, from: &ValueKey, to: &ValueKey) {
+        self.apply_patches(from);
         let Some((source, value)) = self.keys.get(from).zip(self.value(from).cloned()) else {
             return;
         };
@@ -298,7 +341,8 @@ impl ValueOverlay {
         }
         edits.push(ValueEdit::SetTtl(value.ttl_ms.map_or(Ttl::Infinite, Ttl::Ms)));
         let entry = self.keys.entry(to.clone()).or_default();
-        self.size_bytes = self.size_bytes + value.bytes.len() - value_len(&entry.state);
+        self.size_bytes = self.size_bytes + value.bytes.len() - entry.len();
+        entry.patches = PatchLog::default();
         (entry.state.value, entry.edits) = (Some(value), edits);
         if let Some(written) = &mut self.written_by_command {
             written.insert(to.clone());
@@ -336,7 +380,7 @@ impl ValueOverlay {
         let flushes =
             self.flushed.into_iter().map(|key| ValueStep::new(key, ValueEdit::FlushSpace));
         let mut transaction = Transaction { guards: Vec::new(), steps: flushes.collect() };
-        for (key, OverlayEntry { state, edits, is_guarded }) in self.keys {
+        for (key, OverlayEntry { state, edits, is_guarded, .. }) in self.keys {
             transaction.guards.extend(
                 is_guarded.then(|| ValueGuard { key: key.clone(), version: state.version }),
             );
@@ -351,7 +395,8 @@ impl ValueOverlay {
     pub async fn commit(self, store: &Store) -> Result<bool, Resp> {
         self.check_size()?;
         let (mut guards, mut steps) = (Vec::new(), Vec::new());
-        for (key, entry) in self.keys {
+        for (key, mut entry) in self.keys {
+            entry.replace_patches();
             guards.push(ValueGuard { key: key.clone(), version: entry.state.version });
             // A request carries neither a collection of another slot nor a large one.
             let is_copy = matches!(entry.edits.first(), Some(ValueEdit::CopyCollection(it)) if store.slot(it) != store.slot(&key));
@@ -374,10 +419,6 @@ impl ValueOverlay {
         let failed = outcomes.into_iter().find_map(Result::err);
         failed.map_or(Ok(true), |error| Err(partial_write_error(error)))
     }
-}
-
-fn value_len(state: &ValueState) -> usize {
-    state.value.as_ref().map_or(0, |value| value.bytes.len())
 }
 
 /// The edits that replace a value with a collection.

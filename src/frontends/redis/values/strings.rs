@@ -6,7 +6,7 @@ use super::reply::string_too_long;
 use super::{PlanResult, ReplyKind, ValueCall, ValuePlan, decimal};
 use crate::errors::{SYNTAX, wrong_arity};
 use crate::resp::Resp;
-use orbweb_protocol::value::{Condition, Ttl, VALUE_BYTES_MAX, ValueEdit, ValueKey, ValueStep};
+use orbweb_protocol::value::{Condition, Patch, Ttl, ValueEdit, ValueKey, ValueStep};
 
 /// `MSETNX` checks and writes all its keys in one step, so their number is limited.
 const MSETNX_KEYS_MAX: usize = 20_000;
@@ -195,20 +195,16 @@ pub(crate) fn append(call: &ValueCall<'_>) -> PlanResult {
 pub(crate) fn setrange(call: &ValueCall<'_>) -> PlanResult {
     let offset = usize::try_from(call.integer(2)?)
         .map_err(|_| Resp::static_error("ERR offset is out of range"))?;
-    let (key, patch) = (call.key(1)?, call.value(3)?);
-    let end = offset.saturating_add(patch.len());
-    if patch.is_empty() {
+    let patch = Patch { offset, bytes: call.value(3)? };
+    if patch.bytes.is_empty() {
         return strlen(call);
-    } else if end > VALUE_BYTES_MAX {
+    } else if !patch.fits() {
         return Err(string_too_long());
     }
-    Ok(ValuePlan::read_modify_write(vec![key.clone()], move |values| {
-        let before = values.string(&key)?.unwrap_or_default();
-        let mut bytes = vec![0; before.len().max(end)];
-        bytes[..before.len()].copy_from_slice(before);
-        bytes[offset..end].copy_from_slice(&patch);
-        let length = Resp::count(bytes.len());
-        values.run(&ValueStep::new(key.clone(), ValueEdit::Set(bytes.into(), Ttl::Unchanged)));
-        Ok(length)
+
+    // An owner of release 0.6 couldn't run it as a plain step.
+    let step = call.step(ValueEdit::Patch(patch))?;
+    Ok(ValuePlan::read_modify_write(vec![step.key.clone()], move |values| {
+        Ok(ReplyKind::Number.build(std::iter::once(values.run(&step))))
     }))
 }

@@ -3,8 +3,8 @@ use bytes::Bytes;
 
 use super::*;
 use orbweb_protocol::value::{
-    CacheRule, KeySpace, StepStatus, Transaction, Ttl, ValueEdit, ValueGuard, ValueQuery,
-    ValueReply, ValueRequest, ValueResponse, ValueStep,
+    CacheRule, KeySpace, PROTOCOL_OF_PATCHES, Patch, StepStatus, Transaction, Ttl, ValueEdit,
+    ValueGuard, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };
 
 const SPACE: KeySpace = KeySpace::Database(0);
@@ -17,6 +17,10 @@ fn key(name: impl ToString) -> ValueKey {
 
 fn set(name: impl ToString, bytes: usize, ttl: Ttl) -> ValueStep {
     ValueStep::new(key(name), ValueEdit::Set(vec![b'1'; bytes].into(), ttl))
+}
+
+fn patch(offset: usize) -> ValueStep {
+    ValueStep::new(key("a"), ValueEdit::Patch(Patch { offset, bytes: "p".into() }))
 }
 
 fn request(guards: Vec<ValueGuard>, steps: impl IntoIterator<Item = ValueStep>) -> RequestKind {
@@ -259,12 +263,28 @@ fn small_requests_on_a_large_value_send_small_frames_and_survive_a_failover() {
     ];
     assert_eq!(mesh.run_steps(steps), Ok(StepStatus::Done(100_003)));
     assert_eq!(mesh.query_key(ValueQuery::Metadata(key("a"))).omitted_bytes, Some(100_003));
+    assert_eq!(mesh.run_steps([patch(99_998), patch(100_004)]), Ok(StepStatus::Done(100_005)));
     mesh.drop_if = |_| false;
     mesh.kill(mesh.owner_of(&key("a")));
     mesh.run(2_000);
     let value = mesh.query_key(ValueQuery::Read(key("a"))).value.expect("the follower has it");
-    assert_eq!(value.bytes.slice(99_999..), Bytes::from("1xyz"));
+    assert_eq!(value.bytes.slice(99_997..), Bytes::from("1p1xyz\0p"));
     assert!(value.ttl_ms.is_some_and(|ms| ms < 60_000));
+}
+
+#[test]
+fn nodes_of_the_previous_release_get_a_patched_value_as_a_whole() {
+    let mut mesh = Mesh::new();
+    let nodes = mesh.roles();
+    let protocol_version = PROTOCOL_OF_PATCHES - 1;
+    let mixed = ClusterState { protocol_version, ..mesh.cluster_state(&nodes, &[]) };
+    mesh.set_cluster_state(&nodes, &mixed);
+    mesh.run_steps([set("a", 100_000, Ttl::Infinite)]).expect("stored");
+
+    mesh.drop_if = |frame| format!("{frame:?}").contains("patches");
+    assert_eq!(mesh.run_steps([patch(1)]), Ok(StepStatus::Done(100_000)));
+    let value = mesh.query_key(ValueQuery::Read(key("a"))).value.expect("it is stored");
+    assert_eq!(value.bytes.slice(..3), Bytes::from("1p1"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use orbweb_protocol::collection::Collection;
 use orbweb_protocol::peer::{MemberBase, ValueDelta};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{KeySpace, VALUE_BYTES_MAX, ValueKey, append_bytes};
+use orbweb_protocol::value::{KeySpace, Patch, VALUE_BYTES_MAX, ValueKey};
 
 impl ValueTable {
     /// Whether the table has the value that a delta refers to.
@@ -18,6 +18,9 @@ impl ValueTable {
                 last.collection().is_none()
                     && last.content_bytes() + appended.len() <= VALUE_BYTES_MAX
             }),
+            ValueDelta::Patch { key, .. } => {
+                self.live.get(key).is_some_and(|last| last.collection().is_none())
+            }
             ValueDelta::Members { key, kind, base: MemberBase::Stored, .. }
             | ValueDelta::Members { kind, base: MemberBase::CopyOf(key), .. } => {
                 self.collection(key).is_some_and(|collection| collection.kind() == *kind)
@@ -41,9 +44,10 @@ impl ValueTable {
                 let members = self.take_base(key, *kind, base, source, stamp);
                 self.apply_members(key, members, changes, stamp, *ttl_ms, now);
             }
-            ValueDelta::Update { key, appended, ttl_ms, in_transaction } => {
+            ValueDelta::Update { key, ttl_ms, in_transaction, .. }
+            | ValueDelta::Patch { key, ttl_ms, in_transaction, .. } => {
                 let Some(mut bytes) = self.remove(key).map(LastChange::into_bytes) else { return };
-                append_bytes(&mut bytes, appended);
+                patch_string(&mut bytes, delta);
                 let last =
                     LastChange::new(stamp, bytes, ttl_ms.map(|ms| now + ms), *in_transaction, now);
                 self.insert(key.clone(), last, true);
@@ -84,5 +88,15 @@ impl ValueTable {
             }
         }
         (self.last_removal, self.last_forgotten) = (stamp, self.last_forgotten.max(Some(stamp)));
+    }
+}
+
+fn patch_string(string: &mut Bytes, delta: &ValueDelta) {
+    if let ValueDelta::Update { appended, .. } = delta {
+        Patch { offset: string.len(), bytes: appended.clone() }.apply(string);
+    } else if let ValueDelta::Patch { patches, .. } = delta {
+        for patch in patches {
+            patch.apply(string);
+        }
     }
 }

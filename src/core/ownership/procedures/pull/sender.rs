@@ -12,9 +12,11 @@ use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
-    FRAME_BYTES_MAX, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, SlotPositions, SlotSnapshot,
+    FRAME_BYTES_MAX, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, RecentChange, SlotPositions,
+    SlotSnapshot, TableChange, ValueDelta,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::PROTOCOL_OF_PATCHES;
 
 /// The maximum number of unacknowledged parts per node.
 pub const PARTS_IN_FLIGHT: u64 = 16;
@@ -26,6 +28,12 @@ const BACKGROUND_PARTS_IN_FLIGHT: u64 = 4;
 const BYTES_IN_FLIGHT: usize = FRAME_BYTES_MAX / 2;
 /// The maximum number of pulls served at once. A node whose pull isn't served retries.
 const PULLS_MAX: usize = 1_024;
+
+/// Whether a node that was rolled back since a change couldn't decode it.
+fn has_patches(recent: &RecentChange) -> bool {
+    let TableChange::Values(change, ..) = &recent.change else { return false };
+    change.deltas.iter().any(|delta| matches!(delta, ValueDelta::Patch { .. }))
+}
 
 /// One pull of another node.
 #[derive(Debug)]
@@ -41,8 +49,8 @@ struct ServedPull {
     sent: u64,
     /// The sizes of the unacknowledged parts, oldest first.
     unacknowledged: VecDeque<usize>,
-    /// Whether the receiver can decode the archive of a history.
-    sends_archives: bool,
+    /// The receiver can decode what this version has.
+    protocol_version: u16,
     /// Whether the last part was sent.
     all_sent: bool,
     /// The timer for the next acknowledgement.
@@ -65,12 +73,15 @@ impl ServedPull {
             let SlotPositions { slot, streams, table } = self.remaining_slots.pop_front()?;
             self.snapshot = slot_table.data(slot).map(|data| {
                 let changes = table.and_then(|known| data.values.changes_after(&known, to, now));
+                let changes = changes.filter(|changes| {
+                    self.protocol_version >= PROTOCOL_OF_PATCHES || !changes.iter().any(has_patches)
+                });
                 data.start_snapshot(slot, &streams, changes, now)
             });
         }
         let mut part = self.snapshot.as_mut().and_then(|snapshot| snapshot.next(now));
         if let Some(part) = &mut part
-            && !self.sends_archives
+            && self.protocol_version < PROTOCOL_OF_ARCHIVE
         {
             part.set_archive(Vec::new());
         }
@@ -159,7 +170,7 @@ impl ServedPulls {
             snapshot: None,
             sent,
             unacknowledged,
-            sends_archives: node.cluster.protocol_version >= PROTOCOL_OF_ARCHIVE,
+            protocol_version: node.cluster.protocol_version,
             all_sent,
             timer: ResponseTimer::start(now),
         };

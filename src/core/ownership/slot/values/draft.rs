@@ -1,4 +1,4 @@
-//! The value of one key while a request runs. It tracks whether the request has only appended to the stored value or
+//! The value of one key while a request runs. It tracks whether the request has only patched the stored value or
 //! changed its TTL. The bytes of that value are then neither copied nor replicated. Of a collection, only the changed
 //! members are.
 use std::sync::Arc;
@@ -9,13 +9,12 @@ use super::member_draft::MemberDraft;
 use crate::data::values::StepInput;
 use orbweb_protocol::collection::{Collection, CollectionOp, MemberStamp, OverBudget};
 use orbweb_protocol::peer::MemberBase;
-use orbweb_protocol::value::{
-    Condition, StepOutcome, StepStatus, StoredValue, VALUE_BYTES_MAX, ValueEdit, ValueKey,
-    ValueStep, append_bytes,
-};
+use orbweb_protocol::value::{Patch, PatchLog, StepOutcome, StoredValue, ValueKey, ValueStep};
 
 /// Values count as at least this long, the length of any integer. So an increment never makes the data grow.
 const INTEGER_BYTES: usize = 20;
+/// A shorter string is replicated as a whole. That costs little, and release 0.6 can read it from the disk.
+const PATCHED_BYTES_MIN: usize = 64 << 10;
 
 /// A value with the changes of a request.
 #[derive(Debug, Default)]
@@ -24,11 +23,11 @@ pub(super) struct Draft {
     value: Option<StoredValue>,
     /// The changes of a collection. They stay if its last member is removed.
     members: Option<Box<MemberDraft>>,
-    /// Appended bytes that aren't in `value` yet.
-    suffix: Vec<u8>,
+    /// The changes of a string, which `value` may not have yet.
+    patches: PatchLog,
     /// The size of the stored value, if there is one.
     stored_len: Option<usize>,
-    /// Whether the value no longer starts with the stored one.
+    /// Whether the value is no longer the stored one with `patches`.
     is_replaced: bool,
 }
 
@@ -38,6 +37,8 @@ pub(super) enum Write {
     Replace(Option<StoredValue>),
     /// Appends the bytes to the stored value, and sets the TTL.
     Update(StoredValue),
+    /// Changes parts of the stored value, and sets the TTL.
+    Patch(Vec<Patch>, Option<u64>),
     /// Changes the members of a collection, and sets the TTL.
     Members(Box<MemberDraft>, Option<u64>),
 }
@@ -45,12 +46,12 @@ pub(super) enum Write {
 impl Draft {
     pub(super) fn new(stored: Option<StepInput>) -> Self {
         let (value, stored_len) = stored.map(|it| (it.value, it.size)).unzip();
-        Self { is_replaced: value.is_none(), value, members: None, suffix: Vec::new(), stored_len }
+        Self { is_replaced: value.is_none(), value, stored_len, ..Self::default() }
     }
 
     /// Replaces the value.
     pub(super) fn set(self, value: Option<StoredValue>) -> Self {
-        Self { value, members: None, suffix: Vec::new(), is_replaced: true, ..self }
+        Self { value, members: None, patches: PatchLog::default(), is_replaced: true, ..self }
     }
 
     /// Replaces the value with the stored collection of another key.
@@ -109,43 +110,13 @@ impl Draft {
     }
 
     pub(super) fn run(&mut self, step: &ValueStep) -> StepOutcome {
-        if let Some(outcome) = self.try_append(step) {
-            return outcome;
-        }
-        self.apply_suffix();
-        let outcome = step.run(&mut self.value);
-        let replaces = matches!(step.edit, ValueEdit::Set(..) | ValueEdit::Add(_));
+        let outcome = self.patches.run(step, &mut self.value);
+        let replaces = step.edit.replaces_string();
         self.is_replaced |= self.value.is_none() || replaces && outcome.is_done();
         if step.writes() && outcome.is_done() && (replaces || self.value.is_none()) {
             self.members = None;
         }
         outcome
-    }
-
-    /// Runs a plain append without touching the existing bytes.
-    fn try_append(&mut self, step: &ValueStep) -> Option<StepOutcome> {
-        let (ValueEdit::Append(bytes), Condition::Always, false) =
-            (&step.edit, &step.condition, step.return_previous)
-        else {
-            return None;
-        };
-        let value = self.value.as_ref().filter(|value| value.kind().is_none())?;
-        let length = value.bytes.len() + self.suffix.len() + bytes.len();
-        let status = match length <= VALUE_BYTES_MAX {
-            true => {
-                self.suffix.extend_from_slice(bytes);
-                StepStatus::Done(length as i64)
-            }
-            false => StepStatus::TooLong,
-        };
-        let previous = Some(StoredValue::string(Bytes::new(), value.ttl_ms));
-        Some(StepOutcome::new(status, previous))
-    }
-
-    fn apply_suffix(&mut self) {
-        if let Some(value) = &mut self.value {
-            append_bytes(&mut value.bytes, &std::mem::take(&mut self.suffix));
-        }
     }
 
     /// By how many bytes the stored data grows, if an entry costs `entry_bytes` in addition to its value.
@@ -154,7 +125,9 @@ impl Draft {
         let len = match &self.members {
             Some(members) if members.base == MemberBase::Stored => return members.edits.growth,
             Some(members) => self.exists().then(|| members.edits.growth.unsigned_abs()),
-            None => self.value.as_ref().map(|value| value.size_bytes() + self.suffix.len()),
+            None => {
+                self.value.as_ref().map(|value| value.size_bytes().max(self.patches.len_of(value)))
+            }
         };
         size(len) as isize - size(self.stored_len) as isize
     }
@@ -165,23 +138,44 @@ impl Draft {
         members.map_or(0, |members| members.edits.removed_bytes)
     }
 
-    pub(super) fn into_write(mut self, allows_update: bool) -> Write {
+    pub(super) fn into_write(mut self, allows_update: bool, allows_patches: bool) -> Write {
         let ttl_ms = self.value.as_ref().and_then(|value| value.ttl_ms);
         if let Some(members) = self.members.take() {
             return Write::Members(members, ttl_ms);
         }
-        match (&self.value, self.stored_len) {
-            (Some(StoredValue { collection: Some(stored), .. }), _) if allows_update => {
-                Write::Members(MemberDraft::new(MemberBase::Stored, stored.clone()).into(), ttl_ms)
+
+        if let Some(StoredValue { collection: Some(stored), .. }) = &self.value
+            && allows_update
+        {
+            let members = MemberDraft::new(MemberBase::Stored, stored.clone());
+            return Write::Members(members.into(), ttl_ms);
+        }
+
+        if let Some(stored_len) = self.stored_len.filter(|_| allows_update && !self.is_replaced) {
+            let patches = self.patches.patches();
+            if let Some(bytes) = appended_by(patches, stored_len) {
+                return Write::Update(StoredValue::string(bytes, ttl_ms));
             }
-            (Some(value), Some(stored_len)) if allows_update && !self.is_replaced => {
-                let bytes = [&value.bytes[stored_len..], &self.suffix].concat().into();
-                Write::Update(StoredValue::string(bytes, ttl_ms))
-            }
-            _ => {
-                self.apply_suffix();
-                Write::Replace(self.value)
+
+            let patch_bytes: usize = patches.iter().map(Patch::size_bytes).sum();
+            if allows_patches && stored_len >= patch_bytes.max(PATCHED_BYTES_MIN) {
+                return Write::Patch(patches.to_vec(), ttl_ms);
             }
         }
+
+        self.patches.apply(&mut self.value);
+        Write::Replace(self.value)
     }
+}
+
+/// The bytes that patches append to a string of this length. `None` if they do more.
+fn appended_by(patches: &[Patch], len: usize) -> Option<Bytes> {
+    let mut appended = Vec::new();
+    for patch in patches {
+        if patch.offset != len + appended.len() {
+            return None;
+        }
+        appended.extend_from_slice(&patch.bytes);
+    }
+    Some(appended.into())
 }

@@ -43,6 +43,8 @@ pub(super) struct WriteMode {
     pub(super) needs_tombstones: bool,
     /// Whether the node is notified of expired keys.
     pub(super) reports_expiry: bool,
+    /// Whether all nodes can apply [`ValueDelta::Patch`].
+    pub(super) allows_patches: bool,
     /// The first change of the current replica set. After a split, a side that has only some replicas chooses a new one.
     pub(super) set_chosen_at: Stamp,
 }
@@ -370,10 +372,13 @@ impl<'a> Execution<'a> {
             let in_transaction =
                 self.linked_keys.as_ref().map_or(in_transaction, |linked| linked.contains(&key));
             draft.age(now.since(self.now));
-            match draft.into_write(key.space() != KeySpace::Jobs) {
+            match draft.into_write(key.space() != KeySpace::Jobs, mode.allows_patches) {
                 Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
                 Write::Members(members, ttl_ms) => {
                     change.deltas.push(members.into_delta(key, ttl_ms))
+                }
+                Write::Patch(patches, ttl_ms) => {
+                    change.deltas.push(ValueDelta::Patch { key, patches, ttl_ms, in_transaction });
                 }
                 Write::Update(StoredValue { bytes: appended, ttl_ms, .. }) => {
                     change.deltas.push(ValueDelta::Update {
