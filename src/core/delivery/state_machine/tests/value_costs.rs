@@ -2,9 +2,10 @@
 use bytes::Bytes;
 
 use super::*;
+use orbweb_protocol::collection::{CollectionOp, End, ListOp};
 use orbweb_protocol::value::{
-    CacheRule, KeySpace, PROTOCOL_OF_PATCHES, Patch, StepStatus, Transaction, Ttl, ValueEdit,
-    ValueGuard, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
+    CacheRule, KeySpace, PROTOCOL_OF_PATCHES, Patch, StepStatus, StoredValue, Transaction, Ttl,
+    ValueEdit, ValueGuard, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };
 
 const SPACE: KeySpace = KeySpace::Database(0);
@@ -270,6 +271,29 @@ fn small_requests_on_a_large_value_send_small_frames_and_survive_a_failover() {
     let value = mesh.query_key(ValueQuery::Read(key("a"))).value.expect("the follower has it");
     assert_eq!(value.bytes.slice(99_997..), Bytes::from("1p1xyz\0p"));
     assert!(value.ttl_ms.is_some_and(|ms| ms < 60_000));
+}
+
+#[test]
+fn a_request_can_empty_a_collection_and_create_a_string_in_its_place() {
+    let list = |op| ValueStep::new(key("a"), CollectionOp::List(op).into());
+    let push =
+        || list(ListOp::Push { end: End::Back, elements: vec!["e".into()], if_exists: false });
+    let empty = || list(ListOp::Trim(1, 0));
+    let append = ValueStep::new(key("a"), ValueEdit::Append("p".into()));
+
+    let mut mesh = Mesh::new();
+    for create in [patch(0), append] {
+        for pushed_before in [0, 1] {
+            let delete = ValueStep::new(key("a"), ValueEdit::Delete);
+            let steps = [delete, push(), empty(), create.clone()];
+            let (first, second) = steps.split_at(1 + pushed_before);
+            mesh.run_steps(first.to_vec()).expect("stored");
+            assert_eq!(mesh.run_steps(second.to_vec()), Ok(StepStatus::Done(1)));
+
+            let value = mesh.query_key(ValueQuery::Read(key("a"))).value;
+            assert_eq!(value, Some(StoredValue::string("p".into(), None)));
+        }
+    }
 }
 
 #[test]

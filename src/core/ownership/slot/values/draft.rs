@@ -110,10 +110,12 @@ impl Draft {
     }
 
     pub(super) fn run(&mut self, step: &ValueStep) -> StepOutcome {
+        let existed = self.exists();
         let outcome = self.patches.run(step, &mut self.value);
-        let replaces = step.edit.replaces_string();
-        self.is_replaced |= self.value.is_none() || replaces && outcome.is_done();
-        if step.writes() && outcome.is_done() && (replaces || self.value.is_none()) {
+
+        let continues_value = existed && self.exists() && !step.edit.replaces_string();
+        if step.writes() && outcome.is_done() && !continues_value {
+            self.is_replaced = true;
             self.members = None;
         }
         outcome
