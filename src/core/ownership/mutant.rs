@@ -7,6 +7,8 @@ orbweb_protocol::rules! {
     SpareReplica = "spare-replica",
     /// A large slot returns to its preferred owner only when that has a current replica.
     ReturnAfterCopy = "return-after-copy",
+    /// A leaving owner doesn't register a smaller replica set.
+    LeaverKeepsReplicas = "leaver-keeps-replicas",
     /// An owner stops holding a slot for a follower whose pulls keep failing.
     LimitHandoverPulls = "limit-handover-pulls",
     /// A node that gets no values, because it seemed to have them, checks that it still does.

@@ -109,6 +109,28 @@ fn a_majority_that_was_stopped_serves_without_the_other_replica() {
 }
 
 #[test]
+fn after_all_nodes_have_left_together_any_majority_serves() {
+    let (mut cluster, nodes @ [owner, follower, third]) = Cluster::with_lock(true);
+    let mesh = &mut cluster.mesh;
+    // The owner has yet to learn that the follower leaves, too.
+    let ClusterState { view, placement, planned, .. } = mesh.cluster_state(&[follower], &[]);
+    let all = mesh.cluster_state(&nodes, &[]);
+    mesh.inject(owner, Event::Leave);
+    mesh.set_cluster_state(
+        &[owner],
+        &ClusterState { view, placement, planned, serving: Serving::Degraded, ..all },
+    );
+    cluster.run(200);
+
+    for node in nodes {
+        cluster.stop(node);
+    }
+    let (_, third) = (cluster.start(follower), cluster.start(third));
+    cluster.show_all();
+    assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
+}
+
+#[test]
 fn a_replica_that_crashed_before_its_sync_does_not_serve_alone() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
     assert_eq!(is_granted(cluster.mesh.request(owner, unlock())), Ok(true));

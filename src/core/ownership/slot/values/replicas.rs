@@ -304,7 +304,12 @@ impl OwnedValues<'_, '_> {
             }),
         };
 
-        let required = cluster.required_replicas();
+        // When all nodes stop together, each sees the others leave. None may then make itself the only replica: its disk
+        // would be needed for the next start.
+        let is_leaving = !cluster.view.contains(*me) && !is_disabled(Rule::LeaverKeepsReplicas);
+        let kept = state.values.set.as_deref().filter(|_| is_leaving);
+        let required = cluster.required_replicas().max(kept.map_or(0, |set| set.replicas.len()));
+
         let missing = abandoned.get(&self.0.id).map_or(&[][..], Vec::as_slice);
         let is_still_valid = |set: &ReplicaSet| {
             set.missing == missing
