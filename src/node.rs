@@ -95,6 +95,8 @@ use task_set::TaskSet;
 const CLOSES_PER_SECOND: u32 = 2_000;
 /// The minimum time reserved for the final stop of a leaving node, so that the links can still send their close frames.
 const STOP_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// How long the ports stay open when all nodes stop. Commands that wait for the cluster can't succeed any more.
+const LAST_PORTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the links may take to close while application processes wait for the next process. That is enough to send the
 /// close frames, but not to repeat a lost one: the next process resets such a link.
 const RESTART_CLOSE_TIMEOUT: Duration = Duration::from_millis(15);
@@ -361,6 +363,8 @@ impl<L: Listener> Node<L> {
         // A quarter of the time is reserved for closing connections.
         let handed_over = timeout(time_limit * 3 / 4, self.hand_over()).await.is_ok();
         let had_successors = !handed_over || self.has_active_peers();
+        // Missing members may be serving elsewhere, and will never get what this node has accepted without them.
+        let is_cut_off = !had_successors && self.data.is_none() && self.misses_members();
         if !handed_over {
             tracing::warn!(slots_owned = self.status.load().slots_owned, "drain.timed_out");
         }
@@ -368,14 +372,19 @@ impl<L: Listener> Node<L> {
         let connections_left = self.gateway.connections() as u64;
         drain_state.advance_to(DrainStage::Closed);
         drain_state.calls_completed().await;
-        self.close_ports(remaining().saturating_sub(STOP_TIMEOUT_MIN)).await;
+        let ports_limit = if had_successors { Duration::MAX } else { LAST_PORTS_TIMEOUT };
+        self.close_ports(remaining().saturating_sub(STOP_TIMEOUT_MIN).min(ports_limit)).await;
         // The handover has continued meanwhile, and its last moments may save the last replicas.
         let reserve = if self.data.is_some() { remaining() / 2 } else { Duration::ZERO };
         let last_wait = remaining().saturating_sub(reserve + 2 * STOP_TIMEOUT_MIN);
         let handed_over =
             handed_over || timeout(last_wait, self.wait_until_drained()).await.is_ok();
         let status = self.status.load_full();
-        let only_replicas = if handed_over { 0 } else { status.replication.only_replicas };
+        let only_replicas = match (is_cut_off, handed_over) {
+            (true, _) => status.slots_owned,
+            (false, true) => 0,
+            (false, false) => status.replication.only_replicas,
+        };
         // Without peers, nobody has taken over the slots. With peers, the status may predate the end of the handover.
         let slots_left = match handed_over && had_successors {
             true => 0,
@@ -404,10 +413,14 @@ impl<L: Listener> Node<L> {
         persist_result?;
         anyhow::ensure!(
             only_replicas == 0,
-            "this node may have had the only replica of {only_replicas} slots, and `drain_timeout` ended before \
-             other nodes had them; their data is lost unless this node restarts with its `data_dir`"
+            "this node may have had the only replica of {only_replicas} slots, and no other node took them over \
+             within `drain_timeout`; their data is lost unless this node restarts with its `data_dir`"
         );
         Ok(())
+    }
+
+    fn misses_members(&self) -> bool {
+        self.membership.as_ref().is_some_and(|it| !it.snapshots().borrow().missing().is_empty())
     }
 
     async fn hand_over(&mut self) {

@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 from harness import API_KEY, cluster, connect, eventually, time_limit, token
 from harness.node import Node, orbweb
+from harness.redis import RedisClient, redis_cluster
 
 KEY = {"ORBWEB_API_KEY": API_KEY}
 NOTICE_S = 1.0
@@ -144,6 +145,28 @@ async def test_a_node_is_drained_by_a_remote_command():
         assert last.returncode == 3 and "no other node took over 16384" in last.stdout, last
         with time_limit(1):
             assert await c[0].exit_code() == 0
+
+
+async def test_a_node_that_stops_while_its_peer_is_missing_reports_the_loss() -> None:
+    async with cluster(2) as c:
+        c[0].pause()
+        try:
+            await eventually(lambda: "node.degraded" in c[1].log)
+            await c[1].call("value_set", key="order", value="1")
+            c[1].terminate()
+            assert await c[1].exit_code() == 1 and "drain.only_replica" in c[1].log
+        finally:
+            c[0].resume()
+
+
+async def test_the_last_node_does_not_wait_for_commands_that_need_the_cluster() -> None:
+    async with redis_cluster(2, more='drain_timeout = "10m"\nredis.outage_wait = "55s"\n') as c:
+        client = await RedisClient.connect(c[1].redis_port)
+        client.send([["INCR", "n"]] * 200_000)
+        assert await client.next() == 1
+        for node in c:
+            node.terminate()
+        assert [await node.exit_code(within=40) for node in c] == [0, 0]
 
 
 async def test_a_script_waits_until_a_node_is_ready():
