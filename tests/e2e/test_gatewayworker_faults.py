@@ -185,6 +185,18 @@ async def test_faults_with_an_address_for_each_node(fault: Fault, expected: Harm
         assert await harm_of(fault, app, expected) == expected
 
 
+async def test_a_worker_on_a_silent_machine_is_dropped() -> None:
+    async with application(False, True) as app:
+        machine, node = app.machines[HIT], app.gateways[0]
+        machine.cut_machines(*(other for other in app.machines if other is not machine))
+        # One of these gets the silent worker.
+        app.pages += [Page(f"early{number}", app.machines, 0, returns=False) for number in range(len(app.workers))]
+
+        await eventually(lambda: "gatewayworker.worker_left" in node.log, within=60)
+        for number in range(2 * len(app.workers)):
+            await app.open_page(f"late{number}", 0)
+
+
 async def test_onclose_can_be_switched_off() -> None:
     async with application(False, False, "gatewayworker.on_close_if_node_down=never") as app:
         assert await harm_of(kill_and_restart, app) == STILL_LISTED

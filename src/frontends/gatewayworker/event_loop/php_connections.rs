@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::sync::Notify;
@@ -21,12 +22,16 @@ use crate::router::{Route, WorkerName, WorkerRouter};
 use crate::stream::Stream;
 use crate::unauthenticated::{AUTH_TIMEOUT, UNAUTHENTICATED_MAX, Unauthenticated};
 use crate::write_buffer::WriteBuffer;
+use orbweb_gateway::socket::Socket as _;
 use orbweb_runtime::log::span;
 
 /// Maximum number of authenticated connections from PHP processes.
 pub const PHP_CONNECTIONS_MAX: usize = 4096;
 /// A worker with a smaller backlog counts as idle, and can take bulk `onClose` events.
 const IDLE_BACKLOG_BYTES: usize = 64 * 1024;
+/// A worker whose machine takes no event for this long is gone. TCP would retry for 15 minutes, and new clients would be
+/// assigned to that worker meanwhile.
+const WORKER_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All connections from PHP processes.
 #[derive(Default)]
@@ -123,6 +128,7 @@ impl PhpConnections {
         let worker: WorkerName =
             format!("{}:{}", connection.from.ip().to_canonical(), hello.worker_key).into();
         connection.worker = Some(worker.clone());
+        connection.output.socket.set_user_timeout(WORKER_WRITE_TIMEOUT);
         tracing::info!(parent: &span::connection(connection.from), %worker, "gatewayworker.worker_came");
         if let Some(replaced) = self.router.add_worker(&worker, id) {
             let reason = || format!("another worker named {worker} has connected");
