@@ -150,7 +150,8 @@ async def test_only_a_device_that_was_lost_gets_its_gap(one_address: bool) -> No
     async with gateways(3, one_address, resume="connections") as c, worker(c) as process, browser(c[0]) as admin, contextlib.AsyncExitStack() as stack:
         site = Site(stack, admin)
         laptop, _ = await site.log_in(c[0], "ann", device="laptop")
-        for uid in ("ann", "asked", "tabs", "tabs", "moved"):
+        other_tab, _ = await site.log_in(c[0], "reloaded")
+        for uid in ("ann", "asked", "tabs", "tabs", "moved", "reloaded"):
             page, _ = await site.log_in(c[HIT], uid)
             await call_in_callback(admin, ["sendToUid", uid, "before"])
             assert await receive(page) == "before"
@@ -160,9 +161,11 @@ async def test_only_a_device_that_was_lost_gets_its_gap(one_address: bool) -> No
         while not one_address and ((event := await process.next())[0] != "gateways" or c[HIT].php_address in event[1]):
             pass
         assert await call_in_callback(admin, ["isUidOnline", "ann"], ["isUidOnline", "asked"]) == [1, 0]
-        uids = ["ann", "asked", "tabs", "moved", "absent"]
+        uids = ["ann", "asked", "tabs", "moved", "reloaded", "absent"]
         await call_in_callback(admin, ["sendToUid", ["ann", "orbweb:transient"], "typing"], ["sendToUid", uids, "gap"])
         assert [await receive(laptop) for _ in range(3)] == ["before", "typing", "gap"]
+        assert [await receive(other_tab) for _ in range(2)] == ["before", "gap"]
+        await other_tab.close()
 
         for uid in uids:
             page, _ = await site.log_in(c[2], uid, device="other" if uid == "moved" else "")

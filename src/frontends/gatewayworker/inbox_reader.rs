@@ -391,6 +391,12 @@ impl InboxReader {
             self.output.push(frame);
 
             let Some(hash) = hash else { continue };
+            let lacks_gap = self.catching_up.is_some() && self.progress != Progress::Live;
+            if lacks_gap && self.hold == Hold::None && !self.messages_wait {
+                // GatewayWorker would lose the overtaken messages, but never reorder them.
+                self.replays = false;
+            }
+
             self.receipt.record_message();
             let index = self.skipped.iter().position(|copy| copy.hash == hash);
             match index.and_then(|index| self.skipped.remove(index)) {

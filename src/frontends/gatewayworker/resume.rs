@@ -99,7 +99,11 @@ impl LostClient {
 
     fn ending_all(&self) -> Vec<Withdrawal> {
         let closed = Withdrawal::Closed(self.login.client.id);
-        vec![closed, Withdrawal::unmatched(&self.login), Withdrawal::Overflow]
+        vec![
+            closed,
+            Withdrawal::unmatched(&self.login.user, self.login.device),
+            Withdrawal::Overflow,
+        ]
     }
 
     fn ending_gap(&self) -> Vec<Withdrawal> {

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::lost_clients::RETRY_DELAY;
 use super::{Endpoint, EventLoop, EventLoopRef, run_turn};
 use crate::inbox_reader::{InboxReader, Received, page_after};
-use crate::resume::{Checkpoint, LostClient};
+use crate::resume::{Checkpoint, LostClient, Withdrawal};
 use orbweb_delivery::event::Reply;
 use orbweb_gateway::ws;
 use orbweb_protocol::channel::Channel;
@@ -45,6 +45,13 @@ impl EventLoop {
         let is_lost = resumes && end == LoginEnd::Drained && client.is_open();
         let backup = is_lost.then(|| client.to_backup(&self.directory, &self.settings));
         let lost = backup.and_then(|backup| self.to_lost(self.local_node, backup, checkpoint));
+
+        // The next login of this device may continue this client, and not a lost tab beside it.
+        let user = self.reader(id).map(|reader| reader.user.clone());
+        if let Some(user) = user.filter(|_| resumes && end != LoginEnd::Drained) {
+            self.withdraw([Withdrawal::unmatched(&user, checkpoint.device)]);
+        }
+
         match (self.bridge.as_mut().and_then(|bridge| bridge.readers.remove(&id)), lost) {
             (Some(reader), lost) => self.close_reader(id, reader, end, lost),
             (None, Some(lost)) => self.keep(lost),

@@ -56,7 +56,8 @@ impl Search {
             Some(Candidates::None) => None,
             Some(Candidates::One(lost)) => self.claim(*lost).await,
             Some(Candidates::Several) | None => {
-                run_turn(&self.event_loop, |it| it.withdraw([Withdrawal::unmatched(&self.login)]));
+                let unmatched = Withdrawal::unmatched(&self.login.user, self.login.device);
+                run_turn(&self.event_loop, |it| it.withdraw([unmatched]));
                 None
             }
         };

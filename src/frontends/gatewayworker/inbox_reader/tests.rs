@@ -129,6 +129,23 @@ fn other_output_keeps_its_place_behind_the_waiting_messages() {
 }
 
 #[test]
+fn if_messages_do_not_wait_a_gap_comes_in_order_or_not_at_all() {
+    for (overtakes, expected) in [(false, "123"), (true, "3")] {
+        let mut reader = InboxReader { messages_wait: false, ..unstarted_reader() };
+        reader.start_at(Start::Gap { position: at(0), seen: Vec::new() });
+        reader.direct(b'3');
+        if overtakes {
+            reader.wait_out_the_hold();
+        }
+
+        for _ in 0..3 {
+            reader.answer(b"123");
+        }
+        assert_eq!(reader.output.concat(), expected.as_bytes());
+    }
+}
+
+#[test]
 fn without_an_owner_the_client_is_served_and_gets_the_waiting_messages_later() {
     let mut reader = reader();
     reader.direct(b'2');

@@ -112,8 +112,8 @@ fn a_user_was_reported_offline_unless_another_device_was_online_throughout() {
 
 #[test]
 fn nothing_is_inherited_after_a_doubt() {
-    assert!(after([Withdrawal::unmatched(&login(PHONE, 9))]).is_withdrawn());
-    assert!(!after([Withdrawal::unmatched(&login(LAPTOP, 9))]).is_withdrawn());
+    assert!(after([Withdrawal::unmatched(&login(PHONE, 9).user, PHONE)]).is_withdrawn());
+    assert!(!after([Withdrawal::unmatched(&login(LAPTOP, 9).user, LAPTOP)]).is_withdrawn());
     assert!(after((2..).take(RECENT_MAX + 1).map(Withdrawal::Closed)).is_withdrawn());
 }
 

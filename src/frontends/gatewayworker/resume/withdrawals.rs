@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Login;
+use super::Device;
 use crate::directory::PhpResponse;
 use crate::request::{ClientChange, PhpQuery, PhpRequest, SelectFilter};
 
@@ -21,7 +21,7 @@ pub(super) const RECENT_MAX: usize = 131_072;
 pub(crate) enum Withdrawal {
     /// PHP has closed or unbound the client.
     Closed(u32),
-    /// A login of this uid and device has inherited nothing, although its predecessor may be among the lost clients.
+    /// The next login of this uid and device may not be meant: another login has inherited nothing, or has ended.
     Unmatched(u64),
     /// A node has dropped withdrawals.
     Overflow,
@@ -42,8 +42,8 @@ pub(crate) enum Withdrawal {
 }
 
 impl Withdrawal {
-    pub(crate) fn unmatched(login: &Login) -> Self {
-        Self::Unmatched(xxh3_64_with_seed(&login.user, login.device.0))
+    pub(crate) fn unmatched(user: &[u8], device: Device) -> Self {
+        Self::Unmatched(xxh3_64_with_seed(user, device.0))
     }
 
     pub(super) fn offline(user: &[u8]) -> Self {
