@@ -165,7 +165,7 @@ fn check_cluster(
     let nodes = match fetch_nodes(&client) {
         Ok(nodes) => nodes,
         Err(error) => {
-            let remedy = "use a key from `api.keys` that has the `read` permission";
+            let remedy = "use a key from `api.keys` that has the `read` permission; if it is new, reload the node";
             return Ok(reporter.report(
                 "cluster",
                 "",

@@ -268,6 +268,21 @@ warning: nodes disagree on the view, so some have lost contact: n1 / node-2
 }
 
 #[test]
+fn status_reports_a_member_that_has_not_returned_after_a_restart_of_all_nodes() {
+    for (missing_s, is_reported) in [(299, false), (300, true)] {
+        let mut node = report("n1", "up", "aa");
+        let missing = json!([{"id": "0000002a", "name": "n2", "missing_s": missing_s}]);
+        node["quorum"] = json!({"majority": true, "members": 3, "counted": true, "blocked": false, "missing": missing});
+        let status = json!({"result": {"nodes": [node]}});
+        let address = fake_node(&[ready(), ("/api/status", 200, status)]);
+
+        let (_, text) =
+            orbweb(&format!("status --node {address} --api-key right")).expect("a response");
+        assert_eq!(text.contains("critical: n2 doesn't run, but quorums count it"), is_reported);
+    }
+}
+
+#[test]
 fn status_warns_of_missing_replicas() {
     let mut degraded = report("n1", "up", "aa");
     degraded["serving"] = "degraded".into();

@@ -367,7 +367,8 @@ async def removed_key(operator: Operator) -> None:
 
         assert await c[0].get_status_code("/api/status", **{"X-API-Key": old}) == 401
         await operator.sees(c[0], "critical: a backend is locked out on n1")
-        await reload(c[0], with_old)
+        await c[0].call("publish", channel="chat:a", data=1)
+        assert await c[0].get_status_code("/api/status", **{"X-API-Key": old}) == 401
         assert (await run(c[0], "doctor"))[0] == 0
 
 

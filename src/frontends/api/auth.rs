@@ -15,6 +15,8 @@ use orbweb_runtime::tasks::lock;
 
 /// For this long, a caller with a removed key is taken for a backend that was overlooked, and then for a stranger.
 const REMOVED_KEY_TTL: Duration = Duration::from_hours(24);
+/// A backend that has published within this time isn't locked out, whoever else has its old key.
+const PUBLISHED_TTL: Duration = Duration::from_mins(10);
 /// Each refused call is compared with all removed keys.
 const REMOVED_KEYS_MAX: usize = 16;
 
@@ -24,11 +26,18 @@ pub(super) struct RefusedCallers {
     faults: Faults,
     /// The keys that reloads have removed, and when; the latest first.
     removed_keys: Vec<(ApiKey, Instant)>,
+    /// When a current key has last published since the reload.
+    published_at: Mutex<Option<Instant>>,
 }
 
 impl RefusedCallers {
     pub(super) fn new(faults: Faults) -> Self {
-        Self { throttle: Mutex::default(), faults, removed_keys: Vec::new() }
+        Self {
+            throttle: Mutex::default(),
+            faults,
+            removed_keys: Vec::new(),
+            published_at: Mutex::default(),
+        }
     }
 
     /// Its successor after a reload, which replaces the `old` keys.
@@ -44,8 +53,20 @@ impl RefusedCallers {
         }
     }
 
-    /// Sets a fault if a refused request has a key that was valid until recently.
+    /// Records that a backend has published with a current key.
+    pub(super) fn record_publisher(&self) {
+        if !self.removed_keys.is_empty() {
+            *lock(&self.published_at) = Some(Instant::now());
+            self.faults.clear(Fault::RemovedKey);
+        }
+    }
+
+    /// Sets a fault if a refused request has a key that was valid until recently, and no backend publishes.
     pub(super) fn check_for_removed_key(&self, uri: &Uri, headers: &HeaderMap) {
+        if lock(&self.published_at).is_some_and(|at| at.elapsed() < PUBLISHED_TTL) {
+            return;
+        }
+
         for (key, removed_at) in &self.removed_keys {
             if removed_at.elapsed() < REMOVED_KEY_TTL
                 && find(std::slice::from_ref(key), uri, headers).is_ok()

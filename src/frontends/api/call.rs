@@ -81,6 +81,10 @@ impl Api {
             }
             Err(error) => Err(error),
         };
+
+        if result.is_ok() && matches!(method, "publish" | "broadcast" | "send") {
+            self.refused_callers.record_publisher();
+        }
         self.record_call(key, method, result)
     }
 

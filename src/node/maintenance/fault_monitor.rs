@@ -95,8 +95,11 @@ impl FaultMonitor {
     }
 
     fn describe_refusal(&self, cause: &str) -> String {
-        let detail = self.gateway.refusals.last_detail(cause);
-        if detail.is_empty() { Refusals::description(cause).to_owned() } else { detail }
+        let description = Refusals::description(cause);
+        match self.gateway.refusals.last_detail(cause).as_str() {
+            "" => description.to_owned(),
+            detail => format!("{description}; {detail}"),
+        }
     }
 
     fn memory_shortage(&self) -> Option<String> {

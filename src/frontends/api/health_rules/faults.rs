@@ -19,7 +19,7 @@ pub(super) const REFUSING: &[Case] = &[
         fault: Fault::RemovedKey,
         subjects: &[],
         effect: "a backend is locked out",
-        remedy: "give it a current key, or put the old one back into `api.keys` and reload",
+        remedy: "give it a current key, or put the old one back and reload; if the key has leaked, restart the node",
     },
     Case {
         fault: Fault::LowMemory,

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use super::{Problem, join};
 use crate::report::{MissingMember, NodeReport};
 
+/// A member that counts is reported after this time, also if no running node has seen it go. A reboot is shorter.
+const COUNTED_MISSING_MAX_S: u64 = 300;
+
 pub(super) fn no_quorum(nodes: &[NodeReport]) -> Vec<Problem> {
     let Some(quorum) =
         nodes.iter().filter(|node| node.is_blocked()).find_map(|node| node.quorum.as_ref())
@@ -42,7 +45,17 @@ pub(super) fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
             &format!("restart it, or run `orbweb forget {name}`"),
         )
     };
-    missing.into_iter().map(problem).collect()
+    let unreported = MissingMember::all(nodes).into_iter().filter(|member| {
+        member.missing_s >= COUNTED_MISSING_MAX_S
+            && member.name.as_ref().is_none_or(|name| !missing.contains(name))
+    });
+    let counted = unreported.map(|member| {
+        Problem::new(
+            format!("{member} doesn't run, but quorums count it"),
+            "start it, or remove it with `orbweb forget`",
+        )
+    });
+    missing.iter().map(problem).chain(counted).collect()
 }
 
 /// Reports the nodes that may take a part of the cluster for all of it, after they restart empty.

@@ -137,7 +137,7 @@ function renderEvent(event) {
   const timeOfDay = when.toLocaleTimeString("en-GB");
   const day = when.toLocaleDateString("en-GB", { day: "numeric", month: "short" });
   const time = html("time", { datetime: when.toISOString() }, today ? timeOfDay : `${day}, ${timeOfDay}`);
-  return html("li", { "data-severity": event.alarming ? "bad" : "good" }, time, html("span", {}, event.text));
+  return html("li", { "data-severity": event.alarming ? "bad" : "good" }, time, html("span", {}, ...withCode(event.text)));
 }
 
 /** @param {ClusterEvent[]} events */
