@@ -58,10 +58,10 @@ impl DialectClient {
         let last = (!result.recovered).then_some(result.publications);
         let mut messages = self.encode_subscribed(channel, last);
         if result.was_recovering && !result.recovered {
-            append(&mut messages, &self.encode_progress(channel, Progress::Gap));
+            append_line(&mut messages, &self.encode_progress(channel, Progress::Gap));
         }
         if let Some(position) = result.position {
-            append(&mut messages, &self.encode_progress(channel, Progress::At(position)));
+            append_line(&mut messages, &self.encode_progress(channel, Progress::At(position)));
         }
         messages
     }
@@ -81,7 +81,7 @@ pub(crate) fn encode_with_position(dialect: &dyn Dialect, push: &Push<'_>) -> Ve
     match push {
         Push::Publication { channel, publication } if publication.offset > 0 => {
             let mut messages = dialect.encode_progress(channel, Progress::Next(publication.offset));
-            append(&mut messages, &dialect.encode_push(push));
+            append_line(&mut messages, &dialect.encode_push(push));
             messages
         }
         Push::Subscribe { channel, result } => result
@@ -103,7 +103,7 @@ pub(crate) fn encode_skipped(dialect: &dyn Dialect, push: &Push<'_>) -> Vec<u8> 
 }
 
 /// Appends a message as another line, unless it is empty.
-fn append(messages: &mut Vec<u8>, message: &[u8]) {
+pub(crate) fn append_line(messages: &mut Vec<u8>, message: &[u8]) {
     if !messages.is_empty() && !message.is_empty() {
         messages.push(b'\n');
     }

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::refusal::{CommandRefusal, RefusalCode, close_code_for};
 use super::{Context, DeliveryOptions, PendingReplay, SubscriptionKind};
 use crate::dialect::Rejection;
-use crate::dialect::client::DialectClient;
+use crate::dialect::client::{DialectClient, append_line};
 use crate::scratch::ScratchBuffer;
 use crate::wire::WireFormat;
 use orbweb_centrifuge::{ClientReply, Content, PublicationFields, Push};
@@ -154,10 +154,7 @@ impl Effects {
 
     /// Appends a message that a dialect encoded, unless it is empty.
     pub(super) fn push_raw(&mut self, message: &[u8]) {
-        if !self.replies.is_empty() && !message.is_empty() {
-            self.replies.push(b'\n');
-        }
-        self.replies.extend_from_slice(message);
+        append_line(&mut self.replies, message);
     }
 
     pub(super) fn reply(&mut self, id: u32, reply: &ClientReply<'_>) {
