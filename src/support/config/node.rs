@@ -133,8 +133,8 @@ declare_settings! {
                 (Duration::from_millis(20)..=Duration::from_secs(5)).contains(duration)
             });
         /// The congestion control of what this node sends to its peers. cubic: slows down at each lost packet. bbr:
-        /// follows the measured bandwidth, so it suits long links that lose packets; it is experimental, and can double
-        /// the traffic of large values. Nodes may differ.
+        /// follows the measured bandwidth, so it suits long links that lose packets; it is experimental. Nodes may
+        /// differ.
         pub congestion_control: CongestionControl;
         /// Number of threads for the engine, the links, and the Redis and Workerman ports; 0 = 1 with up to 8 cores,
         /// and else half the cores. With 1, they share the first thread of `client.shards`, which costs the least CPU.
