@@ -370,6 +370,7 @@ async def removed_key(operator: Operator) -> None:
         await c[0].call("publish", channel="chat:a", data=1)
         assert await c[0].get_status_code("/api/status", **{"X-API-Key": old}) == 401
         assert (await run(c[0], "doctor"))[0] == 0
+        await reload(c[0], with_old)
 
 
 async def back_up(node: Node, file: str, *flags: str) -> int:
