@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::layout::{FIRST_SLOT, guard_version};
 use super::{Store, StoreError};
@@ -23,6 +23,9 @@ pub(super) const PAGE_KEYS: usize = 2_048;
 const CONCURRENT_FENCES: usize = 64;
 /// How often a node checks whether it must continue a conversion.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the owner of the first slot reads its fence. A node may start a conversion, and die before it has gossiped
+/// the layout.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a layout wasn't changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -101,7 +104,10 @@ impl Store {
         loop {
             let converting = layouts.borrow_and_update().clone().filter(|it| it.previous.is_some());
             let Some(layout) = converting else {
-                let _sender_lives = layouts.changed().await;
+                let is_unchanged = timeout(FENCE_CHECK_INTERVAL, layouts.changed()).await.is_err();
+                if is_unchanged && self.known_layout().is_some() && self.owns(FIRST_SLOT) {
+                    let _retried = Box::pin(direct.latest_layout()).await;
+                }
                 continue;
             };
             if self.owns(FIRST_SLOT) {

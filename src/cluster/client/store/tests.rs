@@ -12,7 +12,7 @@ use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
-use orbweb_protocol::value::{ClusterLayout, KeySpace, StoredValue, ValueEdit};
+use orbweb_protocol::value::{ClusterLayout, KeySpace, StoredValue, Ttl, ValueEdit};
 
 const SLOTS: u16 = 4;
 const NOW: Millis = Millis(1_000);
@@ -189,4 +189,29 @@ fn pipelined_writes_keep_their_order_however_late_a_refusal_arrives() {
         }
         assert_eq!(executed, [1, 2, 3].map(ValueEdit::Add), "delayed by {delay} round trips");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_owner_of_the_first_slot_finds_a_conversion_that_no_node_has_gossiped() {
+    let (machine, (sender, _mailbox)) = (sole_owner(), EngineSender::channel());
+    let local = LocalReader { state_machine: machine.clone(), clock: || NOW };
+    let conditions = Arc::<ClusterConditions>::default();
+    let store =
+        Store::new(sender, Some(local), conditions.clone(), ShardId(0), SLOTS, Layout::default());
+    let whole = ClusterLayout::new(Layout::default());
+    let converting = whole.converting_to(Layout::new(&["3".into()], &[]).expect("a database"));
+    conditions.adopt_layout(whole);
+
+    let edit = ValueEdit::Set(converting.encode(), Ttl::Infinite);
+    let write = ValueRequest::Run(ValueStep::new(store.fence_key(Slot(0)), edit).into());
+    let request = Request {
+        id: RequestId { shard: ShardId(0), number: 2 },
+        channel: Channel::anonymous(),
+        options: ChannelOptions::default(),
+        kind: RequestKind::Operation(OperationBody::Values(write.into())),
+    };
+    machine.write().handle(Event::Request(request), NOW, &mut Vec::new());
+
+    let _endless = tokio::time::timeout(Duration::from_secs(11), store.run_conversions()).await;
+    assert_eq!(store.known_layout().as_deref(), Some(&converting));
 }
