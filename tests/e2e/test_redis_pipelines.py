@@ -7,7 +7,15 @@ from harness import Cluster, Node, eventually
 from harness.advice import restart
 from harness.layouts import in_both_layouts, in_both_versions_and_layouts
 from harness.node import BINARY
-from harness.redis import RedisClient, RedisError, owner_first, redis_cluster, redis_server, start_all, wait_replicated
+from harness.redis import (
+    RedisClient,
+    RedisError,
+    owner_first,
+    redis_cluster,
+    redis_server,
+    start_all,
+    wait_replicated,
+)
 from harness.redis_differential import ConnectionPair, MixedPipelines
 from harness.redis_distance import distant_nodes
 from test_redis_collections import FEW_SLOTS
