@@ -146,8 +146,8 @@ fn a_member_fails_fast_after_a_prolonged_outage() {
 }
 
 /// The node has missed a whole conversion, so no move of a key waits for the old slot.
-#[test]
-fn pipelined_writes_keep_their_order_however_late_a_refusal_arrives() {
+#[tokio::test(start_paused = true)]
+async fn pipelined_writes_keep_their_order_however_late_a_refusal_arrives() {
     let old = ClusterLayout::new(Layout::default());
     let new = old.converting_to(old.current.all_sharded()).converted();
     let fence =
