@@ -225,7 +225,7 @@ impl ValueOverlay {
         self.slot.as_ref().map_or(0, |slot| slot.bytes_max).max(OVERLAY_BYTES_MAX)
     }
 
-    /// The value of a loaded key. Only [`Self::string`] has the current bytes of a string.
+    /// The value of a loaded key. Only `string` has the current bytes of a string.
     pub fn value(&self, key: &ValueKey) -> Option<&StoredValue> {
         self.keys.get(key)?.state.value.as_ref()
     }
