@@ -180,8 +180,10 @@ async def test_patches_of_a_large_string_are_stored_without_the_string(layout: s
             return sum([await node.counter("orbweb_data_written_bytes_total") for node in c])
 
         before = await written_bytes()
-        await pair.assert_same_replies(commands)
-        assert 0 < await written_bytes() - before < MIB
+        for _ in range(20):
+            await pair.assert_same_replies(commands)
+        # A compaction may rewrite the string meanwhile. Without patches, each round would write it at least twice.
+        assert 0 < await written_bytes() - before < 10 * MIB
 
         for node in c:
             node.kill()
