@@ -1,7 +1,7 @@
 // Operator actions: publish, disconnect, drain, forget. Each needs confirmation in a dialog.
 import { call } from "./calls.js";
 import { byId, escapeControls, pluralize } from "./dom.js";
-import { search } from "./search.js";
+import { refreshSearch } from "./search.js";
 
 /**
  * @typedef {object} Action
@@ -87,7 +87,7 @@ export function disconnectUser(user) {
     danger: true,
     run: async () => {
       const { connections } = await call("disconnect", { user });
-      search(user);
+      refreshSearch();
       return `${pluralize(connections, "connection")} closed.`;
     },
   });
@@ -102,7 +102,7 @@ export function sendTestMessage(channel) {
     input: '{"text": "A test message"}',
     run: async (input) => {
       await call("publish", { channel, data: JSON.parse(input) });
-      search(channel);
+      refreshSearch();
       return "The message was sent.";
     },
   });

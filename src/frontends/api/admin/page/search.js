@@ -121,20 +121,29 @@ function showSearchResult(name, result, values) {
   byId("found").replaceChildren(...parts);
 }
 
+/** The name of the latest search. Responses for other names are late, and aren't shown. */
+let currentName = "";
+
 /** @param {string} name */
-export async function search(name) {
+export function search(name) {
   const field = /** @type {HTMLInputElement} */ (byId("name"));
   field.value = name;
-  if (!name) {
-    byId("found").replaceChildren();
-    return field.focus();
-  }
+  currentName = name;
+  if (!name) field.focus();
+  refreshSearch();
+}
+
+/** Repeats the latest search. It leaves the input field alone, because the operator may be typing. */
+export async function refreshSearch() {
+  const name = currentName;
+  if (!name) return byId("found").replaceChildren();
+
   try {
     const result = await call("find", { name });
-    if (field.value === name) showSearchResult(name, result, []);
+    if (currentName === name) showSearchResult(name, result, []);
     const { values } = await call("value_info", { key: name }).catch(() => ({ values: [] }));
-    if (field.value === name && values.length) showSearchResult(name, result, values);
+    if (currentName === name && values.length) showSearchResult(name, result, values);
   } catch (error) {
-    byId("found").replaceChildren(html("p", { class: "bad" }, String(error)));
+    if (currentName === name) byId("found").replaceChildren(html("p", { class: "bad" }, String(error)));
   }
 }
