@@ -14,7 +14,7 @@ from harness import API_KEY, RARE_PINGS, Node, Raw, cluster, eventually, token
 from harness.browser import FLAGS
 from harness.listeners import running
 from harness.redis import RedisClient, redis_cluster
-from playwright.async_api import Page, async_playwright, expect
+from playwright.async_api import Page, Route, async_playwright, expect
 
 pytestmark = pytest.mark.browser
 
@@ -147,6 +147,8 @@ async def test_users_and_channels_are_found_and_actions_need_confirmation() -> N
         await page.click("#ask-yes")
         while "from the page" not in str(await bob.receive()):
             pass
+        # The subscriber may get the message first. Until the page has its response, the dialog takes all input.
+        await expect(page.locator("#ask")).to_be_hidden()
         await page.fill("#name", "chat:new")
         await page.press("#name", "Enter")
         await expect(found).to_contain_text("No active user or channel is named chat:new.")
@@ -173,6 +175,32 @@ async def test_users_and_channels_are_found_and_actions_need_confirmation() -> N
         await page.get_by_role("link", name="Top").click()
         await eventually(counted, what="the room is among the busiest channels", poll=0.2)
         await take_screenshots(page, "top")
+
+
+async def test_a_late_response_to_an_action_does_not_replace_the_next_search() -> None:
+    async with (
+        cluster(1, args=RARE_PINGS) as c,
+        device(c[0], "bob", "laptop", "chat:lobby"),
+        opened(c[0]) as page,
+    ):
+        held: asyncio.Queue[Route] = asyncio.Queue()
+        await page.route("**/admin/api/publish", held.put_nowait)
+        await page.goto(f"{c[0].http}/admin#find/chat:lobby")
+        found = page.locator("#found")
+        await found.get_by_role("button", name="Send a test message").click()
+        await page.click("#ask-yes")
+        publish = await held.get()
+
+        await page.click("#ask-no")
+        await page.fill("#name", "bob")
+        await page.press("#name", "Enter")
+        await expect(found).to_contain_text("laptop 2.1")
+        await page.fill("#name", "ali")
+
+        await publish.continue_()
+        await expect(page.locator("#done")).to_have_text("The message was sent.")
+        assert await page.input_value("#name") == "ali"
+        await expect(found).to_contain_text("laptop 2.1")
 
 
 async def test_processes_are_counted_and_listed() -> None:
