@@ -1,4 +1,4 @@
-//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+//! This crate's rules for [mutation testing](orbweb_protocol::rules).
 
 orbweb_protocol::rules! {
     /// A member that stalls repeatedly, or whose disk blocks acknowledgements, gives up its slots.

@@ -1,4 +1,4 @@
-//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+//! This crate's rules for [mutation testing](orbweb_protocol::rules).
 
 orbweb_protocol::rules! {
     /// A requester sends a request to the same node again only when that node doesn't have it.

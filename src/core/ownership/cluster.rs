@@ -3,7 +3,6 @@ pub(crate) mod departures;
 pub(crate) mod names;
 pub mod placement;
 pub mod quorum;
-pub(crate) mod ranges;
 pub mod restart;
 pub mod serving;
 pub mod stall;

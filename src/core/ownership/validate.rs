@@ -468,7 +468,7 @@ mod tests {
             let live = vec![Incarnation(1); live_count];
             let departed = vec![FailedMember { node: Incarnation(2), ago_ms: 1 }; departed_count];
             let (claim, attempt, part, last) = (1, 0, 0, true);
-            let (rejected, digests, interest) = (vec![], vec![], vec![]);
+            let (rejected, digests, reports) = (vec![], vec![], vec![]);
             let promise = ClaimResponse {
                 predecessors: vec![],
                 claim,
@@ -476,7 +476,7 @@ mod tests {
                 part,
                 rejected,
                 digests,
-                interest,
+                reports,
                 live,
                 failed: departed,
                 last,

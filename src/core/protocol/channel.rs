@@ -6,7 +6,8 @@ use std::sync::{Arc, LazyLock};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ids::{Slot, impl_validated_string};
+use super::ids::Slot;
+use orbweb_primitives::impl_validated_string;
 
 /// Maximum length of a channel name in bytes, as in Centrifuge servers. An escaped comma in a user id counts as one
 /// byte.

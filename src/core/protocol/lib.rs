@@ -1,6 +1,7 @@
 //! The types that all other crates share: identifiers, messages, the frames between nodes, and the formats of disks and
 //! backups. It also has the logic that needs nothing but these types: the collections with their B-tree, the steps on
-//! values, the version vector, channel patterns, the reliable channel, and a few containers.
+//! values, the version vector, channel patterns, and the reliable channel. It re-exports the types of
+//! `orbweb-primitives`, so that other crates need only one of the two.
 //! Nothing here does I/O or knows a node's state.
 #![forbid(unsafe_code)]
 
@@ -10,17 +11,13 @@ pub mod channel;
 pub mod codes;
 pub mod collection;
 pub mod cow_map;
-mod deserialize;
 pub mod disk;
 #[cfg(test)]
 mod golden;
 pub mod headroom;
-pub mod histogram;
 pub mod identity;
 pub mod ids;
-pub mod lazy_free;
 pub mod link;
-pub mod membership;
 pub mod message;
 pub mod msgpack;
 pub mod mutant;
@@ -28,13 +25,14 @@ mod named_enum;
 pub mod pattern;
 pub mod payload;
 pub mod peer;
-pub mod queue_pool;
 pub mod reachability;
 pub mod reliable_channel;
-pub mod slot_set;
-pub mod small_map;
 pub mod status;
-pub mod time;
 pub mod user;
 pub mod value;
 pub mod version;
+
+use orbweb_primitives::deserialize;
+pub use orbweb_primitives::{
+    histogram, lazy_free, membership, queue_pool, rules, slot_set, small_map, time,
+};

@@ -1,7 +1,6 @@
 //! Frames between the state machines of two nodes. Links carry them. A frame that a node sends to itself takes the same
 //! path, but isn't encoded. [`PROTOCOL_MAX`](super::link::PROTOCOL_MAX) explains how to add a frame or a field.
 mod change;
-mod claim;
 mod control;
 mod event;
 mod fanout;
@@ -9,7 +8,6 @@ mod inquiry;
 mod interest;
 mod operation;
 mod query;
-mod replicas;
 mod slots;
 mod snapshot;
 mod value;
@@ -26,8 +24,7 @@ use super::message::{ClientInfo, Message, Publication};
 use super::msgpack;
 use super::reliable_channel::Packet;
 use super::time::Millis;
-pub use change::{Change, Changes, FollowRequest, SlotTail, TailAck};
-pub use claim::{ClaimOmissions, ClaimResponse, FailedMember};
+pub use change::{Change, Changes, SlotTail};
 pub use control::{
     ChannelSummary, ConnectionAction, ConnectionSelector, ControlCommand, ControlResult,
     Subscription,
@@ -40,15 +37,14 @@ pub use fanout::{
 pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
+pub use orbweb_primitives::frames::{
+    AckedOrphan, ClaimOmissions, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX, FailedMember, FollowAck,
+    FollowRequest, KnownReplicaSet, KnownRevocations, Lane, PROTOCOL_OF_REPLICA_WAIT, RangeTerm,
+    Registration, ReplicaSet, RevocationLoss, SNAPSHOT_PART_BYTES, SlotDigest, SlotEpoch,
+    SlotRange, SlotTerm, TailAck, ranges, ranges_by_term,
+};
 pub use query::{Attribute, Query, Replay, Response, Subscribed};
-pub use replicas::{
-    KnownReplicaSet, KnownRevocations, PROTOCOL_OF_REPLICA_WAIT, Registration, ReplicaSet,
-    RevocationLoss,
-};
-pub use slots::{
-    AckedOrphan, FollowAck, LastPosition, RangeTerm, SlotComparison, SlotDigest, SlotEpoch,
-    SlotPositions, SlotRange, SlotTerm,
-};
+pub use slots::{LastPosition, SlotComparison, SlotPositions};
 pub use snapshot::{
     ChangeRange, DetachedPublication, DetachedSnapshot, EntrySnapshot, EpochStart, FieldSnapshot,
     ForkEpoch, ForkGap, ForkPosition, ForkStart, ForksSnapshot, KeySnapshot, MergedEpoch,
@@ -64,22 +60,12 @@ pub use version_vector::{
     ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, PROTOCOL_OF_ARCHIVE,
 };
 
-/// Maximum size of a frame: a response full of publications of the maximum size.
-pub const FRAME_BYTES_MAX: usize = 24 << 20;
 /// Replaces the fingerprint in a `DigestResponse` that the requester didn't request. It means that the requester is missing
 /// something.
 pub const UNSOLICITED: u64 = 0;
 
-/// The QUIC stream of a link that carries a frame. Frames are ordered within a lane.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum Lane {
-    /// Claims and acknowledgements. They are small, and never wait behind a backlog.
-    Control,
-    /// Operations, deliveries, and frames that must stay in order with them.
-    Data,
-    /// Slot snapshots, and large responses to reads.
-    Bulk,
-}
+/// One part of the response to a claim. It reports the sender's interest in the slots.
+pub type ClaimResponse = orbweb_primitives::frames::ClaimResponse<SlotInterest>;
 
 /// A frame between the state machines of two nodes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::channel::Channel;
-use super::ids::{ClientId, Epoch, Position};
+use super::ids::{ClientId, Position};
 use super::peer::Attribute;
+pub use orbweb_primitives::ids::Stamp;
 pub use position::PositionField;
 pub use revocation::{
     PROTOCOL_OF_LOST_REVOCATIONS, REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved,
@@ -27,16 +28,6 @@ pub const ATTRIBUTES_MAX: usize = 64;
 pub const CLIENT_ATTRIBUTES_MAX: usize = 48;
 /// Maximum number of subscriptions in a user's record. They don't count towards the limit of a connection.
 pub const USER_SUBSCRIPTIONS_MAX: usize = 100;
-
-/// The logical timestamp of a change: the owner's epoch and the index of the change in it. No two changes of a slot
-/// have the same stamp, so every node can order them without a clock.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct Stamp {
-    /// Stamps are ordered by epoch first, and then by index.
-    pub epoch: Epoch,
-    /// The owner's index of the change.
-    pub index: u64,
-}
 
 /// One change of a user's record.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+//! This crate's rules for [mutation testing](orbweb_protocol::rules).
 
 orbweb_protocol::rules! {
     /// Bytes that are truncated from a file after a failed write don't reappear after a power loss.

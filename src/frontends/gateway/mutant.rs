@@ -1,4 +1,4 @@
-//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+//! This crate's rules for [mutation testing](orbweb_protocol::rules).
 
 orbweb_protocol::rules! {
     /// A client learns of a new epoch no later than with the first publication of that epoch.

@@ -1,4 +1,4 @@
-//! This crate's rules for [mutation testing](orbweb_protocol::mutant).
+//! This crate's rules for [mutation testing](orbweb_protocol::rules).
 
 orbweb_protocol::rules! {
     /// If two nodes know the clients of a dead node, only one of them notifies the workers that these clients are gone.

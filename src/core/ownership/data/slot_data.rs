@@ -48,9 +48,9 @@ pub use ranges::RANGES_MAX;
 pub use removed::REMOVED_POSITIONS_MAX;
 use removed::Removals;
 
+pub use orbweb_protocol::peer::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES};
 use sized_map::SizedMap;
-pub use snapshot::SNAPSHOT_PART_BYTES;
-pub(crate) use snapshot::{ENTRY_OVERHEAD_BYTES, snapshot_bytes};
+pub(crate) use snapshot::snapshot_bytes;
 
 /// The data that a node stores for one slot.
 #[derive(Clone, Debug, Default)]

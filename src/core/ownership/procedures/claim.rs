@@ -23,7 +23,6 @@ use rand::rngs::StdRng;
 use super::pull::Pulls;
 use super::slots::Slots;
 use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
-use crate::cluster::ranges::ranges_by_term;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
@@ -33,6 +32,7 @@ pub use acceptor::{IncomingPrepare, LocalInterest};
 use backoff::ClaimBackoff;
 use debounce::Debounce;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::ranges_by_term;
 use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions};
 use orbweb_protocol::time::Millis;
 use preemptors::Preemptors;
@@ -384,7 +384,7 @@ impl Ownership {
 
         let won = claim.won_at.is_some();
         let promised = acceptor.promised;
-        for SlotInterest { slot, channels } in response.interest {
+        for SlotInterest { slot, channels } in response.reports {
             let Some(state) = self.slots.get_mut(slot) else { continue };
             if let Some(claimed) = state.claimant_mut(number) {
                 claimed.interest.push((from, channels));

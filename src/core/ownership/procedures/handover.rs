@@ -8,13 +8,13 @@
 //! preferred owner has merged them, and that needs the claim.
 use std::collections::BTreeMap;
 
-use crate::cluster::ranges::ranges;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::log::Log;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::ranges;
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotRange};
 use orbweb_protocol::time::Millis;
 

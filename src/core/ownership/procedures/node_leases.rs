@@ -1,10 +1,10 @@
 //! Requests, renews and grants node leases. `slot/node_lease.rs` explains them.
-use crate::cluster::ranges::ranges_by_term;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::peer::ranges_by_term;
 use orbweb_protocol::peer::{Lane, PeerFrame, RangeTerm, SlotEpoch, SlotTerm};
 use orbweb_protocol::time::Millis;
 

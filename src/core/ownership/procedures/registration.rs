@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::cluster::ranges::{ranges, ranges_by_term};
 use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
@@ -17,6 +16,7 @@ use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{
     KnownReplicaSet, Lane, PeerFrame, RangeTerm, Registration, ReplicaSet, SlotEpoch,
 };
+use orbweb_protocol::peer::{ranges, ranges_by_term};
 use orbweb_protocol::time::Millis;
 
 /// The delay before an unacknowledged `Register` is sent again.

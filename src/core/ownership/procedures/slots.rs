@@ -5,7 +5,6 @@ use std::ops::{Index, IndexMut};
 use std::sync::{Arc, OnceLock};
 
 use crate::cluster::departures::MissingDataWindow;
-use crate::cluster::ranges::{ranges, ranges_by_term};
 use crate::data::slot_data::SlotData;
 use crate::slot::log::Log;
 use crate::slot::node_state::{NodeState, SlotContext};
@@ -15,6 +14,7 @@ use crate::slot::state::{PromiseResult, RequesterInterest, Role, SlotState};
 use crate::slot::values::KEYS_PER_CHANGE;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
+use orbweb_protocol::peer::{ranges, ranges_by_term};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{CacheRule, GroupId, KeySpace};
 use scan::Scan;

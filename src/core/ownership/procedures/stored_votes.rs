@@ -3,7 +3,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::disk::DiskState;
-use crate::cluster::ranges::ranges;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::registry::Loss;
 use orbweb_protocol::ids::{Epoch, Slot};
@@ -11,6 +10,7 @@ use orbweb_protocol::membership::{
     Predecessor, PromisedSlots, SlotsWithLoss, StoredRevocations, Votes,
 };
 use orbweb_protocol::peer::KnownReplicaSet;
+use orbweb_protocol::peer::ranges;
 use orbweb_protocol::time::Millis;
 
 /// A node remembers this many of its latest runs. A replica set that it doesn't know yet may list one of them.

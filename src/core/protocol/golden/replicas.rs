@@ -161,7 +161,7 @@ pub(super) fn frames() -> Vec<PeerFrame> {
             part: 0,
             rejected: vec![],
             digests: vec![],
-            interest: vec![],
+            reports: vec![],
             live: vec![],
             failed: vec![],
             last: true,

@@ -80,7 +80,7 @@ fn a_new_owner_also_lists_nodes_that_have_not_reported_their_interest_yet() {
     let [owner, next, requester] = mesh.roles();
     mesh.connect(requester, 1);
     mesh.drop_if = |frame| match frame {
-        PeerFrame::Promise(promise) => !promise.interest.is_empty(),
+        PeerFrame::Promise(promise) => !promise.reports.is_empty(),
         PeerFrame::Interest { .. } => true,
         _ => false,
     };

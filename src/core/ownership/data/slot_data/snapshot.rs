@@ -15,12 +15,9 @@ use orbweb_protocol::peer::{
     LastPosition, RecentChange, SlotSnapshot, SnapshotExtensions, StreamSnapshot, TablePart,
     ValuesSnapshot,
 };
+use orbweb_protocol::peer::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES};
 use orbweb_protocol::time::Millis;
 
-/// Payload size of one snapshot part. Parts are small, so that other traffic can interleave with them.
-pub const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
-/// Size counted for each snapshot entry in addition to its payload.
-pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 /// Within this time, an owner learns that there is still interest in an idle stream.
 const INTEREST_GRACE_MS: u64 = 10_000;
 

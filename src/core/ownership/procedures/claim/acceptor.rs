@@ -167,7 +167,7 @@ fn split_response(
         frames.push(ClaimResponse {
             rejected: rejected.to_vec(),
             digests: digests.to_vec(),
-            interest: interest.to_vec(),
+            reports: interest.to_vec(),
             ..empty_part(claim, attempt, frames.len())
         });
     };
@@ -194,7 +194,7 @@ fn empty_part(claim: u64, attempt: u32, part: usize) -> ClaimResponse {
         part: part as u32,
         rejected: vec![],
         digests: vec![],
-        interest: vec![],
+        reports: vec![],
         live: vec![],
         failed: vec![],
         last: false,

@@ -2,11 +2,11 @@
 use std::collections::BTreeSet;
 
 use super::{Claim, PrepareRequest};
-use crate::cluster::ranges::ranges_by_term;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::Slot;
+use orbweb_protocol::peer::ranges_by_term;
 use orbweb_protocol::time::Millis;
 
 /// The minimum time before and between the splits of a claim. Each is announced to the other nodes.

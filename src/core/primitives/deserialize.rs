@@ -8,14 +8,12 @@ use serde::{Deserialize, Deserializer};
 use smallvec::SmallVec;
 
 /// Deserializes a value into an `Arc`.
-pub(crate) fn arc<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    input: D,
-) -> Result<Arc<T>, D::Error> {
+pub fn arc<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<Arc<T>, D::Error> {
     T::deserialize(input).map(Arc::new)
 }
 
 /// Deserializes a sequence that usually has one item, each into an `Arc`.
-pub(crate) fn arcs<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+pub fn arcs<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<SmallVec<[Arc<T>; 1]>, D::Error> {
     struct Items<T>(PhantomData<T>);
@@ -39,12 +37,12 @@ pub(crate) fn arcs<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 }
 
 /// Deserializes a string into an `Arc`.
-pub(crate) fn arc_str<'de, D: Deserializer<'de>>(input: D) -> Result<Arc<str>, D::Error> {
+pub fn arc_str<'de, D: Deserializer<'de>>(input: D) -> Result<Arc<str>, D::Error> {
     parse_str(input, |text| Ok::<_, std::convert::Infallible>(text.into()))
 }
 
 /// Deserializes a string, and converts it without an intermediate copy.
-pub(crate) fn parse_str<'de, D: Deserializer<'de>, T, E: fmt::Display>(
+pub fn parse_str<'de, D: Deserializer<'de>, T, E: fmt::Display>(
     input: D,
     parse: fn(&str) -> Result<T, E>,
 ) -> Result<T, D::Error> {

@@ -1,13 +1,13 @@
 //! The response to a claimant that requests a promise.
 use serde::{Deserialize, Serialize};
 
-use super::{KnownReplicaSet, SlotDigest, SlotEpoch, SlotInterest};
+use super::replicas::KnownReplicaSet;
+use super::slots::{SlotDigest, SlotEpoch};
 use crate::ids::Incarnation;
-use crate::membership::Predecessor;
 
-/// One part of the response to a claim.
+/// One part of the response to a claim. `R` is a report that replication carries, but never reads.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct ClaimResponse {
+pub struct ClaimResponse<R> {
     /// The claimant's number for its claim.
     pub claim: u64,
     /// The `attempt` of the `Prepare` that this responds to.
@@ -18,9 +18,9 @@ pub struct ClaimResponse {
     pub rejected: Vec<SlotEpoch>,
     /// The digests of the slots for which the sender has data.
     pub digests: Vec<SlotDigest>,
-    /// The sender's interest in the slots.
-    pub interest: Vec<SlotInterest>,
-    /// The live nodes in the sender's view, and requesters that it has served. See [`ClaimOmissions::same_live_nodes`].
+    /// What the sender's application reports to the next owner of the slots.
+    pub reports: Vec<R>,
+    /// The live nodes in the sender's view, and others that depend on the slots. See [`ClaimOmissions::same_live_nodes`].
     pub live: Vec<Incarnation>,
     /// Members that the sender recently saw fail.
     pub failed: Vec<FailedMember>,
@@ -42,8 +42,8 @@ pub struct ClaimResponse {
 pub struct ClaimOmissions {
     /// The sender sees the same live nodes as the claimant, so the response doesn't list them.
     pub same_live_nodes: bool,
-    /// The sender has no data of the slots, and its clients have no interest or pending request in them. So it needs no
-    /// `Owned` when the claim succeeds.
+    /// The sender has no data of the slots, no report and no pending request for them. So it needs no `Owned`
+    /// when the claim succeeds.
     pub is_unaffected: bool,
 }
 
@@ -54,4 +54,14 @@ pub struct FailedMember {
     pub node: Incarnation,
     /// Milliseconds since the failure.
     pub ago_ms: u32,
+}
+
+/// An earlier run of a node, whose disk the node has restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// The id under which replica sets list that run.
+    pub incarnation: Incarnation,
+    /// Whether the disk has every change that the run has acknowledged: it synced before each acknowledgement, or shut
+    /// down cleanly.
+    pub is_complete: bool,
 }

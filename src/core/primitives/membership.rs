@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ids::{Epoch, Incarnation, NodeName};
-use crate::peer::{KnownReplicaSet, RevocationLoss, SlotRange};
+pub use crate::frames::Predecessor;
+use crate::frames::{KnownReplicaSet, RevocationLoss, SlotRange};
+use crate::ids::{Epoch, NodeName};
 
 /// A hash of a node's name, for the lists that members gossip. It is short because every node stores all lists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -68,16 +69,6 @@ pub struct MemberAddress {
     pub name: NodeName,
     /// The address that it advertised to its peers.
     pub address: SocketAddr,
-}
-
-/// An earlier run of a node, whose disk the node has restored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Predecessor {
-    /// The id under which replica sets list that run.
-    pub incarnation: Incarnation,
-    /// Whether the disk has every change that the run has acknowledged: it synced before each acknowledgement, or shut
-    /// down cleanly.
-    pub is_complete: bool,
 }
 
 /// Slots that a node has promised to one epoch.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{RangeTerm, SlotRange};
+use super::slots::{RangeTerm, SlotRange};
 use crate::ids::{Epoch, Incarnation, NodeId};
 
 /// The first protocol version in which a replica set says how long its slots have waited for it.
