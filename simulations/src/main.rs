@@ -45,6 +45,7 @@ const RULES: &[&[&str]] = &[
     orbweb_membership::mutant::NAMES,
     orbweb_delivery::mutant::NAMES,
     orbweb_ownership::mutant::NAMES,
+    orbweb_members::mutant::NAMES,
     orbweb_protocol::mutant::NAMES,
     orbweb_wal::mutant::NAMES,
     orbweb_gateway::mutant::NAMES,

@@ -31,6 +31,7 @@ const PROGRAM: &str = "state-machines";
 const RULES: &[&[&str]] = &[
     orbweb_delivery::mutant::NAMES,
     orbweb_ownership::mutant::NAMES,
+    orbweb_members::mutant::NAMES,
     orbweb_protocol::mutant::NAMES,
     orbweb_wal::mutant::NAMES,
 ];

@@ -8,9 +8,9 @@ use tokio::sync::{mpsc, watch};
 use crate::node::maintenance::persistence::member_names;
 use orbweb_api::cluster_query::ForgetResponse;
 use orbweb_api::{MissingMember, QuorumReport};
+use orbweb_members::serving::{Decision, WaitReason};
 use orbweb_membership::absent::Standing;
 use orbweb_membership::{Command, MemberState, SeedSettings, Snapshot};
-use orbweb_ownership::serving::{Decision, WaitReason};
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::membership::NameHash;
 

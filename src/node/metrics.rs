@@ -7,8 +7,8 @@ use prometheus_client::metrics::info::Info;
 use tokio::sync::watch;
 
 use orbweb_delivery::event::StateMachineStatus;
+use orbweb_members::state::ClusterState;
 use orbweb_membership::Snapshot;
-use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::collection::CollectionKind;
 use orbweb_protocol::link::PROTOCOL_MAX;
 use orbweb_protocol::status::Serving;

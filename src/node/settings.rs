@@ -13,8 +13,8 @@ use orbweb_gateway::token::KeySet;
 use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quotas, Timeouts};
 use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
+use orbweb_members::serving::{DegradedPolicy, Policy};
 use orbweb_ownership::presence::SessionSettings;
-use orbweb_ownership::serving::{DegradedPolicy, Policy};
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_pusher::{App, Apps, PusherFormat};
 

@@ -15,7 +15,7 @@ use orbweb_delivery::event::StateMachineStatus;
 use orbweb_engine::{BusyTime, EngineHandle, LinkNotification};
 use orbweb_gateway::Threads;
 use orbweb_gatewayworker::GatewayWorkerStats;
-use orbweb_ownership::state::ClusterState;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::NodeId;
 use orbweb_runtime::faults::Faults;
 use orbweb_runtime::memory::MemoryBudget;

@@ -5,8 +5,8 @@ mod name_sets;
 
 use std::time::Instant;
 
-use orbweb_ownership::placement::Placement;
-use orbweb_ownership::view::{Member, View};
+use orbweb_members::placement::Placement;
+use orbweb_members::view::{Member, View};
 use orbweb_protocol::ids::{Incarnation, NodeId, SLOTS_DEFAULT, Slot};
 
 use name_sets::{SETS, name};

@@ -6,9 +6,9 @@ use orbweb_delivery::event::{Event, Recover, Reply, RequestId, RequestKind, Shar
 use orbweb_delivery::mesh::{Mesh, MeshConfig, SentFrame};
 use orbweb_delivery::operations::{Destination, Operations, OperationsToSend};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
+use orbweb_members::serving::Serving;
 use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::pull::PARTS_IN_FLIGHT;
-use orbweb_ownership::serving::Serving;
 use orbweb_ownership::slot_data::SNAPSHOT_PART_BYTES;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Slot};

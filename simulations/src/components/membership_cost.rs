@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use orbweb_members::stall::TICK_MS;
 use orbweb_membership::liveness::MemberObservation;
 use orbweb_membership::member_tracker::{Inputs, MemberTracker};
 use orbweb_membership::seeds::Seeds;
 use orbweb_membership::{ClusterStateBuilder, MemberState, MembershipConfig, Snapshot};
-use orbweb_ownership::stall::TICK_MS;
 use orbweb_protocol::ids::{Incarnation, NodeId, SLOTS_DEFAULT};
 use orbweb_protocol::reachability::{PortStatus, ProbeResult};
 use orbweb_protocol::time::Millis;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_ownership::placement::Placement;
+use orbweb_members::placement::Placement;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::time::Millis;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::state::ClusterState;
+use orbweb_members::serving::Serving;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::peer::{Change, SlotTail};

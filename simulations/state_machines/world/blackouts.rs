@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use rand::Rng;
 
-use orbweb_ownership::quorum::Quorum;
-use orbweb_ownership::restart::{PeerReport, RecoveryStep, next_step};
+use orbweb_members::quorum::Quorum;
+use orbweb_members::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_wal::DataDirContents;

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use orbweb_ownership::placement::{Placement, Ring};
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::state::ClusterState;
-use orbweb_ownership::view::{Member, View};
-use orbweb_ownership::zones::Zones;
+use orbweb_members::placement::{Placement, Ring};
+use orbweb_members::serving::Serving;
+use orbweb_members::state::ClusterState;
+use orbweb_members::view::{Member, View};
+use orbweb_members::zones::Zones;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::PROTOCOL_MAX;
 

@@ -9,9 +9,9 @@ use orbweb_delivery::event::{
     Action, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind, TICK_MS,
 };
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_ownership::quorum::Quorum;
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::stall::StallDetector;
+use orbweb_members::quorum::Quorum;
+use orbweb_members::serving::Serving;
+use orbweb_members::stall::StallDetector;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb_protocol::time::Millis;

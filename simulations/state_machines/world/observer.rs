@@ -3,7 +3,7 @@
 //! much.
 use std::collections::{BTreeMap, BTreeSet};
 
-use orbweb_ownership::serving::Serving;
+use orbweb_members::serving::Serving;
 use orbweb_protocol::ids::{Incarnation, Slot};
 
 use super::membership::State;

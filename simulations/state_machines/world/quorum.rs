@@ -2,12 +2,10 @@
 use std::collections::BTreeMap;
 
 use orbweb_delivery::event::Event;
-use orbweb_ownership::quorum::{
-    Membership, Observation, Peer, Phase, Quorum, QuorumState, Verdict,
-};
+use orbweb_members::quorum::{Membership, Observation, Peer, Phase, Quorum, QuorumState, Verdict};
+use orbweb_members::serving::Policy;
+use orbweb_members::view::View;
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::serving::Policy;
-use orbweb_ownership::view::View;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::time::Millis;
 
@@ -85,7 +83,9 @@ impl World {
         let former_name =
             self.disks.originals.get(&number).map(|original| node_id(*original, 0).name);
         match disk {
-            Some(disk) => quorum.with_disk(&disk.members, former_name.as_ref()),
+            Some(disk) => {
+                quorum.with_disk(&disk.members.membership, disk.members.all(), former_name.as_ref())
+            }
             None => quorum,
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use rand::Rng;
 
 use orbweb_delivery::event::{Delivery, DeliveryBody, Reply, RequestId};
-use orbweb_ownership::serving::Serving;
+use orbweb_members::serving::Serving;
 use orbweb_ownership::stream::READ_LEN_MAX;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};

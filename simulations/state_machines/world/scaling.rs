@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Instant;
 
-use orbweb_ownership::serving::Serving;
+use orbweb_members::serving::Serving;
 use orbweb_protocol::ids::Incarnation;
 use rand::Rng as _;
 

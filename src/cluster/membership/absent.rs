@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::metadata::MemberState;
 use super::snapshot::LiveMember;
-use orbweb_ownership::quorum::STABLE_AFTER_MS;
+use orbweb_members::quorum::STABLE_AFTER_MS;
 use orbweb_protocol::ids::{Incarnation, NodeName};
 use orbweb_protocol::membership::MemberAddress;
 use orbweb_protocol::time::Millis;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use super::metadata::MemberState;
 use super::snapshot::Snapshot;
 use super::standby::Impairment;
-use orbweb_ownership::placement::{Placement, Ring};
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::state::ClusterState;
-use orbweb_ownership::view::{Member, View};
-use orbweb_ownership::zones::Zones;
+use orbweb_members::placement::{Placement, Ring};
+use orbweb_members::serving::Serving;
+use orbweb_members::state::ClusterState;
+use orbweb_members::view::{Member, View};
+use orbweb_members::zones::Zones;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
@@ -176,7 +176,7 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
 mod tests {
     use super::*;
     use crate::fixtures::{live_member, snapshot_of};
-    use orbweb_ownership::view::NameHash;
+    use orbweb_members::view::NameHash;
     use orbweb_protocol::ids::{Incarnation, Slot};
 
     fn new_builder() -> ClusterStateBuilder {

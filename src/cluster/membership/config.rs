@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
 use orbweb_config::ZONE_BYTES_MAX;
-use orbweb_ownership::quorum::{Quorum, QuorumState};
-use orbweb_ownership::serving::Policy;
+use orbweb_members::quorum::{Quorum, QuorumState};
+use orbweb_members::serving::Policy;
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::identity::Identity;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
@@ -172,7 +172,11 @@ impl MembershipConfig {
     pub(super) fn quorum(&self) -> Quorum {
         let quorum = Quorum::new(self.policy);
         match &self.stored {
-            Some(stored) => quorum.with_disk(&stored.members, stored.former_name.as_ref()),
+            Some(stored) => quorum.with_disk(
+                &stored.members.membership,
+                stored.members.all(),
+                stored.former_name.as_ref(),
+            ),
             None => quorum,
         }
     }

@@ -2,9 +2,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orbweb_ownership::quorum::{Membership, QuorumState, Verdict};
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::view::View;
+use orbweb_members::quorum::{Membership, QuorumState, Verdict};
+use orbweb_members::serving::Serving;
+use orbweb_members::view::View;
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;

@@ -25,7 +25,7 @@ use super::snapshot::{LiveMember, Snapshot};
 use super::standby::{Impairment, LocalHealth};
 use super::transport::ChannelTransport;
 use super::versions::LowestVersion;
-use orbweb_ownership::stall::TICK_MS;
+use orbweb_members::stall::TICK_MS;
 use orbweb_protocol::ids::NodeId;
 use orbweb_protocol::reachability::ProbeResult;
 use orbweb_protocol::time::Millis;

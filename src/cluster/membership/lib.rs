@@ -7,13 +7,13 @@
 //! - [`config`]: the configuration that the node passes at startup.
 //! - [`metadata`]: the metadata that each member gossips about itself, and its encoding.
 //! - [`snapshot`]: the output of membership.
-//! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`orbweb_ownership::stall`] (detects stalls of
+//! - [`member_tracker`]: builds a snapshot from gossip and links. It is pure, like its components: [`orbweb_members::stall`] (detects stalls of
 //!   this process), [`fresh_gossip`] (when it serves again after one),
 //!   [`liveness`] (which nodes are live), [`confirmed_deaths`] (which processes are confirmed dead), [`rejoin_barrier`]
 //!   (when lost members count again), [`links`] (which links this node reports), [`view_tracker`] (which nodes are in
 //!   the view), [`standby`] (which members own no slots), [`relay`] (which nodes are reached through others),
 //!   [`versions`] (the lowest protocol version), [`absent`] (members that have failed or left). It asks
-//!   [`orbweb_ownership::quorum`] whether this side of a partition may serve.
+//!   [`orbweb_members::quorum`] whether this side of a partition may serve.
 //! - [`seeds`]: resolves the seed addresses; [`discovery`]: which addresses to try next; [`transport`]: chitchat's socket;
 //!   `live_nodes`: the nodes that chitchat reports as live; `gossip`: the task.
 //! - [`cluster_state_builder`]: turns a snapshot into the cluster state for the state machines.

@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 
 use super::metadata::LINKS_MAX;
-use orbweb_ownership::view::NameHash;
+use orbweb_members::view::NameHash;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_protocol::time::Millis;
 

@@ -19,10 +19,10 @@ use super::standby::{ImpairmentTracker, LocalHealth, PROTOCOL_OF_DAMPED_STANDBY,
 use super::versions::VersionTracker;
 use super::view_tracker::{Eligible, ViewTracker};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::quorum::{Observation, Peer, Phase, Quorum, Verdict};
-use orbweb_ownership::serving::DEGRADED_AFTER_MS;
-use orbweb_ownership::stall::StallDetector;
-use orbweb_ownership::view::{Candidate, NameHash, View};
+use orbweb_members::quorum::{Observation, Peer, Phase, Quorum, Verdict};
+use orbweb_members::serving::DEGRADED_AFTER_MS;
+use orbweb_members::stall::StallDetector;
+use orbweb_members::view::{Candidate, NameHash, View};
 use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::identity::{ClusterId, DiskId, Identity};
 use orbweb_protocol::ids::NodeId;
@@ -199,7 +199,7 @@ impl MemberTracker {
             }
     }
 
-    /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`orbweb_ownership::stall::TICK_MS`].
+    /// Builds the current snapshot. This or [`MemberTracker::is_throttled`] must be called at least every [`orbweb_members::stall::TICK_MS`].
     pub fn observe(&mut self, now: Millis, inputs: Inputs<'_>) -> Snapshot {
         self.last_snapshot_at = now;
         let had_late_tick = self.observe_stalls(now);

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use super::standby::Impairment;
 use orbweb_config::ZONE_BYTES_MAX;
-use orbweb_ownership::quorum::QuorumState;
-use orbweb_ownership::view::{IncarnationHash, Links, NameHash};
+use orbweb_members::quorum::QuorumState;
+use orbweb_members::view::{IncarnationHash, Links, NameHash};
 use orbweb_protocol::identity::ClusterId;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::Headroom;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::metadata::MemberState;
 use super::snapshot::LiveMember;
-use orbweb_ownership::view::{Links, NameHash};
+use orbweb_members::view::{Links, NameHash};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 
 /// Maximum number of relays kept per member: enough to have a fallback when one fails.

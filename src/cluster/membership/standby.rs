@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::snapshot::LiveMember;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::view::View;
+use orbweb_members::view::View;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::Millis;
 

@@ -6,7 +6,7 @@
 //! the same view. Pure.
 use std::collections::BTreeMap;
 
-use orbweb_ownership::view::{Candidate, IncarnationHash, View};
+use orbweb_members::view::{Candidate, IncarnationHash, View};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::Millis;
 
@@ -182,7 +182,7 @@ impl ViewTracker {
 mod tests {
     use super::*;
     use crate::fixtures::live_member;
-    use orbweb_ownership::view::{Links, NameHash};
+    use orbweb_members::view::{Links, NameHash};
 
     /// The tracker of node `a`. Node names are single letters, and all nodes are linked with each other. All nodes in
     /// the view observe the same as `a`. In these tests, the view has only the trusted nodes.

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::shared::Shared;
+use orbweb_members::state::ClusterState;
 use orbweb_ownership::PreparedWrite;
 use orbweb_ownership::headroom::MemoryBreakdown;
 pub use orbweb_ownership::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_ownership::owner::SlotCounters;
 use orbweb_ownership::replication_report::ReplicationReport;
-use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::backend::EventBatch;
 pub use orbweb_protocol::backend::REDELIVERY_MS;
 use orbweb_protocol::channel::{Channel, ChannelOptions};

@@ -22,7 +22,7 @@ use crate::channel_stats::PublicationCounter;
 use crate::event::{Action, Event, Reply, Request, RequestId, RequestKind};
 use crate::router::{self, Router};
 use duplicates::Duplicates;
-use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_ownership::fanout::{FanoutRequest, KeyState};
 use orbweb_ownership::output::Output;
 use orbweb_ownership::owner::Ownership;

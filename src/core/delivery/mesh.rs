@@ -10,11 +10,11 @@ use crate::event::{
     ShardId,
 };
 use crate::state_machine::{Settings, StateMachine};
-use orbweb_ownership::placement::Ring;
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::state::ClusterState;
-use orbweb_ownership::view::{Member, NameHash, View};
-use orbweb_ownership::zones::Zones;
+use orbweb_members::placement::Ring;
+use orbweb_members::serving::Serving;
+use orbweb_members::state::ClusterState;
+use orbweb_members::view::{Member, NameHash, View};
+use orbweb_members::zones::Zones;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, NodeId, NodeName, Position};

@@ -129,7 +129,6 @@
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods)]
 
-mod cluster;
 mod data;
 pub mod mutant;
 pub mod owner;
@@ -137,8 +136,6 @@ mod procedures;
 mod slot;
 pub mod validate;
 
-pub use cluster::departures::DEPARTURE_TTL_MS;
-pub use cluster::{placement, quorum, restart, serving, stall, state, view, zones};
 pub use data::{slot_data, stream, user, values};
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, fanout, pull, replay, replication_report, restore, webhooks};

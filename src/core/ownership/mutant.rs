@@ -3,8 +3,6 @@
 orbweb_protocol::rules! {
     /// An owner refuses a key that the layout in its slot places elsewhere.
     CheckPlacement = "check-placement",
-    /// A large slot has a spare replica, so that its writes wait for no copy after a failure.
-    SpareReplica = "spare-replica",
     /// A large slot returns to its preferred owner only when that has a current replica.
     ReturnAfterCopy = "return-after-copy",
     /// A leaving owner doesn't register a smaller replica set.
@@ -41,19 +39,12 @@ orbweb_protocol::rules! {
     RegisterBeforeRelease = "register-before-release",
     /// Nothing is acknowledged before the required number of replicas has stored it.
     AckAfterReplication = "ack-after-replication",
-    /// A slot whose replicas would share a zone gets one more in another zone.
-    Zones = "zones",
     /// A change is committed only when nodes of two zones store it.
     CommitInTwoZones = "commit-in-two-zones",
     /// The registered replicas of a slot's values are in two zones.
     ReplicaSetInTwoZones = "replica-set-in-two-zones",
-    /// The substitute for an unresponsive follower is in another zone than the owner.
-    SubstituteInOtherZone = "substitute-in-other-zone",
     /// A retried operation is acknowledged only when enough replicas have stored it.
     DedupAfterReplication = "dedup-after-replication",
-    /// An acknowledgement needs the configured replication factor, even if the view is smaller. `Serving` lists the
-    /// exceptions.
-    FixedReplicationFactor = "fixed-replication-factor",
     /// A node claims only while it may serve.
     ClaimWhenServing = "claim-when-serving",
     /// A node claims slots of live owners only once its view is stable.
@@ -124,8 +115,6 @@ orbweb_protocol::rules! {
     ForgottenForkIsGap = "forgotten-fork-is-gap",
     /// A client gets no pages of a stream that contain what it has seen on a fork.
     NoPagesWithRepeats = "no-pages-with-repeats",
-    /// A node whose own ticks are late doesn't declare other nodes dead.
-    DetectOwnStall = "detect-own-stall",
     /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.
     MergeBothBranches = "merge-both-branches",
     /// A position is resolved by its epoch and its offset, not by its offset alone.
@@ -142,8 +131,6 @@ orbweb_protocol::rules! {
     NewOwnerChecksConnections = "new-owner-checks-connections",
     /// After a full cluster restart, the next epoch of a slot is higher than all earlier ones.
     EpochFloor = "epoch-floor",
-    /// After a full cluster restart, a node waits for the others before it uses the data on its disk.
-    WaitForOthers = "wait-for-others",
     /// Data on a disk ages by the time for which its cluster has run without it.
     DiskDataAges = "disk-data-ages",
     /// With `data_sync = "0s"`, a node counts a change as stored only once it is on its disk.
@@ -186,13 +173,6 @@ orbweb_protocol::rules! {
     CheckGuards = "check-guards",
     /// A job stays in its queue until its worker acknowledges it.
     JobsAreLeased = "jobs-are-leased",
-    /// A joining node immediately counts towards the quorum: a node that serves with too few replicas must see half of
-    /// the counted nodes.
-    JoiningNodesCount = "joining-nodes-count",
-    /// With `partition = "serve"`, a new node takes the place of a missing member.
-    ReplaceMissingMembers = "replace-missing-members",
-    /// With `partition = "majority"`, the members agree on that at once.
-    ReplaceMissingVoters = "replace-missing-voters",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",
     /// With `data_sync = "0s"`, a disk learns that the last change of values is committed.
@@ -201,18 +181,6 @@ orbweb_protocol::rules! {
     ConfirmAfterPause = "confirm-after-pause",
     /// With `partition = "majority"`, a value table replaces one that is too old to compare.
     MajorityHasOneHistory = "majority-has-one-history",
-    /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
-    OutnumberSeeds = "outnumber-seeds",
-    /// While members are missing, a restarted node doesn't count towards a majority.
-    RestartedDontVote = "restarted-dont-vote",
-    /// Nodes that remember no membership have a majority only if they are as many as `bootstrap_expect`.
-    BootstrapExpect = "bootstrap-expect",
-    /// A new member set counts alone only once the nodes that know it have a majority of each earlier one.
-    JointMajority = "joint-majority",
-    /// A node with a disk accepts a new member set only once it has stored it.
-    StoreMembership = "store-membership",
-    /// A member with a disk stays in the membership if its removal doesn't make the majority smaller.
-    RetainMembers = "retain-members",
     /// A leaving node stays until the others have a majority without it.
     LeaveAfterCommit = "leave-after-commit",
     /// With `partition = "majority"`, a node with a disk confirms a promise or a replica set only once it has stored it.
@@ -223,14 +191,10 @@ orbweb_protocol::rules! {
     MarkUncleanFailover = "mark-unclean-failover",
     /// A new replica set commits an empty change before its first write.
     ConfirmNewSet = "confirm-new-set",
-    /// A node without a stable membership takes over from a leaving one.
-    SucceedLeavingNode = "succeed-leaving-node",
     /// A later duplicate of a refused operation on values doesn't run.
     RefusedStaysRefused = "refused-stays-refused",
     /// An owner reports a key as expired only once its replicas have deleted it.
     ExpiryIsLogged = "expiry-is-logged",
-    /// A node counts towards the majority of an owner only after it has joined.
-    JoinBeforeCounting = "join-before-counting",
     /// The fingerprint of a slot covers the idempotency keys that the slot has seen.
     KeysAreCompared = "keys-are-compared",
     /// A field isn't resurrected if a replica doesn't have it although the replica's change ranges include the field's
@@ -274,10 +238,6 @@ ChannelsOvertakeValues = "channels-overtake-values",
     StoreReceipts = "store-receipts",
     /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
     RevokeSnapshot = "revoke-snapshot",
-    /// A node acknowledges with fewer replicas only if it sees half of the members.
-    DegradedNeedsHalf = "degraded-needs-half",
-    /// A disk's vote passes to a new name only when a majority has made that name a member.
-    VoteNeedsConsent = "vote-needs-consent",
     /// A merge rolls transactions back only to a table that has all changes from before the split.
     RollbackNeedsSharedPast = "rollback-needs-shared-past",
     /// A side with less than half of the members never resumes without missing values.
@@ -292,8 +252,6 @@ ChannelsOvertakeValues = "channels-overtake-values",
     RelayAfterLease = "relay-after-lease",
     /// A node whose subscriptions the owner doesn't know gets all publications without history.
     RelayToUnreported = "relay-to-unreported",
-    /// A node that stalls again and again keeps serving.
-    ServeWhileStarved = "serve-while-starved",
     /// Replicas recognise the operations of a missing node for as long as it may retry them.
     RememberMissingRequesters = "remember-missing-requesters",
     /// In a cluster with revocations, a slot without its latest values admits no user.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::cluster::state::ClusterState;
 use super::data::slot_data::SlotData;
 use super::procedures::claim::Claims;
 use super::procedures::eviction::Eviction;
@@ -27,6 +26,7 @@ use super::slot::presence::SessionSettings;
 use super::slot::state::{Role, SlotState};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::registry::are_still_missing;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::headroom::Headroom;

@@ -11,6 +11,7 @@ pub mod lazy_free;
 pub mod membership;
 pub mod mutant;
 pub mod queue_pool;
+pub mod serving;
 pub mod slot_set;
 pub mod small_map;
 pub mod time;

@@ -1,5 +1,5 @@
 //! The membership of a cluster, and a node's votes, as gossip and the disk carry them.
-//! `orbweb_ownership::quorum` has the rules.
+//! `orbweb_members::quorum` has the rules.
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -59,6 +59,13 @@ impl Membership {
     /// Whether a majority has agreed on it, so that its node has a vote.
     pub fn is_agreed(&self) -> bool {
         self.committed > 0 && !self.sets.is_empty()
+    }
+
+    /// The members of all sets together with these nodes, sorted.
+    pub fn names_with<'a>(&self, others: impl IntoIterator<Item = &'a NodeName>) -> Names {
+        let counted = self.sets.iter().flat_map(|set| &set.names).copied();
+        let all: BTreeSet<_> = others.into_iter().map(NameHash::of).chain(counted).collect();
+        all.into_iter().collect()
     }
 }
 

@@ -23,7 +23,7 @@ use thiserror::Error;
 
 use crate::identity::Identity;
 use crate::ids::{Epoch, NodeName, Slot};
-use crate::membership::{MemberAddress, Membership, NameHash, Names, StoredRevocations, Votes};
+use crate::membership::{MemberAddress, Membership, Names, StoredRevocations, Votes};
 use crate::peer::{Change, SlotSnapshot};
 pub use segment::{SIGNATURE_BYTES, SegmentReader, append, has_signature};
 
@@ -196,9 +196,7 @@ impl Members {
 
     /// The nodes of both lists, and of the membership.
     pub fn name_hashes(&self) -> Names {
-        let counted = self.membership.sets.iter().flat_map(|set| &set.names).copied();
-        let all: BTreeSet<_> = self.all().into_iter().map(NameHash::of).chain(counted).collect();
-        all.into_iter().collect()
+        self.membership.names_with(self.all())
     }
 
     /// The records that store these lists.

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use orbweb_gateway::Rebalancer;
+use orbweb_members::serving::Decision;
 use orbweb_membership::Snapshot;
-use orbweb_ownership::serving::Decision;
 
 /// A shorter partition closes nobody. By this time, load balancers have seen that the node isn't ready.
 const EVACUATE_AFTER: Duration = Duration::from_secs(10);

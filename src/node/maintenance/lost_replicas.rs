@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use orbweb_members::state::ClusterState;
 use orbweb_membership::Snapshot;
 use orbweb_membership::absent::Standing;
-use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::faults::{Fault, Faults};
@@ -87,10 +87,10 @@ fn failed(before: &ClusterState, after: &ClusterState) -> BTreeSet<Incarnation> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use orbweb_members::placement::Placement;
+    use orbweb_members::serving::Serving;
+    use orbweb_members::view::View;
     use orbweb_membership::fixtures::live_member;
-    use orbweb_ownership::placement::Placement;
-    use orbweb_ownership::serving::Serving;
-    use orbweb_ownership::view::View;
 
     /// What is logged if a cluster of four shrinks to these sizes, one after the other.
     fn logged(sizes: &[u128], interval_ms: u64) -> Vec<String> {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use orbweb_api::NodeReport;
 use orbweb_delivery::event::StateMachineStatus;
-use orbweb_ownership::state::ClusterState;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_transport::DialFailure;
 

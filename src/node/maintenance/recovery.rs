@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use orbweb_api::{NodeContext, NodeReport, NodeState};
+use orbweb_members::quorum::Verdict;
+use orbweb_members::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_membership::MemberState;
-use orbweb_ownership::quorum::Verdict;
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_protocol::ids::NodeName;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;

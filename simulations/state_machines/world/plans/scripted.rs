@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, ensure};
 
 use orbweb_delivery::event::{Event, TICK_MS};
-use orbweb_ownership::serving::Serving;
+use orbweb_members::serving::Serving;
 use orbweb_protocol::ids::{Incarnation, Slot};
 
 use super::plan::{ClusterSpec, Fault, Plan, Step, Writers};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use orbweb_ownership::serving::DEGRADED_AFTER_MS;
-use orbweb_ownership::state::ClusterState;
+use orbweb_members::serving::DEGRADED_AFTER_MS;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::link::PROTOCOL_MIN;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS};

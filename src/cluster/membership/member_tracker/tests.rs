@@ -5,9 +5,9 @@ use crate::config::StoredMembers;
 use crate::fixtures::live_member;
 use crate::rejoin_barrier::WAIT_ROUNDS_MAX;
 use crate::standby::Impairment;
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::stall::TICK_MS;
-use orbweb_ownership::view::NameHash;
+use orbweb_members::serving::Serving;
+use orbweb_members::stall::TICK_MS;
+use orbweb_members::view::NameHash;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::membership::MemberAddress;
 use orbweb_protocol::reachability::PortStatus;
@@ -306,7 +306,7 @@ fn lost_members_are_dial_targets_until_they_return_or_expire() {
     assert_eq!(targets(fixture.observe_after(TICK_MS)), [(3, true), (2, true), (9, false)]);
     fixture.observations.pop();
     assert_eq!(targets(fixture.run_for(300)).len(), 3);
-    fixture.run_for(orbweb_ownership::quorum::STABLE_AFTER_MS + 5_000);
+    fixture.run_for(orbweb_members::quorum::STABLE_AFTER_MS + 5_000);
     fixture.now = fixture.now + crate::absent::DIAL_TTL_MS;
     assert_eq!(targets(fixture.run_for(300)), [(3, true), (9, false)]);
 }

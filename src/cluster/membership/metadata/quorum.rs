@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::{MetadataError, encode_list, invalid_value, parse_list};
-use orbweb_ownership::quorum::{
+use orbweb_members::quorum::{
     Durability, MemberSet, Membership, NAMES_MAX, NameHash, Names, QuorumState, REMOVED_MAX,
     SETS_MAX,
 };

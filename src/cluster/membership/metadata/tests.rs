@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use super::quorum::MEMBERSHIP;
 use super::*;
-use orbweb_ownership::quorum::{Durability, MemberSet, Membership, REMOVED_MAX};
+use orbweb_members::quorum::{Durability, MemberSet, Membership, REMOVED_MAX};
 
 fn sample_metadata() -> MemberMetadata {
     MemberMetadata {

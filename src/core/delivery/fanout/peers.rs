@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Context;
 use super::missed::Missed;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_protocol::ids::{Incarnation, NodeName};
 use orbweb_protocol::peer::{FanoutMessage, Lane, PROTOCOL_OF_MISSED_CHANNELS, PeerFrame};
 use orbweb_protocol::reliable_channel::{

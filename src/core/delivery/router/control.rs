@@ -20,7 +20,7 @@ use super::search::BROADCAST_TIMEOUT_MS;
 use crate::event::{Action, Delivery, DeliveryBody, RemoteRequestId, Reply, RequestId, ShardId};
 use crate::interest::Interests;
 use crate::operations::{Destination, OPERATION_TIMEOUT_MS};
-use orbweb_ownership::state::ClusterState;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, NodeName};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
 use crate::event::{Reply, RequestId};
+use orbweb_members::state::ClusterState;
 use orbweb_ownership::backoff::Backoff;
-use orbweb_ownership::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;

@@ -48,10 +48,10 @@ use crate::event::{OutgoingFrame, Recover, Reply, Request, RequestId, RequestKin
 use crate::mesh::{Mesh, MeshConfig, RESTART_OFFSET, name, view};
 use crate::operations::{OPERATION_TIMEOUT_MS, SLOT_OPERATIONS_MAX};
 use crate::router::{QUERIES_MAX, QUERY_BYTES_MAX};
-use orbweb_ownership::placement::Placement;
-use orbweb_ownership::serving::Serving;
-use orbweb_ownership::state::ClusterState;
-use orbweb_ownership::view::NameHash;
+use orbweb_members::placement::Placement;
+use orbweb_members::serving::Serving;
+use orbweb_members::state::ClusterState;
+use orbweb_members::view::NameHash;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;

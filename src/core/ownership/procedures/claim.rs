@@ -22,7 +22,6 @@ use rand::rngs::StdRng;
 
 use super::pull::Pulls;
 use super::slots::Slots;
-use crate::cluster::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
@@ -31,6 +30,7 @@ use crate::slot::state::{Role, SlotState};
 pub use acceptor::{IncomingPrepare, LocalInterest};
 use backoff::ClaimBackoff;
 use debounce::Debounce;
+use orbweb_members::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::ranges_by_term;
 use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions};

@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::backoff::Backoff;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::values::OwnedValues;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{
     KnownReplicaSet, Lane, PeerFrame, RangeTerm, Registration, ReplicaSet, SlotEpoch,

@@ -4,7 +4,6 @@ mod scan;
 use std::ops::{Index, IndexMut};
 use std::sync::{Arc, OnceLock};
 
-use crate::cluster::departures::MissingDataWindow;
 use crate::data::slot_data::SlotData;
 use crate::slot::log::Log;
 use crate::slot::node_state::{NodeState, SlotContext};
@@ -12,6 +11,7 @@ use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::{PromiseResult, RequesterInterest, Role, SlotState};
 use crate::slot::values::KEYS_PER_CHANGE;
+use orbweb_members::departures::MissingDataWindow;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest, SlotRange};
 use orbweb_protocol::peer::{ranges, ranges_by_term};

@@ -3,11 +3,11 @@
 //! acknowledged or will be.
 use std::collections::BTreeMap;
 
-use crate::cluster::state::ClusterState;
 use crate::data::slot_data::{DataCounts, DataSize};
 use crate::slot::node_state::NodeState;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::values::Growth;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::cluster::departures::Departures;
-use crate::cluster::state::ClusterState;
 use crate::slot::counters::SlotCounters;
 use crate::slot::headroom::SlotMemory;
 use crate::slot::journal::Journal;
@@ -19,6 +17,8 @@ use crate::slot::refusals::RefusedOperations;
 use crate::slot::registry::{LearnedSet, ReplicaSetRegistry};
 use crate::slot::transit::Transit;
 use crate::slot::votes::VoteJournal;
+use orbweb_members::departures::Departures;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};

@@ -2,8 +2,8 @@
 //! the user's record.
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
-use crate::cluster::departures::REJOIN_WINDOW_MS;
 use crate::mutant::{Rule, is_disabled};
+use orbweb_members::departures::REJOIN_WINDOW_MS;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::time::Millis;

@@ -7,7 +7,7 @@ mod waits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::state::ClusterState;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Epoch, NodeId, Slot};
 use orbweb_protocol::peer::ReplicaSet;
 use orbweb_protocol::time::Millis;

@@ -7,10 +7,10 @@
 //! A node sends no probes while its peers respond promptly.
 use std::collections::BTreeMap;
 
-use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::backoff::Backoff;
 use crate::slot::output::Output;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;

@@ -1,7 +1,7 @@
 //! Publications without history arrive once and in order, through stalls and failures of their owner.
 use super::*;
 use crate::fanout::PUBLICATION_TTL_MS;
-use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_protocol::peer::{MISSED_CHANNELS_MAX, PROTOCOL_OF_MISSED_CHANNELS};
 
 const ACKNOWLEDGED: Reply = Reply::Published { position: None, copies: 0 };

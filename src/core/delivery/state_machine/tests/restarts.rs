@@ -2,7 +2,7 @@
 use super::journal::Disks;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
-use orbweb_ownership::DEPARTURE_TTL_MS;
+use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_ownership::restore::StoredSlot;
 use orbweb_protocol::value::ValueSettings;
 

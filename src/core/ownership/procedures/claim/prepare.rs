@@ -1,6 +1,6 @@
 //! The `Prepare` request of a claim.
-use crate::cluster::state::ClusterState;
 use crate::slot::output::Output;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame, RangeTerm};
 

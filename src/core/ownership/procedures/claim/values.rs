@@ -13,15 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::SmallVec;
 
 use super::{Claim, Claims};
-use crate::cluster::departures::REJOIN_WINDOW_MS;
-use crate::cluster::names::{is_majority, sorted};
-use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::NodeState;
 use crate::slot::registry::{ReplicaSetRegistry, are_still_missing};
 use crate::slot::state::SlotState;
 use crate::slot::values::{OwnedValues, ValueSource};
+use orbweb_members::departures::REJOIN_WINDOW_MS;
+use orbweb_members::names::{is_majority, sorted};
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
 use orbweb_protocol::membership::{NameHash, Names, Predecessor};
 use orbweb_protocol::peer::{KnownReplicaSet, ReplicaSet};

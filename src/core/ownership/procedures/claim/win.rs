@@ -1,10 +1,10 @@
 //! Winning a claim. Nodes that were missing may still respond later.
 use super::stale_requests::StaleRequests;
-use crate::cluster::departures::REJOIN_WINDOW_MS;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::{ClaimStep, Output};
 use crate::slot::state::SlotState;
+use orbweb_members::departures::REJOIN_WINDOW_MS;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::Lane;
 use orbweb_protocol::time::Millis;

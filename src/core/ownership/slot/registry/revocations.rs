@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Age, ReplicaSetRegistry};
-use crate::cluster::state::ClusterState;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{KnownRevocations, ReplicaSet, RevocationLoss};
 use orbweb_protocol::time::Millis;

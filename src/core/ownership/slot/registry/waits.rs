@@ -1,8 +1,8 @@
 //! How long each slot has waited for the replicas of its set. That time travels with the set, so `values.replica_wait`
 //! ends even if the slot changes its owner more often.
 use super::ReplicaSetRegistry;
-use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{PROTOCOL_OF_REPLICA_WAIT, ReplicaSet};
 use orbweb_protocol::time::Millis;

@@ -1,13 +1,13 @@
 //! Serves queries from requesters: subscriptions, reads and presence. Only committed data is visible. A query for
 //! uncommitted data waits for the commit.
 use super::subscribe::Subscriber;
-use crate::cluster::state::ClusterState;
 use crate::data::stream::Stream;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::parked::OwnerRequest;
 use crate::slot::subscribers::PresenceStats;
 use crate::slot::values::OwnedValues;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};

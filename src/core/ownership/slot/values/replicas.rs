@@ -13,12 +13,12 @@
 use std::sync::Arc;
 
 use super::OwnedValues;
-use crate::cluster::state::ClusterState;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::log::{FOLLOWER_TIMEOUT_MS, FollowerProgress};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnerState;
 use crate::slot::registry::Loss;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, ReplicaSet, ValuesSnapshot};
 use orbweb_protocol::time::Millis;

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::OwnedValues;
-use crate::cluster::state::ClusterState;
 use crate::slot::log::DeferredResponse;
 use crate::slot::node_state::SlotContext;
+use orbweb_members::state::ClusterState;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::collection::{CollectionKind, EntryId};
 use orbweb_protocol::ids::Incarnation;

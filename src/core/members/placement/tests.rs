@@ -1,5 +1,5 @@
 //! Tests of placements: balance, slot movement, and the golden fixture.
-#[path = "../../../../../tests/bench/name_sets.rs"]
+#[path = "../../../../tests/bench/name_sets.rs"]
 mod name_sets;
 
 use std::fmt::Write as _;
@@ -8,10 +8,10 @@ use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
-use crate::cluster::view::Member;
-use orbweb_protocol::ids::{NodeId, SLOTS_DEFAULT};
+use crate::view::Member;
+use orbweb_primitives::ids::{NodeId, SLOTS_DEFAULT};
 
-const GOLDEN: &str = include_str!("../../../../../tests/fixtures/placement.txt");
+const GOLDEN: &str = include_str!("../../../../tests/fixtures/placement.txt");
 
 fn member(name: &str, incarnation: u128, weight: u16) -> Member {
     let name = name.parse().unwrap();

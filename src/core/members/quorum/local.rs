@@ -1,10 +1,10 @@
 //! Changes the membership with `partition = "serve"`. Each node follows its own view. Too many members only make it
 //! wait, so it adds them at once, and removes missing ones late, or when new nodes have taken their places.
 use super::{Count, MemberSet, Membership, Names, Observation, Peer, Phase, Quorum, member_sets};
-use crate::cluster::names::{contains, sorted};
-use crate::cluster::serving::{Decision, decide};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::time::Millis;
+use crate::names::{contains, sorted};
+use crate::serving::{Decision, decide};
+use orbweb_primitives::time::Millis;
 
 #[cfg(test)]
 mod tests;

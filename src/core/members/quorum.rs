@@ -9,16 +9,15 @@ mod local;
 
 use std::collections::BTreeSet;
 
-use crate::cluster::names::{contains, sorted};
-use crate::cluster::serving::{
+use crate::mutant::{Rule, is_disabled};
+use crate::names::{contains, sorted};
+use crate::serving::{
     DEGRADED_AFTER_MS, Decision, MemberSets, Policy, Serving, Side, WaitReason, decide,
 };
-use crate::cluster::view::View;
-use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::disk::Members;
-use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
-pub use orbweb_protocol::membership::{MemberSet, Membership, NameHash, Names};
-use orbweb_protocol::time::Millis;
+use crate::view::View;
+use orbweb_primitives::ids::{Incarnation, NodeId, NodeName};
+pub use orbweb_primitives::membership::{MemberSet, Membership, NameHash, Names};
+use orbweb_primitives::time::Millis;
 
 /// How long the view must stay unchanged before missing members are removed.
 pub const STABLE_AFTER_MS: u64 = 10_000;
@@ -205,21 +204,26 @@ impl Quorum {
         Self { policy, ..Self::default() }
     }
 
-    /// Gives the node a disk, from which it has read these members.
+    /// Gives the node a disk, from which it has read a membership and the names of the nodes that it `knew`.
     #[must_use]
-    pub fn with_disk(self, stored: &Members, former_name: Option<&NodeName>) -> Self {
-        let names = stored.name_hashes();
+    pub fn with_disk(
+        self,
+        stored: &Membership,
+        knew: BTreeSet<&NodeName>,
+        former_name: Option<&NodeName>,
+    ) -> Self {
+        let names = stored.names_with(knew.iter().copied());
         let had_peer = names.len() > 1;
-        let membership = match self.policy.needs_majority && stored.membership.is_agreed() {
-            true => stored.membership.clone(),
+        let membership = match self.policy.needs_majority && stored.is_agreed() {
+            true => stored.clone(),
             false => Membership::local(names),
         };
 
         Self {
             membership,
-            saved: Some(stored.membership.sets.clone()),
+            saved: Some(stored.sets.clone()),
             former_name: former_name.map(NameHash::of),
-            unseen: stored.all().into_iter().cloned().collect(),
+            unseen: knew.into_iter().cloned().collect(),
             had_peer,
             ..self
         }

@@ -1,7 +1,7 @@
 //! Decides when a node that starts with data stops waiting for the rest of its cluster.
-use crate::cluster::quorum::Verdict;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::ids::NodeName;
+use crate::quorum::Verdict;
+use orbweb_primitives::ids::NodeName;
 
 /// Another live node, as it has responded to the starting one.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use std::ops::Range;
 use hashring::HashRing;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cluster::view::View;
-use crate::cluster::zones::Zones;
-use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
+use crate::view::View;
+use crate::zones::Zones;
+use orbweb_primitives::ids::{Incarnation, NodeName, Slot};
 
 #[cfg(test)]
 mod tests;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::names::{Names, contains, count_in, is_majority};
 use crate::mutant::{Rule, is_disabled};
-pub use orbweb_protocol::status::Serving;
+use crate::names::{Names, contains, count_in, is_majority};
+pub use orbweb_primitives::serving::Serving;
 
 /// How long a node waits for missing members before it acknowledges with fewer replicas. A paused process or a
 /// restarted peer is back sooner.

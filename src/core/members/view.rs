@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use orbweb_protocol::ids::{Incarnation, NodeId};
-pub use orbweb_protocol::membership::NameHash;
+use orbweb_primitives::ids::{Incarnation, NodeId};
+pub use orbweb_primitives::membership::NameHash;
 
 #[cfg(test)]
 mod tests;

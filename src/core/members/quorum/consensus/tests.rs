@@ -2,11 +2,10 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::cluster::quorum::{NameHash, Phase, QuorumState, STABLE_AFTER_MS};
-use crate::cluster::serving::Policy;
-use crate::cluster::view::{Member, View};
-use orbweb_protocol::disk::Members;
-use orbweb_protocol::ids::NodeId;
+use crate::quorum::{NameHash, Phase, QuorumState, STABLE_AFTER_MS};
+use crate::serving::Policy;
+use crate::view::{Member, View};
+use orbweb_primitives::ids::NodeId;
 
 /// Nodes with single-letter names. Each receives the gossip of the others on its side.
 struct Nodes {
@@ -27,10 +26,6 @@ fn id(name: char) -> NodeId {
 
 fn new_quorum(bootstrap_expect: Option<usize>) -> Quorum {
     Quorum::new(Policy { needs_majority: true, bootstrap_expect, ..Policy::default() })
-}
-
-fn stored(membership: &Membership) -> Members {
-    Members { membership: membership.clone(), ..Members::default() }
 }
 
 impl Nodes {
@@ -101,7 +96,7 @@ impl Nodes {
     fn restart(&mut self, names: &str) {
         for name in names.chars() {
             let quorum = match self.disks.get(&name) {
-                Some(disk) => new_quorum(self.expected).with_disk(&stored(disk), None),
+                Some(disk) => new_quorum(self.expected).with_disk(disk, [].into(), None),
                 None => new_quorum(self.expected),
             };
             self.quorums.insert(name, quorum);
@@ -114,7 +109,7 @@ impl Nodes {
             let disk = self.disks[&original].clone();
             self.quorums.insert(
                 copy,
-                new_quorum(self.expected).with_disk(&stored(&disk), Some(&id(original).name)),
+                new_quorum(self.expected).with_disk(&disk, [].into(), Some(&id(original).name)),
             );
             self.disks.insert(copy, disk);
         }

@@ -10,11 +10,11 @@ use super::{
     Count, Durability, MemberSet, Membership, NAMES_MAX, Names, Observation, Peer, Quorum,
     REMOVED_MAX, SETS_MAX, is_quorum, member_sets, with_state,
 };
-use crate::cluster::names::{contains, is_majority, sorted};
-use crate::cluster::serving::{Decision, WaitReason, decide};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::time::Millis;
+use crate::names::{contains, is_majority, sorted};
+use crate::serving::{Decision, WaitReason, decide};
+use orbweb_primitives::ids::Incarnation;
+use orbweb_primitives::time::Millis;
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 //! A node on a busy machine stalls all the time. It keeps serving, and waits longer for its peers, as in Lifeguard
 //! (Dadgar, Phillips and Currey, 2018).
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::time::Millis;
+use orbweb_primitives::time::Millis;
 
 /// How often the detector expects to be called, in milliseconds.
 pub const TICK_MS: u64 = 50;

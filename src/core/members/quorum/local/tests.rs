@@ -1,10 +1,9 @@
 //! Tests of when a node with `partition = "serve"` may serve: each rule, and when it stops applying.
 use super::*;
-use crate::cluster::quorum::{NameHash, QuorumState, STABLE_AFTER_MS, Verdict};
-use crate::cluster::serving::{DEGRADED_AFTER_MS, DegradedPolicy, Policy, Serving};
-use crate::cluster::view::{Member, View};
-use orbweb_protocol::disk::Members;
-use orbweb_protocol::ids::{Incarnation, NodeId};
+use crate::quorum::{NameHash, QuorumState, STABLE_AFTER_MS, Verdict};
+use crate::serving::{DEGRADED_AFTER_MS, DegradedPolicy, Policy, Serving};
+use crate::view::{Member, View};
+use orbweb_primitives::ids::{Incarnation, NodeId};
 
 /// The quorum of the node `a`, and its inputs. Each letter of a text is a node.
 #[derive(Default)]
@@ -62,11 +61,9 @@ impl Harness {
     }
 
     fn restores(&mut self, names: &str) {
-        let stored = Members {
-            stable: names.chars().map(|name| id(name).name).collect(),
-            ..Members::default()
-        };
-        self.quorum = self.quorum.clone().with_disk(&stored, None);
+        let knew: Vec<_> = names.chars().map(|name| id(name).name).collect();
+        self.quorum =
+            self.quorum.clone().with_disk(&Default::default(), knew.iter().collect(), None);
     }
 
     /// Observes these nodes until they are the members.

@@ -2,13 +2,13 @@
 //! with data that no node here has.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::state::ClusterState;
-use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::FailedMember;
-use orbweb_protocol::time::Millis;
+use crate::state::ClusterState;
+use orbweb_primitives::frames::FailedMember;
+use orbweb_primitives::ids::Incarnation;
+use orbweb_primitives::time::Millis;
 
 /// How long a failed node counts as one that may come back with unknown data.
-pub(crate) const REJOIN_WINDOW_MS: u64 = 5_000;
+pub const REJOIN_WINDOW_MS: u64 = 5_000;
 /// How long a departure is remembered.
 pub const DEPARTURE_TTL_MS: u64 = 2 * REJOIN_WINDOW_MS;
 /// For this long after the replication factor is raised, some slots may still have the old number of replicas. Most new
@@ -21,7 +21,7 @@ const KNOWN_MAX: usize = 1_024;
 
 /// Recent departures and returns of nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Departures {
+pub struct Departures {
     observed: BTreeMap<Incarnation, Departure>,
     /// When members failed, as reported by other nodes.
     reported: BTreeMap<Incarnation, Millis>,
@@ -41,12 +41,12 @@ pub(crate) struct Departures {
 
 /// Until when unreachable nodes may come back with data that a slot's new owner doesn't have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct MissingDataWindow {
+pub struct MissingDataWindow {
     /// Until this time, any unreachable node may come back with data that is unknown here.
-    pub(crate) incomplete_until: Millis,
+    pub incomplete_until: Millis,
     /// Until this time, as many members are unreachable as a slot may have replicas. They may have all replicas of an
     /// acknowledged write.
-    pub(crate) committed_missing_until: Millis,
+    pub committed_missing_until: Millis,
 }
 
 /// The departure of one node.
@@ -61,19 +61,14 @@ struct Departure {
 
 impl Departures {
     /// Records that a node has departed.
-    pub(crate) fn record_departure(
-        &mut self,
-        node: Incarnation,
-        cluster: &ClusterState,
-        now: Millis,
-    ) {
+    pub fn record_departure(&mut self, node: Incarnation, cluster: &ClusterState, now: Millis) {
         let was_member = cluster.view.contains(node);
         self.observed.insert(node, Departure { at: now, was_member, first_reported_at: None });
     }
 
     /// Records that these nodes have appeared, for the first time or again. Discards old departures, and those of nodes
     /// that are back.
-    pub(crate) fn record_arrivals(
+    pub fn record_arrivals(
         &mut self,
         arrived: &[Incarnation],
         cluster: &ClusterState,
@@ -99,27 +94,27 @@ impl Departures {
 
     /// Whether this node saw another one depart and hasn't seen it since. Old departures are discarded only when the
     /// cluster state changes.
-    pub(crate) fn has(&self, node: Incarnation) -> bool {
+    pub fn has(&self, node: Incarnation) -> bool {
         self.observed.contains_key(&node)
     }
 
     /// The nodes whose departure this node has seen or heard of.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = Incarnation> {
+    pub fn nodes(&self) -> impl Iterator<Item = Incarnation> {
         self.observed.keys().chain(self.reported.keys()).copied()
     }
 
     /// Whether such a node was still in the view when it departed.
-    pub(crate) fn has_member(&self, node: Incarnation) -> bool {
+    pub fn has_member(&self, node: Incarnation) -> bool {
         self.observed.get(&node).is_some_and(|departure| departure.was_member)
     }
 
     /// Whether any node that was ever seen is gone, however long ago.
-    pub(crate) fn has_lost_any(&self, cluster: &ClusterState) -> bool {
+    pub fn has_lost_any(&self, cluster: &ClusterState) -> bool {
         !self.known.is_subset(&cluster.live)
     }
 
     /// How long a dead requester has been gone, counted from the first call for it.
-    pub(crate) fn absent_ms(&mut self, requester: Incarnation, now: Millis) -> u64 {
+    pub fn absent_ms(&mut self, requester: Incarnation, now: Millis) -> u64 {
         if self.absent_since.len() > KNOWN_MAX {
             self.absent_since.clear();
         }
@@ -127,7 +122,7 @@ impl Departures {
     }
 
     /// Returns the dead ones among these requesters, if a scan is due.
-    pub(crate) fn sweep(
+    pub fn sweep(
         &mut self,
         requesters: impl Iterator<Item = Incarnation>,
         cluster: &ClusterState,
@@ -145,24 +140,24 @@ impl Departures {
 
     /// Whether the sender of a request has departed after sending it at `since`. The request is then dropped: if the
     /// sender is alive, it retries.
-    pub(crate) fn departed_since(&self, from: Incarnation, since: Millis) -> bool {
+    pub fn departed_since(&self, from: Incarnation, since: Millis) -> bool {
         self.observed.get(&from).is_some_and(|departure| since <= departure.at)
     }
 
     /// Whether members became unreachable recently without a graceful leave.
-    pub(crate) fn has_recent_failures(&self, now: Millis) -> bool {
+    pub fn has_recent_failures(&self, now: Millis) -> bool {
         self.observed.values().any(|d| d.was_member && now.since(d.at) < DEPARTURE_TTL_MS)
     }
 
     /// Whether a node rejoined recently that may have continued independently.
-    pub(crate) fn has_recent_rejoin(&self, now: Millis) -> bool {
+    pub fn has_recent_rejoin(&self, now: Millis) -> bool {
         now < self.rejoined_until
     }
 
     /// Call this when a node reports a position that is unknown here. Returns whether the node may come from another
     /// side of a partition that continued independently: this node saw it become unreachable, and receives messages
     /// from it again, but doesn't list it as live yet.
-    pub(crate) fn may_have_diverged(&mut self, node: Incarnation, now: Millis) -> bool {
+    pub fn may_have_diverged(&mut self, node: Incarnation, now: Millis) -> bool {
         let departure = self.observed.get_mut(&node);
         let first_reported_at =
             departure.map(|departure| *departure.first_reported_at.get_or_insert(now));
@@ -172,7 +167,7 @@ impl Departures {
 
     /// The members that failed so recently that a claimant must take them into account. A node that left gracefully had
     /// no data that others are missing.
-    pub(crate) fn recent_failures(&self, now: Millis) -> Vec<FailedMember> {
+    pub fn recent_failures(&self, now: Millis) -> Vec<FailedMember> {
         let members = self.observed.iter().filter(|(_, departure)| departure.was_member);
         let seen = members.map(|(node, departure)| FailedMember {
             node: *node,
@@ -183,7 +178,7 @@ impl Departures {
 
     /// Merges the member failures that another node observed. This node may have been partitioned off at the time, or
     /// not started yet.
-    pub(crate) fn merge_reported(
+    pub fn merge_reported(
         &mut self,
         failed: &[FailedMember],
         me: Incarnation,
@@ -202,7 +197,7 @@ impl Departures {
     }
 
     /// Records the replication factor before and after a change of the cluster state.
-    pub(crate) fn record_replication_factor(&mut self, before: u8, after: u8, now: Millis) {
+    pub fn record_replication_factor(&mut self, before: u8, after: u8, now: Millis) {
         if before > 0 && after > before {
             let min_replicas = self.min_replicas(before.into(), now) as u8;
             self.previous_factor = Some((min_replicas, now + REPLICATION_GRACE_MS));
@@ -219,7 +214,7 @@ impl Departures {
     /// it may be missing acknowledged writes. Members that the claim has stopped waiting for (`skipped`) count as if
     /// they had failed just now: other nodes see them, so this node may be the one that was partitioned off while they
     /// continued.
-    pub(crate) fn missing_data_window(
+    pub fn missing_data_window(
         &self,
         copies: usize,
         skipped: &BTreeSet<Incarnation>,
@@ -249,8 +244,8 @@ impl Departures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::{Member, View};
-    use orbweb_protocol::ids::NodeId;
+    use crate::view::{Member, View};
+    use orbweb_primitives::ids::NodeId;
 
     #[test]
     fn a_slot_may_still_have_the_old_replica_count_after_the_factor_is_raised() {

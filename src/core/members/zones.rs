@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use orbweb_protocol::ids::Incarnation;
+use orbweb_primitives::ids::Incarnation;
 
 /// The zone of each node that has one. A node keeps its zone for as long as its process runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::cluster::placement::Placement;
-use crate::cluster::serving::Serving;
-use crate::cluster::view::{Member, NameHash, View};
-use crate::cluster::zones::Zones;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::ids::{Incarnation, NodeName, Slot};
+use crate::placement::Placement;
+use crate::serving::Serving;
+use crate::view::{Member, NameHash, View};
+use crate::zones::Zones;
+use orbweb_primitives::ids::{Incarnation, NodeName, Slot};
 
 /// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
 const GRANTORS_MIN: usize = 2;
@@ -36,7 +36,7 @@ pub struct ClusterState {
     /// Whether this node may claim slots and acknowledge writes, and with how many replicas.
     pub serving: Serving,
     /// The lowest protocol version of any member that is live or was seen recently. A feature compares it with the
-    /// version that introduced the feature ([`PROTOCOL_MAX`](orbweb_protocol::link::PROTOCOL_MAX) has the steps). It can
+    /// version that introduced the feature (`orbweb_protocol::link::PROTOCOL_MAX` has the steps). It can
     /// fall at any time, and is 0 until the node has first observed the cluster.
     pub protocol_version: u16,
     /// The names of the live nodes.
@@ -69,7 +69,7 @@ impl ClusterState {
 
     /// Whether the nodes that satisfy the predicate are a majority of each member set, or of the view if there
     /// is none. A node that is still joining doesn't count: it may have restarted and lost a promise.
-    pub(crate) fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
+    pub fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         let has_joined = |node| self.view.contains(node) || is_disabled(Rule::JoinBeforeCounting);
         self.meets_threshold(
             |node| is_counted(node) && has_joined(node),
@@ -78,7 +78,7 @@ impl ClusterState {
     }
 
     /// Whether all members satisfy the predicate.
-    pub(crate) fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
+    pub fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         self.meets_threshold(is_counted, |counted, all| counted == all)
     }
 
@@ -100,7 +100,7 @@ impl ClusterState {
     }
 
     /// Whether so many nodes are unreachable ([`Self::absent`]) that they may include all replicas of a slot.
-    pub(crate) fn may_miss_all_replicas(&self) -> bool {
+    pub fn may_miss_all_replicas(&self) -> bool {
         self.absent.len() >= self.replication_factor()
     }
 
@@ -110,18 +110,18 @@ impl ClusterState {
     }
 
     /// Whether a node is waiting to enter the view. A member on probation isn't: it may stay on standby for minutes.
-    pub(crate) fn has_newcomer(&self) -> bool {
+    pub fn has_newcomer(&self) -> bool {
         self.joining.iter().any(|member| !self.view.contains(member.id.incarnation))
     }
 
     /// The number of nodes that should store each slot, including its owner.
-    pub(crate) fn replication_factor(&self) -> usize {
+    pub fn replication_factor(&self) -> usize {
         usize::from(self.copies.max(1))
     }
 
     /// The number of nodes, including this one, that must store a write before this node acknowledges it. 0 means that
     /// it may neither acknowledge nor claim.
-    pub(crate) fn required_replicas(&self) -> usize {
+    pub fn required_replicas(&self) -> usize {
         let serving = if is_disabled(Rule::FixedReplicationFactor) {
             Serving::Degraded
         } else {
@@ -141,12 +141,12 @@ impl ClusterState {
     }
 
     /// Whether these nodes are in as many zones as a write needs.
-    pub(crate) fn satisfies_zones(&self, nodes: impl IntoIterator<Item = Incarnation>) -> bool {
+    pub fn satisfies_zones(&self, nodes: impl IntoIterator<Item = Incarnation>) -> bool {
         !self.requires_two_zones() || self.zones.span_two(nodes)
     }
 
     /// How many active members may fail together.
-    pub(crate) fn failure_domain_len(&self) -> usize {
+    pub fn failure_domain_len(&self) -> usize {
         if self.requires_two_zones() { self.placement.largest_zone() } else { 1 }
     }
 
@@ -156,7 +156,7 @@ impl ClusterState {
     }
 
     /// Whether a node is one of the [`Self::designated_replicas`] of a slot.
-    pub(crate) fn is_designated_replica(&self, node: Incarnation, slot: Slot) -> bool {
+    pub fn is_designated_replica(&self, node: Incarnation, slot: Slot) -> bool {
         self.designated_replicas(slot).any(|replica| replica == node)
     }
 
@@ -201,7 +201,7 @@ impl ClusterState {
 
     /// The [`Self::replication_targets`] of a large slot. They include *spare replicas*: whichever node fails, enough
     /// others have the slot, so that no write waits for a copy.
-    pub(crate) fn large_slot_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
+    pub fn large_slot_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
         let mut targets = self.replication_targets(owner, slot);
         let planned =
             self.with_spares_in(&self.planned, slot).into_iter().filter(|it| self.is_joining(*it));
@@ -248,7 +248,7 @@ impl ClusterState {
 
     /// The nodes that `owner` asks for a read lease. The lease confirms that it still owns a slot, and permits it to
     /// serve reads.
-    pub(crate) fn grantors(
+    pub fn grantors(
         &self,
         owner: Incarnation,
         slot: Slot,
@@ -259,7 +259,7 @@ impl ClusterState {
 
     /// The number of read lease grantors that must confirm an owner. Together with the owner, they are as many nodes as
     /// a claim needs. A smaller group could have been partitioned off while the others continued.
-    pub(crate) fn required_confirmations(&self) -> usize {
+    pub fn required_confirmations(&self) -> usize {
         let nodes = match self.required_replicas() {
             0 => self.replication_factor(),
             required => required,
@@ -269,7 +269,7 @@ impl ClusterState {
 
     /// The nodes to which `owner` replicates a slot: its followers by the placement, and joining nodes that will own or
     /// follow the slot.
-    pub(crate) fn replication_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
+    pub fn replication_targets(&self, owner: Incarnation, slot: Slot) -> Vec<Incarnation> {
         let others = |node: &Incarnation| *node != owner && self.is_live(*node);
         let copies = self.replication_factor();
         let mut targets: Vec<Incarnation> =

@@ -1,0 +1,46 @@
+//! This crate's rules for [mutation testing](orbweb_primitives::mutant).
+
+orbweb_primitives::rules! {
+    /// A large slot has a spare replica, so that its writes wait for no copy after a failure.
+    SpareReplica = "spare-replica",
+    /// A slot whose replicas would share a zone gets one more in another zone.
+    Zones = "zones",
+    /// The substitute for an unresponsive follower is in another zone than the owner.
+    SubstituteInOtherZone = "substitute-in-other-zone",
+    /// An acknowledgement needs the configured replication factor, even if the view is smaller. `Serving` lists the
+    /// exceptions.
+    FixedReplicationFactor = "fixed-replication-factor",
+    /// A node whose own ticks are late doesn't declare other nodes dead.
+    DetectOwnStall = "detect-own-stall",
+    /// After a full cluster restart, a node waits for the others before it uses the data on its disk.
+    WaitForOthers = "wait-for-others",
+    /// A joining node immediately counts towards the quorum: a node that serves with too few replicas must see half of
+    /// the counted nodes.
+    JoiningNodesCount = "joining-nodes-count",
+    /// With `partition = "serve"`, a new node takes the place of a missing member.
+    ReplaceMissingMembers = "replace-missing-members",
+    /// With `partition = "majority"`, the members agree on that at once.
+    ReplaceMissingVoters = "replace-missing-voters",
+    /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
+    OutnumberSeeds = "outnumber-seeds",
+    /// While members are missing, a restarted node doesn't count towards a majority.
+    RestartedDontVote = "restarted-dont-vote",
+    /// Nodes that remember no membership have a majority only if they are as many as `bootstrap_expect`.
+    BootstrapExpect = "bootstrap-expect",
+    /// A new member set counts alone only once the nodes that know it have a majority of each earlier one.
+    JointMajority = "joint-majority",
+    /// A node with a disk accepts a new member set only once it has stored it.
+    StoreMembership = "store-membership",
+    /// A member with a disk stays in the membership if its removal doesn't make the majority smaller.
+    RetainMembers = "retain-members",
+    /// A node without a stable membership takes over from a leaving one.
+    SucceedLeavingNode = "succeed-leaving-node",
+    /// A node counts towards the majority of an owner only after it has joined.
+    JoinBeforeCounting = "join-before-counting",
+    /// A node acknowledges with fewer replicas only if it sees half of the members.
+    DegradedNeedsHalf = "degraded-needs-half",
+    /// A disk's vote passes to a new name only when a majority has made that name a member.
+    VoteNeedsConsent = "vote-needs-consent",
+    /// A node that stalls again and again keeps serving.
+    ServeWhileStarved = "serve-while-starved",
+}
