@@ -32,6 +32,9 @@ const RULES: &[&[&str]] = &[
     orbweb_delivery::mutant::NAMES,
     orbweb_ownership::mutant::NAMES,
     orbweb_members::mutant::NAMES,
+    orbweb_streams::mutant::NAMES,
+    orbweb_users::mutant::NAMES,
+    orbweb_values::mutant::NAMES,
     orbweb_protocol::mutant::NAMES,
     orbweb_wal::mutant::NAMES,
 ];

@@ -132,7 +132,7 @@ enum SimEvent {
     StartWorkers,
     CollectionStep,
     FinishScript(Incarnation, Box<(ScriptJob, ScriptResult)>),
-    FinishWrite(Incarnation, Box<(ScriptJob, orbweb_ownership::PreparedWrite)>),
+    FinishWrite(Incarnation, Box<(ScriptJob, orbweb_values::large_write::PreparedWrite)>),
     /// The heartbeat of a long script.
     ContinueScript(Incarnation, Box<ScriptJob>),
     InvokeRandomOperation,

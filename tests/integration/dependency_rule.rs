@@ -11,8 +11,17 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// A layer may depend on itself and on later ones. `orbweb` is the root crate, and the others are directories of `src`.
 const LAYERS: [&str; 5] = ["orbweb", "frontends", "cluster", "support", "core"];
 /// Each may depend only on later ones.
-const CORE_CRATES: [&str; 6] =
-    ["delivery", "wal", "ownership", "members", "protocol", "primitives"];
+const CORE_CRATES: [&str; 9] = [
+    "delivery",
+    "wal",
+    "ownership",
+    "streams",
+    "users",
+    "values",
+    "members",
+    "protocol",
+    "primitives",
+];
 const HIDDEN_FROM_FRONTENDS: [&str; 5] = ["engine", "membership", "storage", "wal", "ownership"];
 const FRONTENDS_WITH_TRANSPORT: [&str; 2] = ["gateway", "gatewayworker"];
 

@@ -9,10 +9,10 @@ use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_members::serving::Serving;
 use orbweb_ownership::presence::SessionSettings;
 use orbweb_ownership::pull::PARTS_IN_FLIGHT;
-use orbweb_ownership::slot_data::SNAPSHOT_PART_BYTES;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Slot};
 use orbweb_protocol::message::Message;
+use orbweb_protocol::peer::SNAPSHOT_PART_BYTES;
 use orbweb_protocol::peer::{
     OperationBody, PeerFrame, RangeTerm, SlotPositions, SlotRange, Subscribed,
 };

@@ -8,9 +8,9 @@ use orbweb_config::value::{Raw, SettingValue};
 use orbweb_config::{
     self as config, Config, HostPort, MeshListen, Namespace, Partition, SecretString,
 };
-use orbweb_ownership::stream::READ_LEN_MAX;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
+use orbweb_streams::stream::READ_LEN_MAX;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

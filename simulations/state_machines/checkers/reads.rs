@@ -8,9 +8,9 @@
 //! - The old owner may miss what the new one acknowledged, as long as it is confirmed by a node that has not promised
 //!   the slot to another.
 //! - The new owner may miss what the old one acknowledged, if it cannot reach those replicas.
-use orbweb_ownership::stream::READ_LEN_MAX;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_streams::stream::READ_LEN_MAX;
 
 use super::promises::PromiseChecker;
 use crate::channel_clients::ChannelClients;

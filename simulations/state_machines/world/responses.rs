@@ -5,10 +5,10 @@ use rand::Rng;
 
 use orbweb_delivery::event::{Delivery, DeliveryBody, Reply, RequestId};
 use orbweb_members::serving::Serving;
-use orbweb_ownership::stream::READ_LEN_MAX;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
 use orbweb_protocol::message::Publication;
+use orbweb_streams::stream::READ_LEN_MAX;
 
 use super::backend::has_publication_webhook;
 use super::clients::PendingRequest;

@@ -246,8 +246,8 @@ fn limits_table() -> String {
             "clients that presence lists in a channel",
             format!(
                 "{} or {}",
-                ownership::subscribers::PRESENCE_CLIENTS_MAX,
-                mib(ownership::subscribers::PRESENCE_BYTES_MAX)
+                orbweb_users::subscribers::PRESENCE_CLIENTS_MAX,
+                mib(orbweb_users::subscribers::PRESENCE_BYTES_MAX)
             ),
             "the rest isn't listed",
         ),
@@ -302,7 +302,7 @@ fn limits_table() -> String {
         ),
         (
             "idempotency keys per slot within 5 minutes",
-            ownership::slot_data::IDEMPOTENCY_KEYS_MAX.to_string(),
+            orbweb_streams::idempotency::IDEMPOTENCY_KEYS_MAX.to_string(),
             "error 111",
         ),
         (
@@ -335,7 +335,7 @@ fn limits_table() -> String {
         ("ids in `users` of a call", api::USERS_MAX.to_string(), "error 106"),
         (
             "publications in one history reply of the server API",
-            format!("{} or {}", api::HISTORY_MAX, mib(ownership::stream::READ_BYTES_MAX)),
+            format!("{} or {}", api::HISTORY_MAX, mib(orbweb_streams::stream::READ_BYTES_MAX)),
             "paginate with `since`",
         ),
         (

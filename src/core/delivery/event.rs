@@ -7,7 +7,6 @@ use smallvec::SmallVec;
 
 use super::shared::Shared;
 use orbweb_members::state::ClusterState;
-use orbweb_ownership::PreparedWrite;
 use orbweb_ownership::headroom::MemoryBreakdown;
 pub use orbweb_ownership::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_ownership::owner::SlotCounters;
@@ -29,6 +28,7 @@ use orbweb_protocol::user::UserState;
 use orbweb_protocol::value::{
     ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,
 };
+use orbweb_values::large_write::PreparedWrite;
 
 /// Identifies a gateway shard: a thread that serves a subset of the connections. The server API has a shard id of its
 /// own.

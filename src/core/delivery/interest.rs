@@ -9,14 +9,14 @@ use smallvec::SmallVec;
 use super::channel_stats::TopChannels;
 use super::event::{RequestId, ShardId};
 use super::member_list::MemberList;
-use orbweb_ownership::subscribers::{interest_digest, members_digest, positions_digest};
-use orbweb_ownership::user::combine_user_digests;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Position, Slot};
 use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::peer::{ChannelInterest, ChannelSummary};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
+use orbweb_users::record::combine_user_digests;
+use orbweb_users::subscribers::{interest_digest, members_digest, positions_digest};
 
 /// The maximum number of channels in a search result for the server API.
 pub const SEARCH_RESULTS_MAX: usize = 10_000;

@@ -7,7 +7,6 @@ use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
 use super::event::{Action, Event, Request, StateMachineStatus};
 use super::fanout::{self, Fanout};
 use super::router::{Context, Router};
-use orbweb_ownership::LargeWrite;
 use orbweb_ownership::disk::DiskState;
 use orbweb_ownership::headroom::MemoryUsage;
 use orbweb_ownership::output::Output;
@@ -22,6 +21,7 @@ use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueSettings, ValueState};
+use orbweb_values::large_write::LargeWrite;
 
 /// Capacity that the frame buffers keep between events.
 const FRAME_BUFFER_CAPACITY: usize = 256;

@@ -136,9 +136,8 @@ mod procedures;
 mod slot;
 pub mod validate;
 
-pub use data::{slot_data, stream, user, values};
+pub use data::slot_data;
 pub use procedures::claim::{IncomingPrepare, LocalInterest};
 pub use procedures::{disk, fanout, pull, replay, replication_report, restore, webhooks};
 pub use slot::log::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
-pub use slot::values::{LargeWrite, PreparedWrite};
-pub use slot::{backoff, counters, headroom, journal, output, parked, presence, subscribers};
+pub use slot::{backoff, counters, headroom, journal, output, parked, presence};

@@ -1,16 +1,12 @@
 //! This crate's rules for [mutation testing](orbweb_protocol::rules).
 
 orbweb_protocol::rules! {
-    /// An owner refuses a key that the layout in its slot places elsewhere.
-    CheckPlacement = "check-placement",
     /// A large slot returns to its preferred owner only when that has a current replica.
     ReturnAfterCopy = "return-after-copy",
     /// A leaving owner doesn't register a smaller replica set.
     LeaverKeepsReplicas = "leaver-keeps-replicas",
     /// An owner stops holding a slot for a follower whose pulls keep failing.
     LimitHandoverPulls = "limit-handover-pulls",
-    /// A node that gets no values, because it seemed to have them, checks that it still does.
-    VerifyOmittedTable = "verify-omitted-table",
     /// A change of values that is applied later than it was received is written to the disk again.
     JournalLateChanges = "journal-late-changes",
     /// A replay applies the changes that were written during a rewrite to its result.
@@ -55,12 +51,8 @@ orbweb_protocol::rules! {
     TargetedOwnerAnnouncement = "targeted-owner-announcement",
     /// A response to a claim lists the live nodes unless the claimant sees the same ones.
     ListLiveNodes = "list-live-nodes",
-    /// A stream's epoch changes with the first publication after a change of owner.
-    NewEpoch = "new-epoch",
     /// An epoch includes the incarnation that claimed it.
     IncarnationInEpoch = "incarnation-in-epoch",
-    /// A recreated stream gets an epoch that no stream had before.
-    IndexInEpoch = "index-in-epoch",
     /// A node doesn't drop a replica because the ring has changed.
     KeepOrphans = "keep-orphans",
     /// A claimant doesn't count a node as missing while snapshots arrive from it.
@@ -75,18 +67,8 @@ orbweb_protocol::rules! {
     ReportLoss = "report-loss",
     /// A new owner commits the changes that it inherited with a slot before it serves reads.
     CommitInheritedFirst = "commit-inherited-first",
-    /// If a field of a user's record was changed twice, the change with the later stamp wins.
-    LaterStampWins = "later-stamp-wins",
     /// A user without connections is marked offline only after a grace period.
     OfflineGracePeriod = "offline-grace-period",
-    /// A publication that a stream has evicted because of its limits isn't appended again.
-    EvictedStaysEvicted = "evicted-stays-evicted",
-    /// Publications with the same idempotency key are one message, even if several owners accepted them.
-    OneMessagePerKey = "one-message-per-key",
-    /// A stream remembers which publications the positions of a diverged branch referred to.
-    RememberForks = "remember-forks",
-    /// If a diverged branch has evicted publications, clients that follow the other branch are notified of the gap.
-    ReportGap = "report-gap",
     /// A stream records that a node has lost its position.
     RecordLostCatchUp = "record-lost-catch-up",
     /// A stream records that a client which subscribes again on its connection has lost its position.
@@ -95,32 +77,8 @@ orbweb_protocol::rules! {
     RecordLostResume = "record-lost-resume",
     /// The client continues only when that record is committed.
     CommitLossMarker = "commit-loss-marker",
-    /// It continues in a new epoch, which only the replicas with that record know.
-    EpochAfterLoss = "epoch-after-loss",
     /// Followers get the gaps before publications that are appended again together with these.
     ReplicateGaps = "replicate-gaps",
-    /// Publications that a client may have seen before it lost its position aren't delivered when the owner appends them again.
-    SkipReappendedRepeats = "skip-reappended-repeats",
-    /// Nor are they delivered when a merge puts them on the branch.
-    SkipMergedRepeats = "skip-merged-repeats",
-    /// Nor are they delivered if the history is too small to recognise them as repeats.
-    OverflowIsGap = "overflow-is-gap",
-    /// Nor are they delivered when the branch to which they were appended is merged into another one.
-    PassOnRepeats = "pass-on-repeats",
-    /// A branch that is merged a second time adds no publication that the history has evicted in between.
-    MergeOnce = "merge-once",
-    /// A client that has seen a publication on a fork doesn't get the one with the same idempotency key.
-    SeenKeyIsSeen = "seen-key-is-seen",
-    /// A client can't resume if the stream has forgotten which publications it saw on a fork.
-    ForgottenForkIsGap = "forgotten-fork-is-gap",
-    /// A client gets no pages of a stream that contain what it has seen on a fork.
-    NoPagesWithRepeats = "no-pages-with-repeats",
-    /// Merging two branches of a stream loses nothing: publications that only one has are appended to the other.
-    MergeBothBranches = "merge-both-branches",
-    /// A position is resolved by its epoch and its offset, not by its offset alone.
-    EpochInPosition = "epoch-in-position",
-    /// A removal from a history covers everything that precedes it in the replication log.
-    RemovalCoversLog = "removal-covers-log",
     /// A snapshot doesn't restore publications that were removed from a history.
     RemovedStaysRemoved = "removed-stays-removed",
     /// A webhook event is retained until the backend has acknowledged it.
@@ -137,18 +95,12 @@ orbweb_protocol::rules! {
     PersistFirst = "persist-first",
     /// The interest that a requester sends with its promise replaces its requests from before the claim.
     LatestInterest = "latest-interest",
-    /// If a value was changed twice, the change with the later stamp wins.
-    LaterValueWins = "later-value-wins",
     /// A retried operation on values gets its original reply, and doesn't run again.
     RetryGetsFirstReply = "retry-gets-first-reply",
     /// An owner returns a value only once it is committed.
     ValuesReadCommitted = "values-read-committed",
     /// An owner serves no values while all replicas of some of them may be missing.
     NoValuesWhileIncomplete = "no-values-while-incomplete",
-    /// A value table replaces an earlier one, including the uncommitted changes that only the earlier one has.
-    LaterHistoryWins = "later-history-wins",
-    /// A key isn't resurrected if a table doesn't have it although the table's history includes the key's change.
-    HistoryImpliesDeletions = "history-implies-deletions",
     /// An owner serves inherited values only once its replicas have them under its epoch.
     TakeOverFirst = "take-over-first",
     /// An owner relies on a replica set only once a majority has registered it.
@@ -169,18 +121,12 @@ orbweb_protocol::rules! {
     LeaseNeedsRegistration = "lease-needs-registration",
     /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
-    /// A transaction runs only if its guards match.
-    CheckGuards = "check-guards",
-    /// A job stays in its queue until its worker acknowledges it.
-    JobsAreLeased = "jobs-are-leased",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",
     /// With `data_sync = "0s"`, a disk learns that the last change of values is committed.
     StoreCommits = "store-commits",
     /// With `data_sync = "0s"`, the first write after a pause waits for the commit of an empty change.
     ConfirmAfterPause = "confirm-after-pause",
-    /// With `partition = "majority"`, a value table replaces one that is too old to compare.
-    MajorityHasOneHistory = "majority-has-one-history",
     /// A leaving node stays until the others have a majority without it.
     LeaveAfterCommit = "leave-after-commit",
     /// With `partition = "majority"`, a node with a disk confirms a promise or a replica set only once it has stored it.
@@ -193,17 +139,11 @@ orbweb_protocol::rules! {
     ConfirmNewSet = "confirm-new-set",
     /// A later duplicate of a refused operation on values doesn't run.
     RefusedStaysRefused = "refused-stays-refused",
-    /// An owner reports a key as expired only once its replicas have deleted it.
-    ExpiryIsLogged = "expiry-is-logged",
     /// The fingerprint of a slot covers the idempotency keys that the slot has seen.
     KeysAreCompared = "keys-are-compared",
     /// A field isn't resurrected if a replica doesn't have it although the replica's change ranges include the field's
     /// change.
     RangesImplyDeletions = "ranges-imply-deletions",
-    /// When two diverged value tables are merged, a conflicting transaction is rolled back as a whole.
-    AtomicRollback = "atomic-rollback",
-    /// A follower installs its owner's value table or keeps its own, and never merges the two by key.
-    OnlyOwnersMerge = "only-owners-merge",
     /// An owner exports nothing to a backup while only missing nodes may have some of its slot's data.
     ExportNeedsReplica = "export-needs-replica",
     /// A restored publication is appended only right after its predecessor.
@@ -216,10 +156,6 @@ orbweb_protocol::rules! {
     KeepTombstones = "keep-tombstones",
     /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
     UnknownSetWaits = "unknown-set-waits",
-    /// Two collections that were changed on both sides of a partition are merged member by member.
-    MergeMembers = "merge-members",
-    /// Every replica applies the removal of a member.
-    ReplicateRemovals = "replicate-removals",
     /// While a script runs, other writes to the values of its slot wait.
     ScriptLocksSlot = "script-locks-slot",
 /// A request for a channel doesn't wait behind requests for values.
@@ -238,8 +174,6 @@ ChannelsOvertakeValues = "channels-overtake-values",
     StoreReceipts = "store-receipts",
     /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
     RevokeSnapshot = "revoke-snapshot",
-    /// A merge rolls transactions back only to a table that has all changes from before the split.
-    RollbackNeedsSharedPast = "rollback-needs-shared-past",
     /// A side with less than half of the members never resumes without missing values.
     ResumeNeedsHalf = "resume-needs-half",
     /// Another side does so only after `values.replica_wait`.

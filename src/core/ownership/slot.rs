@@ -35,7 +35,6 @@ mod replication;
 mod requests;
 pub(crate) mod state;
 mod step_down;
-pub mod subscribers;
 mod takeover;
 pub(crate) mod transit;
 pub(crate) mod unsynced;

@@ -5,8 +5,6 @@ mod values;
 
 use thiserror::Error;
 
-use crate::data::slot_data::{EVENT_EPOCHS_MAX, EVENTS_MAX, RANGES_MAX, REMOVED_POSITIONS_MAX};
-use crate::data::stream::{EPOCH_HISTORY_LEN_MAX, FORK_POSITIONS_MAX, FORKS_MAX};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Position, Slot};
 use orbweb_protocol::peer::{
@@ -16,6 +14,10 @@ use orbweb_protocol::peer::{
     RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
 };
 use orbweb_protocol::user::{RecordField, Stamp, StampedChange, UserChange};
+use orbweb_streams::removals::REMOVED_POSITIONS_MAX;
+use orbweb_streams::stream::{EPOCH_HISTORY_LEN_MAX, FORK_POSITIONS_MAX, FORKS_MAX};
+use orbweb_users::events::{EVENT_EPOCHS_MAX, EVENTS_MAX};
+use orbweb_users::ranges::RANGES_MAX;
 
 /// Terms, offsets and indices stay below this, so that adding to them never overflows.
 pub(crate) const COUNTER_MAX: u64 = u64::MAX / 4;

@@ -8,6 +8,7 @@ pub use orbweb_primitives::ids::{
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use xxhash_rust::xxh3::Xxh3;
 
 /// The text isn't one that a [`StreamEpoch`] is displayed as.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -61,6 +62,16 @@ pub struct Position {
     pub epoch: StreamEpoch,
     /// Offset of the last publication seen; 0 = none yet.
     pub offset: u64,
+}
+
+impl Position {
+    /// Adds the position to a fingerprint.
+    pub fn hash_into(self, hash: &mut Xxh3) {
+        hash.update(&self.epoch.epoch.term.to_le_bytes());
+        hash.update(&self.epoch.epoch.owner.0.to_le_bytes());
+        hash.update(&self.epoch.index.to_le_bytes());
+        hash.update(&self.offset.to_le_bytes());
+    }
 }
 
 // Streams, snapshots and records contain many positions, so the size matters.

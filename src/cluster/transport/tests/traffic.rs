@@ -3,14 +3,14 @@ use super::*;
 use bytes::Bytes;
 
 use crate::frames::WireFrame;
-use orbweb_ownership::stream::{READ_BYTES_MAX, READ_LEN_MAX};
-use orbweb_ownership::subscribers::{
-    PRESENCE_BYTES_MAX, PRESENCE_CLIENTS_MAX, Subscribers, split_interest,
-};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Epoch, Position, Slot, StreamEpoch};
 use orbweb_protocol::message::{ClientInfo, DATA_BYTES_MAX, Message, Publication, TAG_BYTES_MAX};
 use orbweb_protocol::peer::{ChannelInterest, Response, SlotInterest};
+use orbweb_streams::stream::{READ_BYTES_MAX, READ_LEN_MAX};
+use orbweb_users::subscribers::{
+    PRESENCE_BYTES_MAX, PRESENCE_CLIENTS_MAX, Subscribers, split_interest,
+};
 use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]

@@ -3,11 +3,11 @@ use std::collections::BTreeMap;
 
 use super::{Context, ROUND_MS};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::slot_data::IDEMPOTENCY_TTL_MS;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::NumberedPublication;
 use orbweb_protocol::time::Millis;
+use orbweb_streams::idempotency::IDEMPOTENCY_TTL_MS;
 
 /// The recent deliveries, by publisher's node.
 #[derive(Debug, Default)]

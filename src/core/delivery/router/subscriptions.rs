@@ -9,8 +9,6 @@ use super::queries::{Purpose, Queries};
 use crate::event::{Reply, RequestId};
 use crate::interest::{Interest, Interests, PendingSubscriber, Subscriber};
 use crate::operations::Destination;
-use orbweb_ownership::subscribers::split_interest;
-use orbweb_ownership::user::user_digest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
@@ -21,6 +19,8 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserState;
+use orbweb_users::record::user_digest;
+use orbweb_users::subscribers::split_interest;
 
 /// The local subscriptions, and the state that keeps the owners in sync with them.
 #[derive(Debug, Default)]

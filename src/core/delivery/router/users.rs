@@ -7,12 +7,12 @@ use super::queries::{Purpose, Queries};
 use super::subscriptions::Subscriptions;
 use crate::event::DeliveryBody;
 use crate::operations::Destination;
-use orbweb_ownership::user::user_digest;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::message::Message;
 use orbweb_protocol::peer::{Query, Response};
 use orbweb_protocol::user::UserState;
+use orbweb_users::record::user_digest;
 
 impl Subscriptions {
     /// Queries the owner for the user state, unless such a query is already pending.

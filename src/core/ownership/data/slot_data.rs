@@ -10,7 +10,6 @@ mod events;
 mod export;
 mod idempotency;
 mod parts;
-mod ranges;
 mod records;
 mod removed;
 mod sized_map;
@@ -19,10 +18,6 @@ mod snapshot;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use crate::data::lazy_box::LazyBox;
-use crate::data::stream::Stream;
-use crate::data::user::UserRecord;
-use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
 use applied::AppliedOperations;
 pub use applied::GAPS_MAX;
@@ -30,11 +25,7 @@ pub use assembler::{AssembledPart, SnapshotAssembler};
 pub use changes::{ChangeSource, Committed, CommittedPublication, NewPublication};
 use detached::DetachedEntry;
 pub use detached::{BRANCHES_MAX, DETACHED_LIMIT_MIN};
-pub(crate) use digest::hash_position;
-use events::EventQueue;
-pub use events::{EVENT_EPOCHS_MAX, EVENTS_BYTES_MAX, EVENTS_MAX};
-use idempotency::IdempotencyKeys;
-pub use idempotency::{IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS};
+use orbweb_primitives::lazy_box::LazyBox;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{Message, OperationId};
@@ -42,15 +33,19 @@ use orbweb_protocol::peer::{ChannelInterest, LastPosition};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::ValueCounts;
+use orbweb_streams::idempotency::IdempotencyKeys;
+use orbweb_streams::removals::Removals;
+use orbweb_streams::stream::Stream;
+use orbweb_users::events::EventQueue;
+use orbweb_users::ranges::ChangeRanges;
+use orbweb_users::record::{RECORD_TTL_MIN_MS, UserRecord};
+use orbweb_values::table::{STALE_VALUES_MS, ValueTable};
 pub(crate) use parts::SnapshotParts;
-use ranges::ChangeRanges;
-pub use ranges::RANGES_MAX;
-pub use removed::REMOVED_POSITIONS_MAX;
-use removed::Removals;
-
-pub use orbweb_protocol::peer::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES};
 use sized_map::SizedMap;
 pub(crate) use snapshot::snapshot_bytes;
+
+// A former replica drops its records and its values together.
+const _: () = assert!(STALE_VALUES_MS == RECORD_TTL_MIN_MS);
 
 /// The data that a node stores for one slot.
 #[derive(Clone, Debug, Default)]
@@ -337,9 +332,7 @@ impl SlotData {
         if pruned {
             self.invalidate_digest();
         }
-        if self.keys.expire(now) {
-            self.prune_superseded_versions();
-        }
+        self.expire_keys(now);
         self.expire_removals(now);
         if let Some(values) = self.values.existing_mut() {
             values.expire_recent(now);

@@ -32,8 +32,9 @@ use backoff::ClaimBackoff;
 use debounce::Debounce;
 use orbweb_members::departures::{MissingDataWindow, REJOIN_WINDOW_MS};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::ranges_by_term;
-use orbweb_protocol::peer::{ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions};
+use orbweb_protocol::peer::{
+    ClaimResponse, SlotDigest, SlotEpoch, SlotInterest, SlotPositions, ranges_by_term,
+};
 use orbweb_protocol::time::Millis;
 use preemptors::Preemptors;
 use prepare::PrepareRequest;

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::slots::Slots;
 use crate::owner::Ownership;
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
@@ -12,8 +13,6 @@ use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
-
-use super::slots::Slots;
 
 /// The number of cached keys in a sample.
 const SAMPLE_KEYS: usize = 512;

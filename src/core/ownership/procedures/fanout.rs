@@ -9,12 +9,12 @@ use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::state::{Role, SlotState};
-use crate::slot::subscribers::RequesterNodes;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{NumberedPublication, PeerFrame, SlotEpoch};
 use orbweb_protocol::time::Millis;
+use orbweb_users::subscribers::RequesterNodes;
 
 /// A publication that a node has sent to this one as its owner.
 #[derive(Debug)]

@@ -14,8 +14,7 @@ use crate::slot::log::Log;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::ranges;
-use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotRange};
+use orbweb_protocol::peer::{Lane, PeerFrame, SlotPositions, SlotRange, ranges};
 use orbweb_protocol::time::Millis;
 
 /// How often an owner lists the slots that it holds. Each list may cause a claim.

@@ -1,13 +1,13 @@
 //! Reports on the values of all slots of this node: which slots have keys, and how much memory they use.
 use std::collections::BTreeMap;
 
-use crate::data::values::SpaceUsage;
 use crate::owner::Ownership;
 use crate::slot::state::SlotState;
 use crate::slot::values::ValuePhase;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{KeyCount, KeySpace, KeySummary, ValueUsage};
+use orbweb_values::table::SpaceUsage;
 
 /// The maximum number of expired keys that one summary examines. The counts include further ones until they are
 /// removed, as in Redis.

@@ -6,11 +6,10 @@ use crate::owner::Ownership;
 use crate::slot::lease::LEASE_MS;
 use crate::slot::node_lease::SentRequest;
 use crate::slot::output::Output;
-use crate::slot::parked::PARKED_TIMEOUT_MS;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::SlotTerm;
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::time::{Millis, PARKED_TIMEOUT_MS};
 
 /// If this process has handled no event for this long, it has stalled. Another node may have taken over its slots.
 const STALL_MS: u64 = 300;

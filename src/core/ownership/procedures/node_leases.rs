@@ -4,8 +4,7 @@ use crate::owner::Ownership;
 use crate::slot::output::Output;
 use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::ranges_by_term;
-use orbweb_protocol::peer::{Lane, PeerFrame, RangeTerm, SlotEpoch, SlotTerm};
+use orbweb_protocol::peer::{Lane, PeerFrame, RangeTerm, SlotEpoch, SlotTerm, ranges_by_term};
 use orbweb_protocol::time::Millis;
 
 // The owner's side.

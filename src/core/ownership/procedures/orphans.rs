@@ -8,11 +8,11 @@
 //! may have the only replica. Data that came from the preferred owner itself doesn't count.
 use std::collections::BTreeMap;
 
+use super::pull::NO_CLAIM;
 use super::slots::Slots;
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
-use crate::procedures::pull::NO_CLAIM;
 use crate::slot::node_state::NodeState;
 use crate::slot::output::Output;
 use crate::slot::pending::OrphanReportTimer;

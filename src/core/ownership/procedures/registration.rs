@@ -14,9 +14,9 @@ use crate::slot::values::OwnedValues;
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{
-    KnownReplicaSet, Lane, PeerFrame, RangeTerm, Registration, ReplicaSet, SlotEpoch,
+    KnownReplicaSet, Lane, PeerFrame, RangeTerm, Registration, ReplicaSet, SlotEpoch, ranges,
+    ranges_by_term,
 };
-use orbweb_protocol::peer::{ranges, ranges_by_term};
 use orbweb_protocol::time::Millis;
 
 /// The delay before an unacknowledged `Register` is sent again.

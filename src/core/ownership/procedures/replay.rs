@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::restore::StoredSlot;
 use crate::data::slot_data::{SlotData, SnapshotAssembler};
 use crate::mutant::{Rule, is_disabled};
-use crate::procedures::restore::StoredSlot;
 use crate::slot::follower::FollowerState;
+use orbweb_members::quorum::Membership;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::membership::{Membership, StoredRevocations, Votes};
+use orbweb_protocol::membership::{StoredRevocations, Votes};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::pull::ServedPulls;
 use super::slots::Slots;
-use crate::data::slot_data::SNAPSHOT_PART_BYTES;
 use crate::slot::follower::EARLY_DELIVERY_REPLICAS;
 use crate::slot::log::{Log, change_bytes};
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
-    Changes, FollowAck, FollowRequest, Lane, PeerFrame, SlotTail, TailAck,
+    Changes, FollowAck, FollowRequest, Lane, PeerFrame, SNAPSHOT_PART_BYTES, SlotTail, TailAck,
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;

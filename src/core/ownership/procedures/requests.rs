@@ -1,20 +1,21 @@
 //! Routes requests from requesters. The owner of a slot serves them. Other nodes redirect them to the owner, or park
 //! (queue) them while they claim the slot.
-use crate::data::lazy_box::HasEmpty as _;
-use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
 use crate::slot::state::Role;
-use crate::slot::values::{LargeWrite, OwnedValues, PreparedWrite};
+use crate::slot::values::OwnedValues;
+use orbweb_primitives::lazy_box::HasEmpty as _;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     KeySpace, ScriptJob, ScriptResult, ValueKey, ValueResponse, ValueState,
 };
+use orbweb_values::large_write::{LargeWrite, PreparedWrite};
+use orbweb_values::table::ValueTable;
 
 /// Where a request can be served.
 enum Route {

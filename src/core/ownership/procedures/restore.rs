@@ -2,12 +2,12 @@
 //! ordinary replica. Claims merge the data of all nodes.
 use super::disk::DiskState;
 use crate::data::slot_data::{SlotData, SnapshotAssembler, SnapshotParts};
-use crate::data::values::StoredValues;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::peer::{RecentChange, SlotSnapshot};
 use orbweb_protocol::time::Millis;
+use orbweb_values::table::StoredValues;
 
 /// How many parts of a snapshot one step restores. Gossip and links run between two steps.
 const PARTS_PER_STEP: usize = 8;

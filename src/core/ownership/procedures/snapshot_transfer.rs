@@ -2,8 +2,8 @@
 //! time.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::pull::{NO_CLAIM, Pulls};
 use crate::owner::Ownership;
-use crate::procedures::pull::{NO_CLAIM, Pulls};
 use crate::slot::output::Output;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{FollowAck, FollowRequest};

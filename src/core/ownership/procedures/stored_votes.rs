@@ -9,8 +9,7 @@ use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::membership::{
     Predecessor, PromisedSlots, SlotsWithLoss, StoredRevocations, Votes,
 };
-use orbweb_protocol::peer::KnownReplicaSet;
-use orbweb_protocol::peer::ranges;
+use orbweb_protocol::peer::{KnownReplicaSet, ranges};
 use orbweb_protocol::time::Millis;
 
 /// A node remembers this many of its latest runs. A replica set that it doesn't know yet may list one of them.

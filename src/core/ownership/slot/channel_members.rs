@@ -3,9 +3,9 @@
 //! works like going online and offline.
 use super::node_state::SlotContext;
 use super::presence::PresenceTracker;
-use super::subscribers::PresenceChange;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_users::subscribers::PresenceChange;
 
 impl PresenceTracker<'_, '_> {
     /// Notifies requesters that clients have `joined`, or have left, and syncs the presence entries of their users.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use super::node_state::SlotContext;
 use super::presence::PresenceTracker;
-use super::subscribers::Subscribers;
-use crate::data::user::UserRecord;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::user::UserChange;
+use orbweb_users::record::UserRecord;
+use orbweb_users::subscribers::Subscribers;
 
 /// The maximum number of connections in a user's record, including those that closed in the last few minutes. Further
 /// ones aren't reported to the backend until there is capacity again.

@@ -1,9 +1,9 @@
 //! The backups that are reading an owned slot. Each gets the values as they were at its first page, so it has every
 //! transaction completely or not at all, while writes go on.
 use crate::data::slot_data::SlotData;
-use crate::data::values::ValueTable;
 use orbweb_protocol::backup::{Cursor, ExportPage};
 use orbweb_protocol::time::Millis;
+use orbweb_values::table::ValueTable;
 
 /// The maximum number of backups that read one slot. A further one replaces the oldest, which then gets current values.
 const EXPORTS_MAX: usize = 4;

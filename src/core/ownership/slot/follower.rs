@@ -8,13 +8,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::node_state::{NodeState, SlotContext};
+use super::replica::Replica;
+use super::requests::delivery_frame;
+use super::state::SlotState;
 use crate::data::slot_data::{ChangeSource, Committed, CommittedPublication, SlotData};
-use crate::data::values::{StagedTable, ValueTable};
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::node_state::{NodeState, SlotContext};
-use crate::slot::replica::Replica;
-use crate::slot::requests::delivery_frame;
-use crate::slot::state::SlotState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::message::Message;
@@ -23,6 +22,7 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_values::table::{StagedTable, ValueTable};
 
 /// The maximum number of changes per slot that are tracked until their commit is known. Above it, the oldest are
 /// dropped from the list. If this node then claims the slot, it treats them as uncommitted, and commits them again

@@ -3,10 +3,9 @@
 //! acknowledged or will be.
 use std::collections::BTreeMap;
 
+use super::node_state::NodeState;
+use super::owned::{OwnedSlot, OwnerState};
 use crate::data::slot_data::{DataCounts, DataSize};
-use crate::slot::node_state::NodeState;
-use crate::slot::owned::{OwnedSlot, OwnerState};
-use crate::slot::values::Growth;
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
@@ -14,6 +13,7 @@ use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ValueCounts, ValueSettings};
+use orbweb_values::execution::Growth;
 
 /// The default share of values, in quarters of the memory for data. The rest stays for streams and users.
 const VALUES_SHARE: u64 = 3;

@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::log::change_bytes;
+use super::state::SlotState;
+use super::unsynced::UnsyncedAcks;
 use crate::data::slot_data::{SlotData, SnapshotParts, snapshot_bytes};
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::log::change_bytes;
-use crate::slot::state::SlotState;
-use crate::slot::unsynced::UnsyncedAcks;
 use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::membership::Votes;

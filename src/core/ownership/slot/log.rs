@@ -9,12 +9,11 @@ mod uncommitted;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::data::slot_data::ENTRY_OVERHEAD_BYTES;
 pub(crate) use followers::{FOLLOWER_TIMEOUT_MS, FollowerProgress, SyncState};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::peer::Change;
+use orbweb_protocol::peer::{Change, ENTRY_OVERHEAD_BYTES};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 pub(crate) use uncommitted::{DEFERRED_MAX, DeferredResponse, UncommittedChange, Waiters};

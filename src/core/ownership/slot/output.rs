@@ -1,9 +1,9 @@
 //! The output of the state machines: the frames to send, collected in order while an event is handled.
-use crate::slot::subscribers::RequesterNodes;
 use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::value::{ScriptJob, ValueKey};
+use orbweb_users::subscribers::RequesterNodes;
 
 /// A frame to send. This node itself may be one of the receivers.
 #[derive(Debug)]

@@ -7,8 +7,7 @@ use super::node_state::NodeState;
 use super::presence::DisconnectedUser;
 use super::replica::Replica;
 use super::requests::RequesterDigests;
-use super::subscribers::{RequesterNodes, Subscribers};
-use super::values::{IdleWorkers, OwnerValueState, PagedReads, RunningScript};
+use super::values::{OwnerValueState, RunningScript};
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_members::departures::MissingDataWindow;
@@ -18,6 +17,9 @@ use orbweb_protocol::peer::{ChangeRange, SlotTerm};
 use orbweb_protocol::small_map::SmallMap;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_users::subscribers::{RequesterNodes, Subscribers};
+use orbweb_values::paged_reads::PagedReads;
+use orbweb_values::workers::IdleWorkers;
 
 /// How long an owner keeps the tombstones of records for unreachable replicas: one day. Otherwise nodes that never
 /// return would cost memory forever.

@@ -2,8 +2,8 @@
 //! bounded. If the queue is full, the sender is notified and retries.
 use std::collections::{BTreeMap, VecDeque};
 
+use super::output::Output;
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::output::Output;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame, Query};
 pub use orbweb_protocol::time::PARKED_TIMEOUT_MS;

@@ -1,7 +1,7 @@
 //! Replies to other nodes. They are buffered while an event is handled, and sent after it.
 use std::collections::BTreeMap;
 
-use crate::slot::output::Output;
+use super::output::Output;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotEpoch, TailAck};
 

@@ -4,12 +4,12 @@
 use super::node_state::SlotContext;
 use super::owned::{OwnedSlot, OwnerState};
 use super::pending::PendingWork;
-use super::subscribers::Subscribers;
-use crate::data::user::UserRecord;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;
+use orbweb_users::record::UserRecord;
+use orbweb_users::subscribers::Subscribers;
 
 /// When users count as offline, and when their data is deleted. This must be the same on all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,12 +4,12 @@
 //! node has lost the slot and won it again.
 use std::collections::BTreeMap;
 
-use crate::data::values::REPLY_TTL_MS;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis};
+use orbweb_values::table::REPLY_TTL_MS;
 
 /// The sequence number and the error of the last refused operation, by slot and requester (the sending node).
 type LastRefused = BTreeMap<(Slot, Incarnation), (u64, ErrorCode)>;

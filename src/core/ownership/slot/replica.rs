@@ -17,12 +17,12 @@ use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use super::state::SlotState;
 use crate::data::slot_data::{ChangeSource, Committed, DataCounts, DataSize, SlotData};
-use crate::data::values::StagedTable;
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::lazy_free::free_later;
 use orbweb_protocol::peer::{Change, ChangeLink, ChannelInterest, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_values::table::StagedTable;
 
 /// The data of a slot. Most slots of an idle node have none.
 #[derive(Debug, Default)]

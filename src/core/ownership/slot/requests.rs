@@ -15,7 +15,6 @@ use super::output::Output;
 use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::{OwnedValues, scope};
-
 use crate::mutant::{Rule, is_disabled};
 pub(crate) use interest::RequesterDigests;
 pub(super) use operations::SequencedOperation;

@@ -1,19 +1,18 @@
 //! The state of one slot: the highest promise, this node's role, the data, and its handoff state. Promises are made
 //! only here, and never decrease. When a role ends, all of its state is dropped.
-
 use super::follower::FollowerState;
 use super::handoff::{HandoffState, ReportedReplica};
 use super::log::Log;
 use super::node_state::NodeState;
 use super::owned::{OwnedSlot, OwnerState};
 use super::replica::Replica;
-use super::subscribers::Subscribers;
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_members::departures::MissingDataWindow;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::ChannelInterest;
 use orbweb_protocol::time::Millis;
+use orbweb_users::subscribers::Subscribers;
 
 /// This node's role in a slot, with the state that it needs only in that role.
 #[derive(Debug, Default)]

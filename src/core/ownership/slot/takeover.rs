@@ -2,12 +2,11 @@
 //! have reported, and appends detached publications again. Nodes that were missing may report their interest later.
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
-
 use super::state::RequesterInterest;
-use super::subscribers::Subscribers;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::ChannelInterest;
+use orbweb_users::subscribers::Subscribers;
 
 impl OwnedSlot<'_> {
     /// Starts to own the slot. `interest`: what the requesters have reported.

@@ -7,9 +7,9 @@
 //! A node sends no probes while its peers respond promptly.
 use std::collections::BTreeMap;
 
+use super::backoff::Backoff;
+use super::output::Output;
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::backoff::Backoff;
-use crate::slot::output::Output;
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};

@@ -6,10 +6,10 @@
 //! the batch is synced, the node acknowledges the changes up to there to their owners.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::node_state::SlotContext;
+use super::output::Output;
+use super::state::SlotState;
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::node_state::SlotContext;
-use crate::slot::output::Output;
-use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{FollowAck, Lane, PeerFrame, TailAck};
 

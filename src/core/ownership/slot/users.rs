@@ -1,19 +1,16 @@
 //! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
 use super::log::Waiters;
-use super::node_state::NodeState;
-use super::node_state::SlotContext;
-use crate::data::user::StateParts;
-
+use super::node_state::{NodeState, SlotContext};
 use super::owned::OwnedSlot;
 use super::requests::SequencedOperation;
 use crate::data::slot_data::SlotData;
-use crate::data::user::{RECORD_TTL_MIN_MS, UserNotification, UserRecord};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{StampedChange, Status, UserChange, UserState};
+use orbweb_users::record::{RECORD_TTL_MIN_MS, StateParts, UserNotification, UserRecord};
 
 impl OwnedSlot<'_> {
     /// Applies an operation to a record, once.  `ttl_ms` is the history TTL of the

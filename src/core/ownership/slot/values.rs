@@ -1,12 +1,8 @@
 //! The owner's operations on values. It executes each request once, appends the result to the replication log together
 //! with the reply, and responds when that is committed. A request that changes nothing is logged, too: its reply may
 //! depend on uncommitted changes.
-mod draft;
-mod execution;
 mod large_write;
-mod member_draft;
 mod missing;
-mod paged_reads;
 mod reads;
 mod removal;
 mod replicas;
@@ -22,26 +18,24 @@ use super::log::Waiters;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use super::requests::SequencedOperation;
-use crate::data::lazy_box::HasEmpty;
-use crate::data::values::{REPLY_TTL_MS, ValueTable};
 use crate::mutant::{Rule, is_disabled};
-pub(crate) use execution::Growth;
-use execution::{Executed, Execution, WriteMode};
-pub use large_write::{LargeWrite, PreparedWrite};
-use large_write::{Parts, WriteSizes};
+use large_write::write_sizes;
+use orbweb_primitives::lazy_box::HasEmpty;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{PROTOCOL_OF_PATCHES, ValueKey, ValueRequest};
-pub(crate) use paged_reads::PagedReads;
+use orbweb_values::execution::{Executed, Execution, WriteMode};
+use orbweb_values::large_write::{Parts, set_index};
+use orbweb_values::table::{REPLY_TTL_MS, ValueTable};
+use orbweb_values::workers::ready_for_workers;
 pub(super) use reads::scope;
 pub(crate) use removal::KEYS_PER_CHANGE;
 pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
 pub(crate) use scripts::RunningScript;
 use scripts::ScriptPhase;
-pub(crate) use workers::IdleWorkers;
 
 /// The owner's handle to the values of a slot.
 pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);
@@ -142,7 +136,7 @@ impl OwnedValues<'_, '_> {
             Some(ScriptPhase::Prepared(write)) => {
                 let mut executed = write.executed?;
                 if write.parts.is_none() {
-                    large_write::set_index(&mut executed.change, self.0.next_stamp().index);
+                    set_index(&mut executed.change, self.0.next_stamp().index);
                 }
                 (executed, write.parts)
             }
@@ -155,7 +149,7 @@ impl OwnedValues<'_, '_> {
                     &mut executed,
                     self.table(),
                     self.0.next_stamp().index,
-                    WriteSizes::of(cx),
+                    write_sizes(cx),
                 );
                 (executed, parts)
             }
@@ -165,7 +159,8 @@ impl OwnedValues<'_, '_> {
 
         let Executed { reply, mut change, expired, .. } = executed;
         let has_workers = self.0.state.workers.is_some();
-        let ready: SmallVec<[_; 1]> = workers::ready(&change).take_while(|_| has_workers).collect();
+        let ready: SmallVec<[_; 1]> =
+            ready_for_workers(&change).take_while(|_| has_workers).collect();
         change.replies =
             smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
         let waiters = match parts {

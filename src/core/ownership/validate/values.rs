@@ -2,7 +2,6 @@
 use super::{
     COUNTER_MAX, InvalidFrame, NODES_MAX, check_slot_ranges, check_stamp, ensure, is_valid_epoch,
 };
-use crate::data::values::REPLY_TTL_MS;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::peer::{
     ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, TableChange, VersionVector,
@@ -12,6 +11,7 @@ use orbweb_protocol::peer::{
     TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
 };
 use orbweb_protocol::value::{Patch, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueRequest};
+use orbweb_values::table::REPLY_TTL_MS;
 
 pub(super) fn check_request(
     request: &ValueRequest,

@@ -80,7 +80,7 @@ fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
     let digest = data(&mesh).expect("a replica").digest();
     let slots = vec![AckedOrphan { slot, digest, is_full_replica: false }];
     mesh.inject_frame(follower, owner, PeerFrame::OrphanAck { slots });
-    let deadline = mesh.now + 2 * orbweb_ownership::values::STALE_VALUES_MS;
+    let deadline = mesh.now + 2 * orbweb_values::table::STALE_VALUES_MS;
     while has_lock(&mesh) && mesh.now < deadline {
         mesh.run(20);
     }

@@ -1,7 +1,7 @@
 //! A slot moves to another owner, and its publications and subscribers move with it.
 use super::*;
-use orbweb_ownership::slot_data::SNAPSHOT_PART_BYTES;
 use orbweb_protocol::backend::{EventFilter, EventKind};
+use orbweb_protocol::peer::SNAPSHOT_PART_BYTES;
 
 /// A cluster state with `members` in its view. The `non_members` are alive and own no slots.
 pub(super) fn cluster_state_event(

@@ -3,12 +3,12 @@ use super::removal::remove;
 use super::*;
 use orbweb_ownership::journal::BUFFER_BYTES_MAX;
 use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::disk::{FORMAT, Record, SegmentHeader, SegmentReader, append};
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::user::{Stamp, StampedChange};
+use orbweb_users::record::RECORD_TTL_MIN_MS;
 
 /// The journal file of each node.
 pub(super) struct Disks(pub(super) BTreeMap<Incarnation, Vec<u8>>);

@@ -2,13 +2,13 @@
 //! gives them another view.
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
-use orbweb_ownership::user::RECORD_TTL_MIN_MS;
 use orbweb_protocol::peer::{AckedOrphan, Operation};
 use orbweb_protocol::status::MissingValues;
 use orbweb_protocol::value::{
     CacheRule, Transaction, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueSettings,
     ValueStep,
 };
+use orbweb_users::record::RECORD_TTL_MIN_MS;
 
 /// Five nodes that store a lock held by "a", in the preference order of its slot.
 fn five_nodes_with_lock() -> (Mesh, [Incarnation; 5]) {

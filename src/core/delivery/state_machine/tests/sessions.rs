@@ -1,8 +1,8 @@
 //! The positions in a user's record, and where they start a subscription.
 use super::*;
-use orbweb_ownership::user::FIELDS_MAX;
 use orbweb_protocol::peer::Replay;
 use orbweb_protocol::user::{ATTRIBUTES_MAX, CLIENT_ATTRIBUTES_MAX, PositionField};
+use orbweb_users::record::FIELDS_MAX;
 
 /// Subscribes to alice's inbox, and unsubscribes again.
 fn visit(mesh: &mut Mesh, node: Incarnation, recover: Recover) -> Subscribed {

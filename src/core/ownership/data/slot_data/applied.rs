@@ -2,7 +2,7 @@
 //! response, so an owner must know whether it was applied, even if no other trace of it is left.
 use std::collections::BTreeMap;
 
-use crate::data::lazy_box::{HasEmpty, LazyBox};
+use orbweb_primitives::lazy_box::{HasEmpty, LazyBox};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::small_map::SmallMap;

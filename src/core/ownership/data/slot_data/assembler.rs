@@ -1,8 +1,8 @@
 //! Reassembles streams, records and value tables that are too large for one snapshot part. The node that pulls a
 //! snapshot does this, and feeds in the parts in the order in which `SlotData::snapshot_parts` produced them.
-use crate::data::values::ValueTable;
 use orbweb_protocol::peer::{RecordsPart, SlotSnapshot, StreamSnapshot, TablePart, UserSnapshot};
 use orbweb_protocol::time::Millis;
+use orbweb_values::table::ValueTable;
 
 /// Buffers chunks until the rest arrives. Chunks can't be merged one by one: the beginning of a diverged branch carries
 /// too little information, and half a table could contain half a transaction.

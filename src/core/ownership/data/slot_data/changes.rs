@@ -1,19 +1,19 @@
 //! Applies and commits the changes of a slot's replication log: on the owner, on its followers, and in a replay of the
 //! disk.
-use orbweb_protocol::backend::EventFilter;
 use std::sync::Arc;
 
 use super::SlotData;
 use super::detached::{Appended, DetachedEntry};
-use crate::data::stream::{Entry, Stream};
-use crate::data::user::UserNotification;
 use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::{Message, OperationId, Publication};
 use orbweb_protocol::peer::{Change, EntrySnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_streams::stream::{Entry, Stream};
+use orbweb_users::record::UserNotification;
 
 /// Where a change comes from. A filter selects the webhook events that a change of a user's record creates.
 #[derive(Clone, Copy, Debug)]
@@ -124,7 +124,9 @@ impl SlotData {
                 self.applied.record(operation);
                 let position = entry.publication.position();
                 let ttl_ms = options.history_ttl_ms;
-                self.keys.record(channel, key.clone(), operation, position, ttl_ms, now);
+                if let Some(key) = key {
+                    self.keys.record(channel, key.clone(), operation, position, ttl_ms, now);
+                }
                 let entry = match self.streams.get_mut(channel) {
                     Some(mut stream) => {
                         stream.set_options(*options);

@@ -4,11 +4,11 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::SlotData;
-use crate::data::stream::{Entry, HISTORY_SIZE_MAX, Stream};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::time::Millis;
+use orbweb_streams::stream::{Entry, HISTORY_SIZE_MAX, Stream};
 
 /// The limit on a channel's detached publications, as a multiple of its `history_size`: this many sides of a partition
 /// may each have appended independently. Above it, the earliest are dropped. The stream would drop them anyway once all

@@ -18,9 +18,9 @@ impl SlotData {
         let mut hash = Xxh3::new();
         for (channel, stream) in self.streams.iter() {
             hash.update(channel.as_str().as_bytes());
-            hash_position(&mut hash, stream.position());
+            stream.position().hash_into(&mut hash);
             stream.gaps().for_each(|gap_end| hash.update(&gap_end.to_le_bytes()));
-            stream.fork_positions().for_each(|position| hash_position(&mut hash, position));
+            stream.fork_positions().for_each(|position| position.hash_into(&mut hash));
         }
         for OperationId { requester, number } in self.applied.last_operations() {
             hash.update(&requester.0.to_le_bytes());
@@ -40,11 +40,11 @@ impl SlotData {
         self.ranges.hash_into(&mut hash);
         for (channel, position) in self.removed.positions() {
             hash.update(channel.as_str().as_bytes());
-            hash_position(&mut hash, position);
+            position.hash_into(&mut hash);
         }
         for Stamp { epoch, index } in self.events.stamps() {
             let epoch = StreamEpoch { epoch, index };
-            hash_position(&mut hash, Position { epoch, offset: 0 });
+            Position { epoch, offset: 0 }.hash_into(&mut hash);
         }
         hash.digest()
     }
@@ -52,12 +52,4 @@ impl SlotData {
     pub(super) fn invalidate_digest(&mut self) {
         self.digest.take();
     }
-}
-
-/// Adds a position to a fingerprint.
-pub(crate) fn hash_position(hash: &mut Xxh3, position: Position) {
-    hash.update(&position.epoch.epoch.term.to_le_bytes());
-    hash.update(&position.epoch.epoch.owner.0.to_le_bytes());
-    hash.update(&position.epoch.index.to_le_bytes());
-    hash.update(&position.offset.to_le_bytes());
 }

@@ -2,18 +2,19 @@
 //! the slot.
 //!
 //! Uncommitted changes are included: a follower may have acknowledged them already.
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::ControlFlow;
+use std::ops::ControlFlow::{Break, Continue};
 
-use super::{ENTRY_OVERHEAD_BYTES, SlotData};
-use crate::data::stream::Stream;
-use crate::data::values::ValueTable;
-use orbweb_protocol::backup::{Content, Cursor, Entry, ExportPage, PAGE_BYTES};
+use super::SlotData;
+use orbweb_protocol::backup::{Content, Cursor, Entry, ExportPage};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
-use orbweb_protocol::collection::{Collection, Member};
-use orbweb_protocol::peer::FieldSnapshot;
+use orbweb_protocol::collection::{Collection, Member, PAGE_BYTES};
+use orbweb_protocol::peer::{ENTRY_OVERHEAD_BYTES, FieldSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{TokenRevocation, UserChange, is_reserved};
 use orbweb_protocol::value::{StoredValue, ValueKey};
+use orbweb_streams::stream::Stream;
+use orbweb_values::table::ValueTable;
 
 impl SlotData {
     /// The page that starts at a cursor, with the values of `table`.

@@ -2,14 +2,14 @@
 //! no step depends on the size of the table.
 use std::collections::VecDeque;
 
-use super::SNAPSHOT_PART_BYTES;
-use crate::data::values::{TableReader, ValueTable};
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{
-    ChangeRange, RecentChange, RecordsPart, ReplySnapshot, SlotSnapshot, TablePart, ValuesSnapshot,
+    ChangeRange, RecentChange, RecordsPart, ReplySnapshot, SNAPSHOT_PART_BYTES, SlotSnapshot,
+    TablePart, ValuesSnapshot,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_values::table::{TableReader, ValueTable};
 
 /// Collects the parts of a snapshot. Only the last one can get more data.
 #[derive(Debug)]

@@ -2,14 +2,15 @@
 //! `data/user.rs` defines the record itself.
 use std::collections::BTreeMap;
 
-use super::{SlotData, ranges};
-use crate::data::user::{RECORD_TTL_MIN_MS, UserRecord};
+use super::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{ChangeRange, RecordsPart, UserSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{Stamp, StampedChange};
+use orbweb_users::ranges::covers;
+use orbweb_users::record::{RECORD_TTL_MIN_MS, UserRecord};
 
 impl SlotData {
     /// The record of the user with this inbox.
@@ -68,10 +69,10 @@ impl SlotData {
             snapshot.fields.retain(|field| {
                 let ours = record.last(&field.stamped.change.field()).map(|last| last.stamp);
                 ours >= Some(field.stamped.stamp)
-                    || !(ranges::cover(self.ranges.all(), &field.stamped) && detect_deletions)
+                    || !(covers(self.ranges.all(), &field.stamped) && detect_deletions)
             });
-            let applied_locally = |last: &StampedChange| ranges::cover(self.ranges.all(), last);
-            record.merge(snapshot, applied_locally, |last| ranges::cover(&theirs, last), now);
+            let applied_locally = |last: &StampedChange| covers(self.ranges.all(), last);
+            record.merge(snapshot, applied_locally, |last| covers(&theirs, last), now);
         }
         self.users.retain(|record| !record.is_empty());
         for range in theirs {
@@ -92,7 +93,7 @@ impl SlotData {
         for user in self.users.iter().map(|(user, _)| user.clone()).collect::<Vec<_>>() {
             let mut record = self.users.get_mut(&user).expect("no record is removed here");
             record.retain(|last| {
-                !ranges::cover(theirs, last)
+                !covers(theirs, last)
                     || fields.get(&(&user, last.change.field())) >= Some(&last.stamp)
             });
         }
@@ -137,7 +138,7 @@ impl SlotData {
             self.values.take();
         }
         self.users.for_each_mut(|record| {
-            record.discard_after_absence(absent_ms, |last| ranges::cover(self.ranges.all(), last))
+            record.discard_after_absence(absent_ms, |last| covers(self.ranges.all(), last))
         });
         self.users.retain(|record| !record.is_empty());
     }

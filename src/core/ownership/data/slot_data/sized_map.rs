@@ -2,7 +2,7 @@
 //! their size before and after.
 use std::ops::{Deref, DerefMut};
 
-use crate::data::memory_size::{ALLOC_OVERHEAD, MemorySize};
+use orbweb_primitives::memory_size::{ALLOC_OVERHEAD, MemorySize};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::small_map::{Iter, SmallMap};
 

@@ -2,21 +2,21 @@
 //! parts. They are ordered so that a node never counts an operation as applied before it has the operation's effects.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::SlotData;
+use super::assembler::AssembledPart;
 use super::detached::{Appended, DetachedEntry};
-use super::idempotency::KeyUse;
 use super::parts::{SnapshotBuilder, SnapshotParts};
-use super::{AssembledPart, SlotData};
-use crate::data::stream::{Entry, MergeOutcome, Stream};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, Slot};
 use orbweb_protocol::peer::{
-    DetachedPublication, DetachedSnapshot, EventsSnapshot, ForksSnapshot, KeySnapshot,
-    LastPosition, RecentChange, SlotSnapshot, SnapshotExtensions, StreamSnapshot, TablePart,
-    ValuesSnapshot,
+    DetachedPublication, DetachedSnapshot, ENTRY_OVERHEAD_BYTES, EventsSnapshot, ForksSnapshot,
+    KeySnapshot, LastPosition, RecentChange, SNAPSHOT_PART_BYTES, SlotSnapshot, SnapshotExtensions,
+    StreamSnapshot, TablePart, ValuesSnapshot,
 };
-use orbweb_protocol::peer::{ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES};
 use orbweb_protocol::time::Millis;
+use orbweb_streams::idempotency::KeyUse;
+use orbweb_streams::stream::{Entry, MergeOutcome, Stream};
 
 /// Within this time, an owner learns that there is still interest in an idle stream.
 const INTEREST_GRACE_MS: u64 = 10_000;

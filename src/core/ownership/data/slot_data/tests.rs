@@ -3,12 +3,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::idempotency::KEYS_AFTER_MERGE_MAX;
-use super::{
-    ChangeSource, DETACHED_LIMIT_MIN, IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS, NewPublication,
-    SlotData, SnapshotAssembler,
-};
-use crate::data::stream::Stream;
+use super::{ChangeSource, DETACHED_LIMIT_MIN, NewPublication, SlotData, SnapshotAssembler};
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Position, Slot, StreamEpoch};
@@ -19,6 +14,8 @@ use orbweb_protocol::peer::{
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::version::version_key;
+use orbweb_streams::idempotency::{IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_TTL_MS, KEYS_AFTER_MERGE_MAX};
+use orbweb_streams::stream::Stream;
 
 const NOW: Millis = Millis(5);
 const OPTIONS: ChannelOptions = ChannelOptions {

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;
-use crate::slot::subscribers::{self, Subscribers, split_interest};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{
     ChannelInterest, ClaimOmissions, ClaimResponse, Lane, PeerFrame, RangeTerm, SlotDigest,
     SlotEpoch, SlotInterest,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_users::subscribers::{PART_BYTES, Subscribers, interest_bytes, split_interest};
 
 /// The maximum number of slots in one part of a response. That keeps a part under about 100 KiB.
 const SLOTS_PER_PART: usize = 2_048;
@@ -176,8 +176,8 @@ fn split_response(
     let mut first = 0;
     let mut bytes = 0;
     for (at, slot) in interests.iter().enumerate() {
-        let added_bytes = subscribers::interest_bytes(&slot.channels);
-        if bytes + added_bytes > subscribers::PART_BYTES && at > first {
+        let added_bytes = interest_bytes(&slot.channels);
+        if bytes + added_bytes > PART_BYTES && at > first {
             push(&[], &[], &interests[first..at]);
             (first, bytes) = (at, 0);
         }

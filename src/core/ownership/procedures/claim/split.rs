@@ -1,7 +1,8 @@
 //! Splits a claim whose pulls take long, so that each slot is served as soon as its own data has arrived.
 use std::collections::BTreeSet;
 
-use super::{Claim, PrepareRequest};
+use super::Claim;
+use super::prepare::PrepareRequest;
 use crate::mutant::{Rule, is_disabled};
 use crate::owner::Ownership;
 use crate::slot::output::Output;

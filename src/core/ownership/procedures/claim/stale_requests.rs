@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use super::Claim;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::parked::OwnerRequest;
-use crate::slot::subscribers::Subscribers;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{PeerFrame, Query};
+use orbweb_users::subscribers::Subscribers;
 
 /// Decides which requests are older than the responses to a claim.
 pub(super) struct StaleRequests {

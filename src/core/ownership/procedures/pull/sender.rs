@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{CANCEL_PULL, FIRST_PART_TIMEOUT_MS, NO_CLAIM, PartId, PullId, has_expired, rank_of};
-use crate::data::slot_data::{
-    ENTRY_OVERHEAD_BYTES, SNAPSHOT_PART_BYTES, SnapshotParts, snapshot_bytes,
-};
+use crate::data::slot_data::{SnapshotParts, snapshot_bytes};
 use crate::procedures::slots::Slots;
 use crate::slot::node_state::SlotContext;
 use crate::slot::output::Output;
 use crate::slot::transit::{ResponseTimer, Transit};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
-    FRAME_BYTES_MAX, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, RecentChange, SlotPositions,
-    SlotSnapshot, TableChange, ValueDelta,
+    ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, RecentChange,
+    SNAPSHOT_PART_BYTES, SlotPositions, SlotSnapshot, TableChange, ValueDelta,
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::PROTOCOL_OF_PATCHES;

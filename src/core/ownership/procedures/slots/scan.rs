@@ -8,11 +8,11 @@ use super::Slots;
 use crate::procedures::replication_report::ReplicationReport;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
-use crate::slot::subscribers::Subscribers;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::KeySpace;
+use orbweb_users::subscribers::Subscribers;
 
 /// A round over all slots takes this many ticks, unless too many of them need a visit.
 const ROUND_TICKS: usize = 20;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::Log;
-use crate::data::stream::is_loss_marker;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::output::Output;
 use crate::slot::parked::OwnerRequest;
@@ -15,6 +14,7 @@ use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::peer::{Change, Lane, PeerFrame, Query, Response, SlotSnapshot};
 use orbweb_protocol::user::{RecordField, StampedChange};
 use orbweb_protocol::value::ValueKey;
+use orbweb_streams::stream::is_loss_marker;
 
 /// The maximum number of queries that wait for one change to be committed. Above it, they are refused temporarily.
 pub(crate) const DEFERRED_MAX: usize = 1_024;

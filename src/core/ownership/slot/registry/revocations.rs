@@ -2,7 +2,8 @@
 //! some. Both travel with the sets, so the next owner of a slot learns them from any majority.
 use std::sync::Arc;
 
-use super::{Age, ReplicaSetRegistry};
+use super::ReplicaSetRegistry;
+use super::waits::Age;
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{KnownRevocations, ReplicaSet, RevocationLoss};

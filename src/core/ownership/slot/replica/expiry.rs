@@ -1,7 +1,6 @@
 //! Drops the expired data of a slot: publications, idle streams, values, tombstones, and the slot data itself once it
 //! is empty. Only the owner decides which streams and tombstones are deleted, and it replicates that to its followers.
-use crate::data::slot_data::{DataCounts, DataSize, IDEMPOTENCY_TTL_MS};
-use crate::data::values::{REPLY_TTL_MS, TOMBSTONE_TTL_MS};
+use crate::data::slot_data::{DataCounts, DataSize};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
@@ -9,6 +8,8 @@ use crate::slot::state::{Role, SlotState};
 use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues};
 use orbweb_protocol::peer::{Change, PurgedKey};
 use orbweb_protocol::time::{Millis, REQUEST_TIMEOUT_MS_MAX};
+use orbweb_streams::idempotency::IDEMPOTENCY_TTL_MS;
+use orbweb_values::table::{REPLY_TTL_MS, TOMBSTONE_TTL_MS};
 
 /// After a requester has been gone for this long, none of its operations is in flight or has a stored reply.
 const REQUESTER_EXPIRY_MS: u64 = REQUEST_TIMEOUT_MS_MAX + REPLY_TTL_MS / 2 * 3;

@@ -6,21 +6,21 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replica;
 use super::catch_up::CatchUp;
-use crate::data::lazy_box::LazyBox;
 use crate::data::slot_data::{AssembledPart, NewPublication, SlotData};
-use crate::data::stream::Stream;
-use crate::data::values::ValueTable;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::follower::FollowerState;
 use crate::slot::handoff::ReportedReplica;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::state::SlotState;
+use orbweb_primitives::lazy_box::LazyBox;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::PROTOCOL_OF_ARCHIVE;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_streams::stream::Stream;
+use orbweb_values::table::ValueTable;
 
 /// The result of merging a snapshot.
 pub(crate) struct MergeResult {

@@ -1,9 +1,7 @@
 //! The owner's part of backups: it exports pages of its slot, and logs restored entries like any other change. A restore
 //! only fills empty places. So it can be repeated after any failure, and never replaces newer data.
-
 use super::operations::{DedupResult, SequencedOperation};
 use crate::data::slot_data::NewPublication;
-use crate::data::stream::Stream;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
@@ -14,6 +12,7 @@ use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Outcome, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;
+use orbweb_streams::stream::Stream;
 
 /// The data in an entry's place isn't committed. It may come from an earlier attempt and still get lost, so the entry
 /// can't be skipped yet.

@@ -2,20 +2,18 @@
 //! replaces it span by span (`InterestSpan`: a range of its sorted channels and clients) if they differ. The owner
 //! sends a requester the publications that it has missed in the streams that it subscribes to.
 use super::delivery_frame;
-use crate::data::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
-use crate::data::user::StateParts;
-use crate::data::user::{combine_user_digests, user_digest};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;
-use crate::slot::subscribers::{Subscribers, positions_digest};
-use crate::slot::users::known_user_state;
-use crate::slot::users::state_parts;
+use crate::slot::users::{known_user_state, state_parts};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{
     ChannelInterest, InterestSpan, Lane, PeerFrame, SlotComparison, UNSOLICITED,
 };
+use orbweb_streams::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
+use orbweb_users::record::{StateParts, combine_user_digests, user_digest};
+use orbweb_users::subscribers::{Subscribers, positions_digest};
 
 /// The fingerprints of what an owner has for one requester in one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use crate::data::slot_data::NewPublication;
-use crate::data::stream::Stream;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
@@ -13,6 +12,7 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
+use orbweb_streams::stream::Stream;
 
 /// An operation whose sequence number the owner has checked.
 #[derive(Clone, Copy)]

@@ -1,11 +1,9 @@
 //! Serves queries from requesters: subscriptions, reads and presence. Only committed data is visible. A query for
 //! uncommitted data waits for the commit.
 use super::subscribe::Subscriber;
-use crate::data::stream::Stream;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::parked::OwnerRequest;
-use crate::slot::subscribers::PresenceStats;
 use crate::slot::values::OwnedValues;
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -14,6 +12,8 @@ use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{HistoryQuery, Recover};
 use orbweb_protocol::peer::{Change, PeerFrame, Query, Response};
 use orbweb_protocol::user::Stamp;
+use orbweb_streams::stream::Stream;
+use orbweb_users::subscribers::PresenceStats;
 
 /// A response, or the position that must be committed before there is one.
 pub(super) enum QueryResult {

@@ -1,5 +1,5 @@
 //! Removes the publications from a channel's history, for the server API. The stream keeps its last position.
-use super::SequencedOperation;
+use super::operations::SequencedOperation;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;

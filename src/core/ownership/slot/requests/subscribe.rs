@@ -1,7 +1,6 @@
 //! Decides where a subscription starts, and which earlier publications its client gets.
 use super::queries::QueryResult;
 use crate::data::slot_data::SlotData;
-use crate::data::stream::{CATCH_UP_LEN_MAX, READ_LEN_MAX, Resume};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
@@ -9,10 +8,11 @@ use crate::slot::users::empty_user_state;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
-use orbweb_protocol::message::{HistoryQuery, Recover};
+use orbweb_protocol::message::{HistoryQuery, READ_LEN_MAX, Recover};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{Stamp, UserState};
+use orbweb_streams::stream::{CATCH_UP_LEN_MAX, Resume};
 
 const LAST_PUBLICATION: HistoryQuery =
     HistoryQuery { limit: 1, since: None, reverse: true, bytes: u32::MAX };

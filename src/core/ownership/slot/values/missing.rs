@@ -1,6 +1,7 @@
 //! Requests for a slot whose latest values may be on missing nodes (`procedures/claim/values.rs`). They wait at first,
 //! and are then refused: "absent" would be a guess. Only declared caches resume without their values.
-use super::{OwnedValues, ValueSource};
+use super::OwnedValues;
+use super::replicas::ValueSource;
 use crate::slot::node_state::SlotContext;
 use orbweb_members::departures::REJOIN_WINDOW_MS;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;

@@ -2,15 +2,14 @@
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
 use std::borrow::Cow;
 
-use super::workers::Awaited;
-use super::{OwnedValues, ValuePhase};
-use crate::data::lazy_box::HasEmpty as _;
-use crate::data::values::ValueTable;
+use super::OwnedValues;
+use super::replicas::ValuePhase;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::lease::LeaseState;
 use crate::slot::log::{DEFERRED_MAX, DeferredResponse};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::state::SlotState;
+use orbweb_primitives::lazy_box::HasEmpty as _;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame, Response};
@@ -19,6 +18,8 @@ use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, StepOutcome, TRANSACTION_BYTES_MAX, ValueKey, ValueQuery, ValueResponse,
     ValueState, run_reads,
 };
+use orbweb_values::table::ValueTable;
+use orbweb_values::workers::Awaited;
 
 impl SlotState {
     /// The state of a key of an owned slot, if the owner may serve it at once.

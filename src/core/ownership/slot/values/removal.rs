@@ -1,6 +1,7 @@
 //! Removes expired values and evicted values, a bounded number at a time. Only the owner removes a
 //! value, by a change in its replication log. Otherwise a replica with a slower clock could serve it after a failover.
-use super::{OwnedValues, ValuePhase};
+use super::OwnedValues;
+use super::replicas::ValuePhase;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use orbweb_protocol::ids::Slot;

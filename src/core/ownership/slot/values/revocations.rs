@@ -7,7 +7,8 @@
 //!
 //! All this applies only while the cluster has a revocation that hasn't expired. A majority knows that time before the
 //! revocation is committed (`slot/registry/revocations.rs`).
-use super::{OwnedValues, ValuePhase};
+use super::OwnedValues;
+use super::replicas::ValuePhase;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::owned::OwnedSlot;

@@ -6,7 +6,7 @@
 //!
 //! For a script, time stands still at its start. Otherwise any key that expired meanwhile would void the run.
 use super::OwnedValues;
-use super::large_write::{LargeWrite, PreparedWrite, WriteSizes};
+use super::large_write::write_sizes;
 use super::removal::KEYS_PER_CHANGE;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
@@ -16,6 +16,7 @@ use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis, OWNER_TIMEOUT_MS};
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, ScriptJob, ScriptResult, ValueKey, ValueRequest, ValueStep,
 };
+use orbweb_values::large_write::{LargeWrite, PreparedWrite};
 
 /// These changes remove more keys than a batch of scripts creates.
 const REMOVALS_PER_SCRIPT: usize = 32;
@@ -173,7 +174,7 @@ impl OwnedValues<'_, '_> {
         let started_at = self.running_script(operation)?.started_at;
         let bytes = result.transaction.steps.iter().map(ValueStep::size_bytes).sum::<usize>()
             + result.transaction.guards.len() * STEP_OVERHEAD_BYTES;
-        let is_small = bytes <= WriteSizes::of(cx).0 && cx.now.since(started_at) < LONG_SCRIPT_MS;
+        let is_small = write_sizes(cx).is_small(bytes) && cx.now.since(started_at) < LONG_SCRIPT_MS;
         if is_small || self.lacks(result.transaction.keys(), cx) {
             return None;
         }
@@ -191,11 +192,11 @@ impl OwnedValues<'_, '_> {
             return false;
         };
         let parts = match phase {
-            ScriptPhase::Sending(PreparedWrite { parts: Some(parts), .. }) => parts.sent.into(),
+            ScriptPhase::Sending(PreparedWrite { parts: Some(parts), .. }) => parts.sent().into(),
             _ => 0,
         };
         self.0.state.has_large_write(cx.now)
-            && self.0.next_stamp().index >= from + parts + WriteSizes::of(cx).spare_indexes() / 2
+            && self.0.next_stamp().index >= from + parts + write_sizes(cx).spare_indexes() / 2
     }
 
     /// Handles the result of a script that wasn't large.
@@ -244,7 +245,7 @@ impl OwnedValues<'_, '_> {
         let mut goes_on = false;
         if may_succeed && let Some(parts) = &mut write.parts {
             self.send_window(parts, cx);
-            goes_on = !parts.are_sent();
+            goes_on = parts.unsent() > 0;
         }
         // A full log would park the request, which voids the write.
         let goes_on = goes_on || !self.0.state.accepts_changes();

@@ -1,0 +1,324 @@
+//! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
+//! owner never committed. That needs evidence: the winner's owner has heard from a registered replica, and the loser has no
+//! commit that the winner lacks. Otherwise tables are merged key by key: both sides of a partition have served, or the
+//! slot has resumed while its replicas were unreachable.
+//!
+//! A merge by key changes only keys that the other side has written, with one exception. If both sides ran
+//! transactions on a key since they split, those of one side are rolled back, so that none stays half applied.
+//!
+//! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
+//! couldn't reproduce it: it installs the owner's table instead.
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+
+use super::{LastChange, ValueTable};
+use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::ids::Epoch;
+use orbweb_protocol::peer::{HistoryOrigin, TableVersion, ValuesSnapshot, VersionVector};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::{KeySpace, ValueKey};
+
+impl ValueTable {
+    /// Merges the complete table of another node, as an owner or a claimant does.
+    pub fn merge_table(&mut self, mut other: Self, now: Millis) {
+        other.has_one_history = self.has_one_history;
+        if self.supersedes(&other) {
+            self.adopt_commits(&other);
+        } else if other.supersedes(self) {
+            self.replace_with(other);
+        } else {
+            self.merge_differences(other, now);
+        }
+        self.continue_after_merge(usize::MAX, now);
+    }
+
+    /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
+    /// of its own: the owner must then merge the follower's table first.
+    pub fn install_table(&mut self, mut owners: Self, now: Millis) -> bool {
+        owners.has_one_history = self.has_one_history;
+        let has_same_keys = [0, owners.keys_fingerprint].contains(&self.keys_fingerprint);
+        if self.is_replaced_by(&owners) {
+            self.replace_with(owners);
+        } else if self.supersedes(&owners) {
+            self.adopt_commits(&owners);
+        } else if self.history.is_none() && has_same_keys || is_disabled(Rule::OnlyOwnersMerge) {
+            self.merge_by_key(owners, now);
+        } else {
+            // With a history, the owner's table will show when it includes this one.
+            if self.history.is_none() {
+                self.history = Some(VersionVector::default());
+                self.record_unversioned_keys();
+            }
+            return false;
+        }
+        self.continue_after_merge(self.step_entries(), now);
+        true
+    }
+
+    /// Whether a follower with this table needs that of its owner instead.
+    pub(super) fn is_replaced_by(&self, owners: &Self) -> bool {
+        let is_absorbed = (owners.history.as_ref().zip(self.history.as_ref()))
+            .is_some_and(|(theirs, ours)| owners.epoch >= self.epoch && theirs.absorbs(ours));
+        (is_absorbed || owners.supersedes(self)) && self.fingerprint() != owners.fingerprint()
+    }
+
+    /// Applies buffered changes with about this many entries. Only a follower applies the others in later steps.
+    fn continue_after_merge(&mut self, entries: usize, now: Millis) {
+        self.apply_buffered(entries, drop);
+        self.touched_at = now;
+    }
+
+    /// Records that the owner of `epoch` continues without having heard from a registered replica.
+    pub fn record_unclean_failover(&mut self, epoch: Epoch) {
+        if let Some(history) = &mut self.history {
+            history.record_unclean_failover(epoch);
+        }
+    }
+
+    /// Returns how many keys have lost a write in merges since the last call.
+    pub fn take_conflicts(&mut self) -> u64 {
+        std::mem::take(&mut self.conflicts)
+    }
+
+    /// Identifies the last merge by key, if there was one since the table was taken over.
+    pub fn merge_id(&self) -> Option<NonZeroU64> {
+        self.history.as_ref()?.merge_id
+    }
+
+    /// Adds the next part of a snapshot to a new table.
+    pub fn decode_part(&mut self, part: &ValuesSnapshot, now: Millis) {
+        self.history.get_or_insert_default();
+        self.merge_by_stamps(part, 0, now);
+    }
+
+    /// Completes a new table with the last part of its snapshot.
+    #[must_use]
+    pub fn decoded(mut self, part: &ValuesSnapshot, version: TableVersion, now: Millis) -> Self {
+        self.decode_part(part, now);
+        (self.history, self.committed) = (Some(version.history), version.committed);
+        self.last_forgotten = self.last_stamp();
+        self
+    }
+
+    fn replace_with(&mut self, mut other: Self) {
+        other.adopt_commits(self);
+        let Self { keep_tombstones_until, large_bytes, .. } = *self;
+        *self =
+            Self { buffered: self.buffered.take(), keep_tombstones_until, large_bytes, ..other };
+    }
+
+    /// Whether this table makes all of `other` obsolete.
+    pub(super) fn supersedes(&self, other: &Self) -> bool {
+        let Some(history) = &self.history else { return false };
+        let Some(theirs) = &other.history else { return other.is_empty() };
+        // The owner of a later epoch has heard from a registered replica, so the changes that it didn't find were never
+        // committed.
+        let is_later = self.epoch > other.epoch
+            && !history.has_unclean_failover_since(theirs)
+            && !is_disabled(Rule::LaterHistoryWins);
+        let is_outdated = self.has_one_history && history.has_forgotten(theirs);
+        self.epoch >= other.epoch && (is_outdated || history.covers(theirs))
+            || is_later && history.covers_committed(theirs, other.committed)
+    }
+
+    /// Sets for the next merges whether a table that is too old to compare is outdated.
+    pub fn set_one_history(&mut self, has_one_history: bool) {
+        self.has_one_history = has_one_history && !is_disabled(Rule::MajorityHasOneHistory);
+    }
+
+    /// Adopts the commit point of a table that this one supersedes.
+    pub(super) fn adopt_commits(&mut self, other: &Self) {
+        self.committed = self.committed.max(other.committed);
+    }
+
+    /// Like [`Self::merge_by_key`], but only the keys that differ are copied. In a large table, those are few.
+    fn merge_differences(&mut self, other: Self, now: Millis) {
+        if !self.is_large() {
+            return self.merge_by_key(other, now);
+        }
+
+        let mut keys = BTreeSet::new();
+        for (ours, theirs) in [(&self.live, &other.live), (&self.tombstones, &other.tombstones)] {
+            let mut theirs = theirs.iter().peekable();
+            for (key, last) in ours {
+                keys.extend(
+                    std::iter::from_fn(|| theirs.next_if(|it| it.0 < key)).map(|it| it.0.clone()),
+                );
+                let is_equal = theirs.next_if(|it| it.0 == key).is_some_and(|(_, their_last)| {
+                    (last.stamp, last.collection()) == (their_last.stamp, their_last.collection())
+                });
+                keys.extend((!is_equal).then(|| key.clone()));
+            }
+            keys.extend(theirs.map(|(key, _)| key.clone()));
+        }
+
+        let mut merged = self.with_only(&keys);
+        merged.merge_by_key(other.with_only(&keys), now);
+        for key in &keys {
+            self.remove(key);
+        }
+        self.insert_from(&merged, &keys);
+
+        self.conflicts += merged.conflicts;
+        let Self { epoch, history, committed, replies, last_forgotten, .. } = merged;
+        (self.epoch, self.history, self.committed) = (epoch, history, committed);
+        (self.replies, self.last_forgotten) = (replies, last_forgotten.max(self.last_stamp()));
+    }
+
+    /// A table with the same history and replies, and only these keys.
+    fn with_only(&self, keys: &BTreeSet<ValueKey>) -> Self {
+        let Self { epoch, committed, last_forgotten, .. } = *self;
+        let (history, replies) = (self.history.clone(), self.replies.clone());
+        let mut table =
+            Self { epoch, history, committed, replies, last_forgotten, ..Self::default() };
+        table.insert_from(self, keys);
+        table
+    }
+
+    fn insert_from(&mut self, other: &Self, keys: &BTreeSet<ValueKey>) {
+        for (key, last) in keys.iter().filter_map(|key| Some((key, other.last(key)?))) {
+            self.insert(key.clone(), last.clone(), other.live.get(key).is_some());
+        }
+    }
+
+    /// Merges key by key. The later change of each key wins, except between two collections of one type.
+    fn merge_by_key(&mut self, mut other: Self, now: Millis) {
+        let inputs = self.fingerprint().wrapping_add(other.fingerprint());
+        let mut conflicts = self.written_by_both(&other);
+        self.merge_collections(&mut other, now);
+
+        if self.history.is_some() {
+            // Tombstones don't last. Without this step, a key that one side has deleted would reappear.
+            self.forget_on_both_sides(&mut other, Self::deleted_by);
+            conflicts.extend(self.forget_on_both_sides(&mut other, Self::rolled_back_by));
+        }
+        self.conflicts += conflicts.len() as u64;
+
+        // The result gets a version of its own. Otherwise a follower would apply the next changes to its unmerged table.
+        let mut history = other.history.take().unwrap_or_default();
+        let has_same_keys = [0, other.keys_fingerprint].contains(&self.keys_fingerprint);
+        let is_new_version = self.history.is_some() || !has_same_keys;
+        if is_new_version {
+            match &self.history {
+                Some(ours) => history.add_all(ours),
+                None => history.add_origin(HistoryOrigin::unknown(self.keys_fingerprint)),
+            }
+        }
+
+        let values = other.snapshot_entries(now).collect();
+        let replies = other.replies.snapshot_entries(now).collect();
+        let snapshot = ValuesSnapshot { values, replies, ..ValuesSnapshot::new(other.epoch) };
+        self.merge_by_stamps(&snapshot, 0, now);
+        self.last_forgotten = self.last_forgotten.max(other.last_forgotten);
+
+        // The inputs don't determine the result, because each replica purges tombstones at its own time. Without the
+        // result in their versions, two owners that have merged the same tables could differ for good.
+        if is_new_version {
+            history.record_merge(inputs, self.hash_of_live_keys());
+        }
+        self.history = Some(history);
+        self.adopt_commits(&other);
+    }
+
+    fn hash_of_live_keys(&self) -> u64 {
+        self.live.iter().map(|(key, last)| last.hash(key)).fold(0, u64::wrapping_add)
+    }
+
+    /// Removes from each table the keys that it loses to the other one, and returns them all.
+    fn forget_on_both_sides(
+        &mut self,
+        other: &mut Self,
+        lost_to: fn(&Self, &Self) -> Vec<ValueKey>,
+    ) -> Vec<ValueKey> {
+        let mut ours = lost_to(self, other);
+        let theirs = lost_to(other, self);
+
+        for key in &ours {
+            self.forget(key);
+        }
+        for key in &theirs {
+            other.forget(key);
+        }
+        ours.extend(theirs);
+        ours
+    }
+
+    /// The keys that each table has changed without knowing the other's change.
+    fn written_by_both(&self, other: &Self) -> BTreeSet<ValueKey> {
+        let is_known_there = self.is_known_to(other);
+        let is_known_here = other.is_known_to(self);
+        let is_conflict = |(key, ours): &(&ValueKey, &LastChange)| {
+            let theirs = other.last(key).filter(|theirs| theirs.stamp != ours.stamp);
+            key.space() != KeySpace::LAYOUT
+                && !is_known_there(ours)
+                && theirs.is_some_and(|theirs| !is_known_here(theirs))
+        };
+        self.last_changes().filter(is_conflict).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns a predicate for whether `other` has applied a change of this table.
+    fn is_known_to<'a>(&self, other: &'a Self) -> impl Fn(&LastChange) -> bool + use<'a> {
+        let histories = self.history.as_ref().zip(other.history.as_ref());
+        let horizon =
+            histories.map_or(0, |(ours, theirs)| VersionVector::horizon_for(theirs, ours));
+        move |last| {
+            other.history.as_ref().is_some_and(|theirs| theirs.contains(last.stamp, horizon))
+        }
+    }
+
+    fn last_changes(&self) -> impl Iterator<Item = (&ValueKey, &LastChange)> {
+        self.live.iter().chain(&self.tombstones)
+    }
+
+    /// The keys whose last change `other` has applied, and has since deleted or rolled back. For a collection, each
+    /// member has decided that.
+    fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
+        let is_known = self.is_known_to(other);
+        let is_deleted = |(key, last): &(&ValueKey, &LastChange)| {
+            other.last(key).is_none_or(|theirs| theirs.stamp < last.stamp)
+                && is_known(last)
+                && (last.collection().is_none() || is_disabled(Rule::MergeMembers))
+                && !is_disabled(Rule::HistoryImpliesDeletions)
+        };
+        self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// The keys that roll back to their state in `other`: both tables ran concurrent transactions on a key with the
+    /// same hash tag, and `other` has the latest of them.
+    fn rolled_back_by(&self, other: &Self) -> Vec<ValueKey> {
+        // A table that has resumed without its replicas also lacks transactions from before the split. A rollback to its
+        // state would delete them.
+        let histories = self.history.as_ref().zip(other.history.as_ref());
+        let shared_since = histories.and_then(|(ours, theirs)| theirs.shares_past_since(ours));
+        let Some(first_term) =
+            (if is_disabled(Rule::RollbackNeedsSharedPast) { Some(0) } else { shared_since })
+        else {
+            return Vec::new();
+        };
+
+        let is_known_there = self.is_known_to(other);
+        let is_known_here = other.is_known_to(self);
+        let is_since_split =
+            |last: &LastChange| last.stamp.epoch.term >= first_term && !is_known_there(last);
+        let concurrent =
+            || self.last_changes().filter(|(_, it)| it.in_transaction && is_since_split(it));
+
+        // For each hash tag, the latest conflicting change, and whether it belongs to the other table.
+        let mut latest = BTreeMap::new();
+        for (key, ours) in concurrent() {
+            if let Some(theirs) =
+                other.last(key).filter(|it| it.in_transaction && !is_known_here(it))
+            {
+                let conflict = (ours.stamp, false).max((theirs.stamp, theirs.stamp > ours.stamp));
+                let known = latest.entry(key.tag()).or_insert(conflict);
+                *known = conflict.max(*known);
+            }
+        }
+
+        let has_lost = |key: &&ValueKey| {
+            latest.get(&key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
+                && !is_disabled(Rule::AtomicRollback)
+        };
+        concurrent().map(|(key, _)| key).filter(has_lost).cloned().collect()
+    }
+}
