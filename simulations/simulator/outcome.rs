@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use orbweb_ownership::owner::SlotCounters;
+use orbweb_slots::owner::SlotCounters;
 
 /// The marks that count injected faults.
 const FAULT_MARKS: [&str; 17] = [

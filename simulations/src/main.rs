@@ -44,7 +44,7 @@ const RULES: &[&[&str]] = &[
     orbweb_client::mutant::NAMES,
     orbweb_membership::mutant::NAMES,
     orbweb_delivery::mutant::NAMES,
-    orbweb_ownership::mutant::NAMES,
+    orbweb_slots::mutant::NAMES,
     orbweb_members::mutant::NAMES,
     orbweb_streams::mutant::NAMES,
     orbweb_users::mutant::NAMES,

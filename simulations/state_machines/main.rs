@@ -30,7 +30,7 @@ static ALLOCATOR: Allocator = Allocator;
 const PROGRAM: &str = "state-machines";
 const RULES: &[&[&str]] = &[
     orbweb_delivery::mutant::NAMES,
-    orbweb_ownership::mutant::NAMES,
+    orbweb_slots::mutant::NAMES,
     orbweb_members::mutant::NAMES,
     orbweb_streams::mutant::NAMES,
     orbweb_users::mutant::NAMES,

@@ -25,11 +25,11 @@ use orbweb_delivery::event::{Event, TICK_MS};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_members::placement::Placement;
 use orbweb_members::serving::Serving;
-use orbweb_ownership::presence::SessionSettings;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::value::{ScriptJob, ScriptResult};
+use orbweb_slots::presence::SessionSettings;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

@@ -14,9 +14,9 @@ use orbweb_gateway::{AllowedHosts, ConnectionLimits, GatewayConfig, Origins, Quo
 use orbweb_hooks::webhooks::{LocalEvents, NativeFormat, WebhookEndpoint};
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_members::serving::{DegradedPolicy, Policy};
-use orbweb_ownership::presence::SessionSettings;
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_pusher::{App, Apps, PusherFormat};
+use orbweb_slots::presence::SessionSettings;
 
 pub(super) fn state_machine_settings(config: &Config) -> Settings {
     let sessions = SessionSettings {

@@ -40,7 +40,7 @@ CALLGRIND = (
 )
 # These functions have most of the idle work. They aren't counted, because a busy machine calls them less often.
 PERIODIC = (
-    "orbweb_ownership::owner::Ownership::tick",
+    "orbweb_slots::owner::Ownership::tick",
     "orbweb_membership::gossip::GossipTask::run*",
     "chitchat::server::spawn_chitchat*",
 )

@@ -11,18 +11,9 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// A layer may depend on itself and on later ones. `orbweb` is the root crate, and the others are directories of `src`.
 const LAYERS: [&str; 5] = ["orbweb", "frontends", "cluster", "support", "core"];
 /// Each may depend only on later ones.
-const CORE_CRATES: [&str; 9] = [
-    "delivery",
-    "wal",
-    "ownership",
-    "streams",
-    "users",
-    "values",
-    "members",
-    "protocol",
-    "primitives",
-];
-const HIDDEN_FROM_FRONTENDS: [&str; 5] = ["engine", "membership", "storage", "wal", "ownership"];
+const CORE_CRATES: [&str; 9] =
+    ["delivery", "wal", "slots", "streams", "users", "values", "members", "protocol", "primitives"];
+const HIDDEN_FROM_FRONTENDS: [&str; 5] = ["engine", "membership", "storage", "wal", "slots"];
 const FRONTENDS_WITH_TRANSPORT: [&str; 2] = ["gateway", "gatewayworker"];
 
 struct Crate {
@@ -140,9 +131,9 @@ fn each_part_of_the_rule_forbids_a_dependency() {
         ("runtime", "gateway", "to its right"),
         ("api", "orbweb", "to its right"),
         ("orbweb", "simulations", "to its right"),
-        ("protocol", "ownership", "within core"),
+        ("protocol", "slots", "within core"),
         ("redis", "engine", "through client"),
-        ("hooks", "ownership", "through client"),
+        ("hooks", "slots", "through client"),
         ("api", "transport", "use transport"),
         ("centrifuge", "pusher", "in a circle"),
     ] {

@@ -1,13 +1,13 @@
 //! Checks that a node's memory accounting is close to the resident memory of its process. This is a separate test
 //! binary, so that nothing else allocates or frees memory meanwhile. It reads `/proc`.
 #![cfg(target_os = "linux")]
-use orbweb_ownership::slot_data::{ChangeSource, NewPublication, SlotData};
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_slots::slot_data::{ChangeSource, NewPublication, SlotData};
 
 const OPTIONS: ChannelOptions = ChannelOptions {
     history_size: 100,

@@ -7,8 +7,6 @@ use orbweb_delivery::mesh::{Mesh, MeshConfig, SentFrame};
 use orbweb_delivery::operations::{Destination, Operations, OperationsToSend};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_members::serving::Serving;
-use orbweb_ownership::presence::SessionSettings;
-use orbweb_ownership::pull::PARTS_IN_FLIGHT;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Slot};
 use orbweb_protocol::message::Message;
@@ -17,6 +15,8 @@ use orbweb_protocol::peer::{
     OperationBody, PeerFrame, RangeTerm, SlotPositions, SlotRange, Subscribed,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::pull::PARTS_IN_FLIGHT;
 
 const SLOTS: u16 = 16;
 const SETTINGS: Settings = Settings {

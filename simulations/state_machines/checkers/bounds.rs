@@ -3,8 +3,8 @@ use anyhow::ensure;
 use orbweb_delivery::operations::OPERATIONS_MAX;
 use orbweb_delivery::router::QUERIES_MAX;
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_ownership::parked::PARKED_MAX;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_slots::parked::PARKED_MAX;
 
 pub(crate) fn check(node: Incarnation, machine: &StateMachine) -> anyhow::Result<()> {
     let status = machine.status();
@@ -21,7 +21,7 @@ pub(crate) fn check(node: Incarnation, machine: &StateMachine) -> anyhow::Result
     );
     let uncommitted = machine.ownership().max_uncommitted();
     ensure!(
-        uncommitted <= orbweb_ownership::UNCOMMITTED_MAX + OPERATIONS_MAX,
+        uncommitted <= orbweb_slots::UNCOMMITTED_MAX + OPERATIONS_MAX,
         "I10: {uncommitted} changes of one slot are uncommitted on {node:?}"
     );
     Ok(())

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_ownership::replay::RecoveredState;
-use orbweb_ownership::slot_data::SlotData;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{Stamp, StampedChange};
 use orbweb_protocol::value::ValueKey;
+use orbweb_slots::replay::RecoveredState;
+use orbweb_slots::slot_data::SlotData;
 
 use super::durability::parse_payload;
 use crate::channel_clients::{ChannelClients, EXPIRING};

@@ -2,10 +2,10 @@
 //! owner sent the confirmed request. This fails before a wrong lease leads to a stale read, which needs rarer timing.
 use anyhow::ensure;
 use orbweb_delivery::event::Event;
-use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
+use orbweb_slots::owner::Ownership;
 
 use super::promises::PromiseChecker;
 

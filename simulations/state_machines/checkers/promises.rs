@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use orbweb_members::serving::Serving;
-use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_slots::owner::Ownership;
 
 /// The history of all promises, read after every event, each with the time at which it became the highest.
 #[derive(Default)]

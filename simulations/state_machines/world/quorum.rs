@@ -5,9 +5,9 @@ use orbweb_delivery::event::Event;
 use orbweb_members::quorum::{Membership, Observation, Peer, Phase, Quorum, QuorumState, Verdict};
 use orbweb_members::serving::Policy;
 use orbweb_members::view::View;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::replay::RecoveredState;
 
 use super::membership::{MemberInfo, State, node_id, replication_factor, view};
 use super::{Node, SimEvent, World};

@@ -13,9 +13,9 @@ use orbweb_config::{ClientLimits, Config, Layers, Namespace, ProcessEnv};
 use orbweb_delivery as delivery;
 use orbweb_gateway as gateway;
 use orbweb_gatewayworker as gatewayworker;
-use orbweb_ownership as ownership;
 use orbweb_protocol as protocol;
 use orbweb_runtime::request_body;
+use orbweb_slots as slots;
 use orbweb_transport as peers;
 use orbweb_workerman as workerman;
 
@@ -297,7 +297,7 @@ fn limits_table() -> String {
         ),
         (
             "uncommitted changes per slot",
-            format!("{} or {}", ownership::UNCOMMITTED_MAX, mib(ownership::UNCOMMITTED_BYTES_MAX)),
+            format!("{} or {}", slots::UNCOMMITTED_MAX, mib(slots::UNCOMMITTED_BYTES_MAX)),
             "error 111",
         ),
         (
@@ -307,14 +307,10 @@ fn limits_table() -> String {
         ),
         (
             "requests parked at an owner during a claim",
-            format!(
-                "{} or {}",
-                ownership::parked::PARKED_MAX,
-                mib(ownership::parked::PARKED_BYTES_MAX)
-            ),
+            format!("{} or {}", slots::parked::PARKED_MAX, mib(slots::parked::PARKED_BYTES_MAX)),
             "error 100",
         ),
-        ("time that they stay parked", seconds(ownership::parked::PARKED_TIMEOUT_MS), "error 100"),
+        ("time that they stay parked", seconds(slots::parked::PARKED_TIMEOUT_MS), "error 100"),
         (
             "URL and headers of an HTTP request, such as cookies",
             kib(gateway::HEAD_BYTES_MAX),
@@ -342,8 +338,8 @@ fn limits_table() -> String {
             "detached publications from a network partition that wait to be merged into a stream",
             format!(
                 "{} times its size, or {}",
-                ownership::slot_data::BRANCHES_MAX,
-                ownership::slot_data::DETACHED_LIMIT_MIN
+                slots::slot_data::BRANCHES_MAX,
+                slots::slot_data::DETACHED_LIMIT_MIN
             ),
             "the oldest are dropped, as they would from the stream",
         ),

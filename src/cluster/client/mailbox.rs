@@ -5,8 +5,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use thiserror::Error;
 use tokio::sync::mpsc;
 
-use orbweb_ownership::parked::PARKED_MAX;
 use orbweb_protocol::channel::Channel;
+use orbweb_slots::parked::PARKED_MAX;
 
 use orbweb_delivery::event::{Event, RemoteRequestId, Reply};
 use orbweb_delivery::operations::OPERATIONS_MAX;

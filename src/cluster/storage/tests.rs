@@ -8,13 +8,13 @@ use super::dry_run::DryRunStorage;
 use super::secret_fingerprints::SecretFingerprints;
 use super::storage::{FsStorage, Storage as _};
 use super::*;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{
     FORMAT, Members, Record, SegmentError, SegmentHeader, SegmentReader, WriteTime, append,
 };
 use orbweb_protocol::ids::{Epoch, Incarnation, NodeName, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::SlotSnapshot;
+use orbweb_slots::replay::RecoveredState;
 use orbweb_wal::{DataDirContents, DiskLog};
 
 fn header(cluster: &str) -> SegmentHeader {

@@ -7,10 +7,6 @@ use smallvec::SmallVec;
 
 use super::shared::Shared;
 use orbweb_members::state::ClusterState;
-use orbweb_ownership::headroom::MemoryBreakdown;
-pub use orbweb_ownership::output::{ClaimEvent, ClaimStep, OutgoingFrame};
-use orbweb_ownership::owner::SlotCounters;
-use orbweb_ownership::replication_report::ReplicationReport;
 use orbweb_protocol::backend::EventBatch;
 pub use orbweb_protocol::backend::REDELIVERY_MS;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -28,6 +24,10 @@ use orbweb_protocol::user::UserState;
 use orbweb_protocol::value::{
     ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,
 };
+use orbweb_slots::headroom::MemoryBreakdown;
+pub use orbweb_slots::output::{ClaimEvent, ClaimStep, OutgoingFrame};
+use orbweb_slots::owner::SlotCounters;
+use orbweb_slots::replication_report::ReplicationReport;
 use orbweb_values::large_write::PreparedWrite;
 
 /// Identifies a gateway shard: a thread that serves a subset of the connections. The server API has a shard id of its
@@ -84,7 +84,7 @@ pub enum Event {
         number: u64,
     },
     /// This journal batch and all earlier ones are on disk. Needed only for an awaited
-    /// [`Batch`](orbweb_ownership::journal::Batch).
+    /// [`Batch`](orbweb_slots::journal::Batch).
     JournalSynced(u64),
     /// The node has run a script; see [`Action::RunScript`].
     ScriptFinished(Box<(ScriptJob, ScriptResult)>),

@@ -6,13 +6,13 @@ use smallvec::SmallVec;
 
 use super::event::RequestId;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
 use orbweb_protocol::peer::{Operation, OperationBody};
 use orbweb_protocol::queue_pool::QueuePool;
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS, extended_deadline};
+use orbweb_slots::backoff::Backoff;
 
 /// The maximum number of pending operations, over all slots.
 pub const OPERATIONS_MAX: usize = 65_536;

@@ -7,20 +7,20 @@ use super::channel_stats::{ChannelStats, PublicationCounter, STATS_BATCH_SIZE};
 use super::event::{Action, Event, Request, StateMachineStatus};
 use super::fanout::{self, Fanout};
 use super::router::{Context, Router};
-use orbweb_ownership::disk::DiskState;
-use orbweb_ownership::headroom::MemoryUsage;
-use orbweb_ownership::output::Output;
-use orbweb_ownership::owner::Ownership;
-use orbweb_ownership::presence::SessionSettings;
-use orbweb_ownership::replication_report::ReplicationReport;
-use orbweb_ownership::validate::check;
-use orbweb_ownership::{IncomingPrepare, LocalInterest};
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueSettings, ValueState};
+use orbweb_slots::disk::DiskState;
+use orbweb_slots::headroom::MemoryUsage;
+use orbweb_slots::output::Output;
+use orbweb_slots::owner::Ownership;
+use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::replication_report::ReplicationReport;
+use orbweb_slots::validate::check;
+use orbweb_slots::{IncomingPrepare, LocalInterest};
 use orbweb_values::large_write::LargeWrite;
 
 /// Capacity that the frame buffers keep between events.

@@ -38,7 +38,7 @@ pub const PROTOCOL_MIN: u16 = 7;
 /// 6. If the feature stores data that an older node would lose, a node that has such data must refuse links below
 ///    `PROTOCOL_OF_X` (`validate_hello` in `src/cluster/transport/handshake.rs`). Say in the changelog that using the
 ///    feature rules out a rollback.
-/// 7. Validate its content in `src/core/ownership/validate.rs`.
+/// 7. Validate its content in `src/core/slots/validate.rs`.
 /// 8. Add a sample to `src/core/protocol/golden/frames.rs`. The test prints its line for
 ///    `tests/fixtures/golden/frames-N.txt`, where N is the version. If that file is new, add it to `FRAMES` in
 ///    `golden.rs`.

@@ -6,9 +6,9 @@
 //! may start in one file, and the last free space of a volume is reserved for compaction.
 use std::collections::BTreeMap;
 
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::slot_set::SlotSet;
+use orbweb_slots::replay::RecoveredState;
 
 /// The size at which the log rolls over to a new file. Each file is read as a whole.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;

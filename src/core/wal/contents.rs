@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind};
 use super::LogFiles;
 use super::manifest::Manifest;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::disk::{Record, SegmentError, SegmentHeader, SegmentReader};
+use orbweb_slots::replay::RecoveredState;
 
 /// The contents of a data directory, and its corrupt files.
 #[derive(Debug, Default)]

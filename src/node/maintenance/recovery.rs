@@ -10,8 +10,8 @@ use orbweb_api::{NodeContext, NodeReport, NodeState};
 use orbweb_members::quorum::Verdict;
 use orbweb_members::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_membership::MemberState;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::ids::NodeName;
+use orbweb_slots::replay::RecoveredState;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
 

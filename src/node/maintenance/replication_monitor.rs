@@ -1,8 +1,8 @@
 //! Logs when this node serves degraded, owns under-replicated slots, or has data that it has yet to hand off to the
 //! owners. It reads no clock and makes no decisions.
-use orbweb_ownership::replication_report::ReplicationReport;
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
+use orbweb_slots::replication_report::ReplicationReport;
 
 /// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::shortage";

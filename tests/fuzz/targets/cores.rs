@@ -8,13 +8,13 @@ use orbweb_delivery::event::{Event, HistoryQuery, Recover, RequestKind, TICK_MS}
 use orbweb_delivery::mesh::{Mesh, MeshConfig, SentFrame};
 use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_members::state::ClusterState;
-use orbweb_ownership::presence::SessionSettings;
-use orbweb_ownership::validate::check;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::peer::{OperationBody, PeerFrame, Query};
 use orbweb_protocol::user::UserChange;
+use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::validate::check;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 

@@ -7,12 +7,12 @@ use orbweb_delivery::state_machine::{Settings, StateMachine};
 use orbweb_members::placement::Placement;
 use orbweb_members::state::ClusterState;
 use orbweb_members::view::{Member, View};
-use orbweb_ownership::presence::SessionSettings;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{ClusterLayout, KeySpace, StoredValue, Ttl, ValueEdit};
+use orbweb_slots::presence::SessionSettings;
 
 const SLOTS: u16 = 4;
 const NOW: Millis = Millis(1_000);

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::{FanoutMessage, MISSED_CHANNELS_MAX, MissedChannels};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::owner::Ownership;
 
 #[derive(Debug, Default)]
 pub(super) struct Missed {

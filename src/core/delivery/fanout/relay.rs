@@ -5,13 +5,13 @@ use smallvec::SmallVec;
 
 use super::{Context, Fanout, ttl_ms};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::fanout::{FanoutRequest, FanoutRoute, KeyState};
-use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{FanoutMessage, NumberedPublication};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::fanout::{FanoutRequest, FanoutRoute, KeyState};
+use orbweb_slots::owner::Ownership;
 
 /// The publications that this node has got as an owner, and not confirmed yet.
 #[derive(Debug, Default)]

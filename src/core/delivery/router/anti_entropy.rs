@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Context;
 use super::queries::QUERY_TIMEOUT_MS;
 use crate::interest::Interests;
-use orbweb_ownership::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::mutant::{Rule, is_disabled};
 
 /// How long after its response a duplicate of a query may still reach an owner: it may have been in flight, and then
 /// queued during a claim.

@@ -1,13 +1,13 @@
 //! The context that the router's submodules need, besides their own state, to handle one event.
 use crate::event::{Action, Reply, RequestId, RequestKind};
 use crate::mutant::{Rule, is_disabled};
-use orbweb_ownership::output::Output;
-use orbweb_ownership::owner::Ownership;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::output::Output;
+use orbweb_slots::owner::Ownership;
 
 /// The inputs and output buffers for handling one event.
 pub struct Context<'a> {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::{Context, NOT_OWNER_BACKOFF_MS};
 use crate::event::{RemoteRequestId, RequestId};
 use crate::operations::Destination;
-use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Epoch, Incarnation, Position, Slot};
@@ -14,6 +13,7 @@ use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
 use orbweb_protocol::time::{Millis, extended_deadline};
 use orbweb_protocol::value::ValueQuery;
+use orbweb_slots::backoff::Backoff;
 
 /// The maximum number of pending queries of local clients.
 pub const QUERIES_MAX: usize = 65_536;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Context;
 use crate::event::{Reply, RequestId};
 use orbweb_members::state::ClusterState;
-use orbweb_ownership::backoff::Backoff;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::backoff::Backoff;
 
 /// The interval between retries to a node that hasn't responded.
 const RETRY_INTERVAL_MS: u64 = 500;

@@ -10,10 +10,10 @@ use tempfile::tempdir;
 use super::*;
 use orbweb_api::KeyPlacement;
 use orbweb_delivery::state_machine::Settings;
-use orbweb_ownership::presence::SessionSettings;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
+use orbweb_slots::presence::SessionSettings;
 use orbweb_storage::DataDir;
 use orbweb_storage::storage::{DiskFuture, DiskJob, FsStorage};
 

@@ -1,13 +1,13 @@
 //! The journal on disk is sufficient to restore all the data of its node.
 use super::removal::remove;
 use super::*;
-use orbweb_ownership::journal::BUFFER_BYTES_MAX;
-use orbweb_ownership::replay::RecoveredState;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::disk::{FORMAT, Record, SegmentHeader, SegmentReader, append};
 use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::peer::Change;
 use orbweb_protocol::user::{Stamp, StampedChange};
+use orbweb_slots::journal::BUFFER_BYTES_MAX;
+use orbweb_slots::replay::RecoveredState;
 use orbweb_users::record::RECORD_TTL_MIN_MS;
 
 /// The journal file of each node.

@@ -1,11 +1,11 @@
 //! Slots that change owners: which reads a new owner serves, and which replicas other nodes drop.
 use super::*;
-use orbweb_ownership::slot_data::SlotData;
 use orbweb_protocol::ids::{Epoch, StreamEpoch};
 use orbweb_protocol::message::{OperationId, Publication};
 use orbweb_protocol::peer::{
     AckedOrphan, Change, EntrySnapshot, FollowRequest, RangeTerm, SlotRange, SlotTail,
 };
+use orbweb_slots::slot_data::SlotData;
 
 #[test]
 fn a_new_owner_serves_reads_immediately_after_a_single_failure() {

@@ -1,6 +1,5 @@
 //! Regression tests for bugs that the simulations found, each reduced to the frames that reproduce it.
 use super::*;
-use orbweb_ownership::slot_data::{ChangeSource, NewPublication, SlotData};
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::ids::{Epoch, StreamEpoch};
 use orbweb_protocol::message::{OperationId, Publication};
@@ -9,6 +8,7 @@ use orbweb_protocol::peer::{
     LastPosition, SlotComparison, SlotDigest, SlotInterest,
 };
 use orbweb_protocol::user::Stamp;
+use orbweb_slots::slot_data::{ChangeSource, NewPublication, SlotData};
 
 #[test]
 fn an_owner_responds_to_a_requester_that_has_made_no_promise() {

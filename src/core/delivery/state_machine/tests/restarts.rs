@@ -3,8 +3,8 @@ use super::journal::Disks;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use orbweb_members::departures::DEPARTURE_TTL_MS;
-use orbweb_ownership::restore::StoredSlot;
 use orbweb_protocol::value::ValueSettings;
+use orbweb_slots::restore::StoredSlot;
 
 /// Three nodes with disks.
 struct Cluster {
