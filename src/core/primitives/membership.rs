@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::frames::Predecessor;
-use crate::frames::{KnownReplicaSet, RevocationLoss, SlotRange};
+use crate::frames::{KnownLoss, KnownReplicaSet, SlotRange};
 use crate::ids::{Epoch, NodeName};
 
 /// A hash of a node's name, for the lists that members gossip. It is short because every node stores all lists.
@@ -96,29 +96,29 @@ pub struct Votes {
     pub promises: Vec<PromisedSlots>,
     /// The latest replica set of each slot that has one.
     pub replica_sets: Vec<KnownReplicaSet>,
-    /// Whether the cluster has revoked a token. On a disk, that is a record of its own, which release 0.5 skips.
+    /// Whether the cluster tracks losses. On a disk, that is a record of its own, which release 0.5 skips.
     #[serde(skip)]
-    pub has_revocations: bool,
-    /// Their expiry and losses. That is a record of its own, too; release 0.6 wrote none.
+    pub tracks_losses: bool,
+    /// For how long, and the losses so far. That is a record of its own, too; release 0.6 wrote none.
     #[serde(skip)]
-    pub revocations: Option<StoredRevocations>,
+    pub loss_tracking: Option<StoredLosses>,
 }
 
-/// The record of token revocations on a disk. The durations count from the time at which it was written, so a
-/// restored node errs towards refusing tokens.
+/// The record of lost changes on a disk. The durations count from the time at which it was written, so a
+/// restored node errs towards reporting a loss.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct StoredRevocations {
-    /// Milliseconds until all revocations of the cluster have expired.
+pub struct StoredLosses {
+    /// Milliseconds until all changes whose loss is tracked have expired.
     pub ttl_ms: u64,
     /// The slots whose replica sets may lack some of them.
     pub losses: Vec<SlotsWithLoss>,
 }
 
-/// Slots that have lost their revocations together.
+/// Slots that have lost changes together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SlotsWithLoss {
     /// The slots, in order.
     pub slots: Vec<SlotRange>,
     /// When they resumed, and without which replicas.
-    pub loss: RevocationLoss,
+    pub loss: KnownLoss,
 }

@@ -23,7 +23,7 @@ use thiserror::Error;
 
 use crate::identity::Identity;
 use crate::ids::{Epoch, NodeName, Slot};
-use crate::membership::{MemberAddress, Membership, Names, StoredRevocations, Votes};
+use crate::membership::{MemberAddress, Membership, Names, StoredLosses, Votes};
 use crate::peer::{Change, SlotSnapshot};
 pub use segment::{SIGNATURE_BYTES, SegmentReader, append, has_signature};
 
@@ -117,7 +117,7 @@ pub enum Record {
     /// The cluster has revoked a token. [`append`] writes it after each `Votes` that says so.
     HasRevocations,
     /// It takes the place of `HasRevocations`, which release 0.6 reads instead.
-    Revocations(StoredRevocations),
+    Revocations(StoredLosses),
 
     // Format 3.
     /// Like `Slot`, for a large slot: other records lie between the parts. The snapshot has the state at its first part,

@@ -39,9 +39,9 @@ pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
 pub use orbweb_primitives::frames::{
     AckedOrphan, ClaimOmissions, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX, FailedMember, FollowAck,
-    FollowRequest, KnownReplicaSet, KnownRevocations, Lane, PROTOCOL_OF_REPLICA_WAIT, RangeTerm,
-    Registration, ReplicaSet, RevocationLoss, SNAPSHOT_PART_BYTES, SlotDigest, SlotEpoch,
-    SlotRange, SlotTerm, TailAck, ranges, ranges_by_term,
+    FollowRequest, KnownLoss, KnownReplicaSet, Lane, LossTracking, PROTOCOL_OF_REPLICA_WAIT,
+    RangeTerm, Registration, ReplicaSet, SNAPSHOT_PART_BYTES, SlotDigest, SlotEpoch, SlotRange,
+    SlotTerm, TailAck, ranges, ranges_by_term,
 };
 pub use query::{Attribute, Query, Replay, Response, Subscribed};
 pub use slots::{LastPosition, SlotComparison, SlotPositions};

@@ -1,5 +1,5 @@
-//! Replica sets: the nodes on which an owner commits the values of a slot. The owner registers the set with a majority
-//! before it relies on it. So the next owner, which gets responses from a majority, knows where the latest values are.
+//! Replica sets: the nodes on which an owner commits the registered data of a slot. The owner registers the set with a majority
+//! before it relies on it. So the next owner, which gets responses from a majority, knows where the latest data is.
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
@@ -9,17 +9,19 @@ use crate::ids::{Epoch, Incarnation, NodeId};
 
 /// The first protocol version in which a replica set says how long its slots have waited for it.
 pub const PROTOCOL_OF_REPLICA_WAIT: u16 = 8;
+/// The first protocol version that has [`LossTracking`].
+pub const PROTOCOL_OF_LOSSES: u16 = 8;
 
-/// The nodes that store every change of a slot's values that is committed while this set is the latest.
+/// The nodes that store every change of a slot's registered data that is committed while this set is the latest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaSet {
     /// The epoch of the owner that chose it.
     pub epoch: Epoch,
     /// Later sets of the same epoch have higher numbers.
     pub number: u64,
-    /// The owner and its followers; none if the cluster has never had values.
+    /// The owner and its followers; none if the cluster has never had registered data.
     pub replicas: Vec<NodeId>,
-    /// Former replicas whose values the slot has lacked since an unclean failover.
+    /// Former replicas whose data the slot has lacked since an unclean failover.
     pub missing: Vec<NodeId>,
 }
 
@@ -33,16 +35,16 @@ impl ReplicaSet {
 /// Slots that the sender owns, and their replica set.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 pub struct Registration {
-    /// The set. While the sender is waiting for the values, it is the set of an earlier owner.
+    /// The set. While the sender is waiting for the data, it is the set of an earlier owner.
     pub set: Arc<ReplicaSet>,
     /// The slots, with the terms of the sender's epochs.
     pub slots: Vec<RangeTerm>,
-    /// Whether the sender knows that the cluster has revoked a token (version 7).
+    /// Whether the sender knows that the cluster tracks losses (version 7).
     #[serde(default)]
-    pub has_revocations: bool,
-    /// Their expiry and losses (version 8). Set only with `has_revocations`.
+    pub tracks_losses: bool,
+    /// For how long, and the loss of this set (version 8). Set only with `tracks_losses`.
     #[serde(default)]
-    pub revocations: Option<KnownRevocations>,
+    pub loss_tracking: Option<LossTracking>,
     /// For how many milliseconds the slots have waited for the replicas of this set, under any owners (version 8).
     #[serde(default)]
     pub waited_ms: Option<u64>,
@@ -52,12 +54,12 @@ pub struct Registration {
 /// omitted.
 impl Serialize for Registration {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { set, slots, has_revocations, revocations, waited_ms } = self;
-        match (has_revocations, revocations, waited_ms) {
+        let Self { set, slots, tracks_losses, loss_tracking, waited_ms } = self;
+        match (tracks_losses, loss_tracking, waited_ms) {
             (false, None, None) => (set, slots).serialize(serializer),
-            (_, None, None) => (set, slots, has_revocations).serialize(serializer),
-            (_, _, None) => (set, slots, has_revocations, revocations).serialize(serializer),
-            _ => (set, slots, has_revocations, revocations, waited_ms).serialize(serializer),
+            (_, None, None) => (set, slots, tracks_losses).serialize(serializer),
+            (_, _, None) => (set, slots, tracks_losses, loss_tracking).serialize(serializer),
+            _ => (set, slots, tracks_losses, loss_tracking, waited_ms).serialize(serializer),
         }
     }
 }
@@ -65,7 +67,7 @@ impl Serialize for Registration {
 /// The latest replica set that a node knows for some slots of a claim.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 pub struct KnownReplicaSet {
-    /// The claimant looks for the latest values on the nodes of this set.
+    /// The claimant looks for the latest data on the nodes of this set.
     pub set: Arc<ReplicaSet>,
     /// The claimed slots that have this set.
     pub slots: Vec<SlotRange>,
@@ -74,12 +76,12 @@ pub struct KnownReplicaSet {
     pub is_from_owner: bool,
     /// Milliseconds until the last read lease that the node granted to that owner expires.
     pub lease_remaining_ms: u32,
-    /// Whether the sender knows that the cluster has revoked a token (version 7). Never set on a disk.
+    /// Whether the sender knows that the cluster tracks losses (version 7). Never set on a disk.
     #[serde(default)]
-    pub has_revocations: bool,
-    /// Their expiry and losses (version 8). Set only with `has_revocations`.
+    pub tracks_losses: bool,
+    /// For how long, and the loss of this set (version 8). Set only with `tracks_losses`.
     #[serde(default)]
-    pub revocations: Option<KnownRevocations>,
+    pub loss_tracking: Option<LossTracking>,
     /// For how many milliseconds the slots have waited for the replicas of this set, under any owners (version 8).
     #[serde(default)]
     pub waited_ms: Option<u64>,
@@ -89,7 +91,7 @@ pub struct KnownReplicaSet {
 impl Serialize for KnownReplicaSet {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { set, slots, is_from_owner: direct, lease_remaining_ms: lease, .. } = self;
-        match (self.has_revocations, &self.revocations, self.waited_ms) {
+        match (self.tracks_losses, &self.loss_tracking, self.waited_ms) {
             (false, None, None) => (set, slots, direct, lease).serialize(serializer),
             (flag, None, None) => (set, slots, direct, lease, flag).serialize(serializer),
             (flag, known, None) => (set, slots, direct, lease, flag, known).serialize(serializer),
@@ -100,21 +102,22 @@ impl Serialize for KnownReplicaSet {
     }
 }
 
-/// A node's record of token revocations, for the slots of one replica set.
+/// A node's record of lost changes, for the slots of one replica set. Some committed changes matter only until they
+/// expire. While any of them exists, the cluster *tracks losses*: it records which slots have resumed without them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct KnownRevocations {
-    /// Milliseconds until all revocations of the cluster have expired.
+pub struct LossTracking {
+    /// Milliseconds until all such changes of the cluster have expired.
     pub ttl_ms: u64,
     /// Set if the replica set may lack some of them.
-    pub loss: Option<RevocationLoss>,
+    pub loss: Option<KnownLoss>,
 }
 
-/// A slot has resumed without the replicas that had its revocations.
+/// A slot has resumed without the replicas that had its committed changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RevocationLoss {
+pub struct KnownLoss {
     /// Milliseconds since it resumed. Each transfer makes this too small, never too large.
     pub age_ms: u64,
-    /// Milliseconds until all lost revocations have expired.
+    /// Milliseconds until all lost changes have expired.
     pub ttl_ms: u64,
     /// The loss ends if one of these returns with its data.
     pub replicas: Vec<Incarnation>,

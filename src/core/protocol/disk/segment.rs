@@ -52,9 +52,9 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     bytes[start + LENGTH_BYTES..body].copy_from_slice(&checksum.to_le_bytes());
 
     match record {
-        Record::Votes(votes) if votes.has_revocations => {
-            let revocations = votes.revocations.clone();
-            append(bytes, &revocations.map_or(Record::HasRevocations, Record::Revocations))
+        Record::Votes(votes) if votes.tracks_losses => {
+            let loss_tracking = votes.loss_tracking.clone();
+            append(bytes, &loss_tracking.map_or(Record::HasRevocations, Record::Revocations))
         }
         _ => Ok(()),
     }
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn release_0_6_reads_the_revocations_of_a_disk_as_its_flag() {
-        let stored = crate::membership::StoredRevocations { ttl_ms: 5, losses: Vec::new() };
+        let stored = crate::membership::StoredLosses { ttl_ms: 5, losses: Vec::new() };
         let (record, mut bytes) = (Record::Revocations(stored), Vec::new());
         append(&mut bytes, &record).expect("a record");
         assert_eq!(read_record(&bytes, 0), Ok((record, bytes.len())));

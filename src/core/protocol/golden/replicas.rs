@@ -119,8 +119,8 @@ pub(super) fn frames() -> Vec<PeerFrame> {
         slots: vec![slots],
         is_from_owner: true,
         lease_remaining_ms: 400,
-        has_revocations: false,
-        revocations: None,
+        tracks_losses: false,
+        loss_tracking: None,
         waited_ms: None,
     };
     let follow_request = FollowRequest {
@@ -135,8 +135,8 @@ pub(super) fn frames() -> Vec<PeerFrame> {
     let registration = Registration {
         set: set(),
         slots: vec![RangeTerm { slots, term: 7 }],
-        has_revocations: false,
-        revocations: None,
+        tracks_losses: false,
+        loss_tracking: None,
         waited_ms: None,
     };
     let frames = vec![
@@ -187,8 +187,8 @@ pub(super) fn with_revocations() -> Vec<PeerFrame> {
     let mut frames = frames();
     frames.retain_mut(|frame| {
         let flag = match frame {
-            PeerFrame::Register { sets, .. } => &mut sets[0].has_revocations,
-            PeerFrame::Promise(promise) => &mut promise.replica_sets[0].has_revocations,
+            PeerFrame::Register { sets, .. } => &mut sets[0].tracks_losses,
+            PeerFrame::Promise(promise) => &mut promise.replica_sets[0].tracks_losses,
             _ => return false,
         };
         *flag = true;
@@ -199,13 +199,13 @@ pub(super) fn with_revocations() -> Vec<PeerFrame> {
 
 /// The frames that say when revocations expire, and that some were lost (version 8).
 pub(super) fn with_lost_revocations() -> Vec<PeerFrame> {
-    let loss = RevocationLoss { age_ms: 7_000, ttl_ms: 50_000, replicas: vec![Incarnation(4)] };
-    let known = Some(KnownRevocations { ttl_ms: 60_000, loss: Some(loss) });
+    let loss = KnownLoss { age_ms: 7_000, ttl_ms: 50_000, replicas: vec![Incarnation(4)] };
+    let known = Some(LossTracking { ttl_ms: 60_000, loss: Some(loss) });
     let mut frames = with_revocations();
     for frame in &mut frames {
         match frame {
-            PeerFrame::Register { sets, .. } => sets[0].revocations.clone_from(&known),
-            PeerFrame::Promise(promise) => promise.replica_sets[0].revocations.clone_from(&known),
+            PeerFrame::Register { sets, .. } => sets[0].loss_tracking.clone_from(&known),
+            PeerFrame::Promise(promise) => promise.replica_sets[0].loss_tracking.clone_from(&known),
             _ => unreachable!("only these have the flag"),
         }
     }

@@ -14,7 +14,7 @@ pub const REVOCATIONS_MAX: usize = 64;
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
 /// The first protocol version in which nodes announce when revocations expire, and which slots have lost theirs.
-pub const PROTOCOL_OF_LOST_REVOCATIONS: u16 = 8;
+pub const PROTOCOL_OF_LOST_REVOCATIONS: u16 = orbweb_primitives::frames::PROTOCOL_OF_LOSSES;
 
 /// Keys of revocations and of positions start with this character.
 const RESERVED: char = '\0';

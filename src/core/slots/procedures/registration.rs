@@ -229,8 +229,8 @@ impl Ownership {
         let registration = |(set, (loss, waited_ms), slots): (_, _, Vec<Slot>)| Registration {
             set,
             slots: ranges_by_term(slots.into_iter().map(with_term)),
-            has_revocations: registry.has_revocations(),
-            revocations: registry.known_revocations(loss, cluster, now),
+            tracks_losses: registry.has_revocations(),
+            loss_tracking: registry.known_revocations(loss, cluster, now),
             waited_ms,
         };
         group_by_set(sets).map(registration).collect()
@@ -291,9 +291,9 @@ impl Ownership {
         out: &mut Output,
     ) {
         let mut rejected = Vec::new();
-        for Registration { set, slots, has_revocations, revocations, waited_ms } in sets {
-            let loss = match has_revocations {
-                true => self.node.registry.learn_revocations(set, revocations.as_ref(), now),
+        for Registration { set, slots, tracks_losses, loss_tracking, waited_ms } in sets {
+            let loss = match tracks_losses {
+                true => self.node.registry.learn_revocations(set, loss_tracking.as_ref(), now),
                 false => None,
             };
 
@@ -337,8 +337,8 @@ impl Ownership {
                 slots: ranges(slots),
                 is_from_owner,
                 lease_remaining_ms: leased_ms,
-                has_revocations: registry.has_revocations(),
-                revocations: registry.known_revocations(loss, cluster, now),
+                tracks_losses: registry.has_revocations(),
+                loss_tracking: registry.known_revocations(loss, cluster, now),
                 waited_ms,
             }
         };

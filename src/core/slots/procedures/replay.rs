@@ -10,7 +10,7 @@ use crate::slot::follower::FollowerState;
 use orbweb_members::quorum::Membership;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::membership::{StoredRevocations, Votes};
+use orbweb_protocol::membership::{StoredLosses, Votes};
 use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -228,10 +228,11 @@ impl RecoveredState {
             }
             Record::Votes(mut votes) => {
                 // A power loss may have cut off the record that repeats this.
-                if let Some(before) = self.votes.as_ref().filter(|it| it.has_revocations) {
+                if let Some(before) = self.votes.as_ref().filter(|it| it.tracks_losses) {
                     let votes = Arc::make_mut(&mut votes);
-                    votes.has_revocations = true;
-                    votes.revocations = votes.revocations.take().or(before.revocations.clone());
+                    votes.tracks_losses = true;
+                    votes.loss_tracking =
+                        votes.loss_tracking.take().or(before.loss_tracking.clone());
                 }
                 (self.votes, self.awaits_votes) = (Some(votes), false);
             }
@@ -271,10 +272,10 @@ impl RecoveredState {
     }
 
     /// Records that the cluster has revocations, with the details that release 0.6 doesn't store.
-    fn set_revocations(&mut self, stored: Option<StoredRevocations>) {
+    fn set_revocations(&mut self, stored: Option<StoredLosses>) {
         if let Some(votes) = self.votes.as_mut().map(Arc::make_mut) {
-            votes.has_revocations = true;
-            votes.revocations = stored;
+            votes.tracks_losses = true;
+            votes.loss_tracking = stored;
         }
     }
 

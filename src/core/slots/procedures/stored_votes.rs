@@ -6,9 +6,7 @@ use super::disk::DiskState;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::registry::Loss;
 use orbweb_protocol::ids::{Epoch, Slot};
-use orbweb_protocol::membership::{
-    Predecessor, PromisedSlots, SlotsWithLoss, StoredRevocations, Votes,
-};
+use orbweb_protocol::membership::{Predecessor, PromisedSlots, SlotsWithLoss, StoredLosses, Votes};
 use orbweb_protocol::peer::{KnownReplicaSet, ranges};
 use orbweb_protocol::time::Millis;
 
@@ -40,8 +38,8 @@ impl DiskState<'_> {
             slots: ranges(slots),
             is_from_owner: known.is_from_owner,
             lease_remaining_ms: 0,
-            has_revocations: false,
-            revocations: None,
+            tracks_losses: false,
+            loss_tracking: None,
             waited_ms: None,
         });
         Votes {
@@ -50,12 +48,12 @@ impl DiskState<'_> {
                 .map(|(epoch, it)| PromisedSlots { epoch, slots: ranges(it) })
                 .collect(),
             replica_sets: replica_sets.collect(),
-            has_revocations: self.node.registry.has_revocations(),
-            revocations: self.node.registry.has_revocations().then(|| self.revocations(now)),
+            tracks_losses: self.node.registry.has_revocations(),
+            loss_tracking: self.node.registry.has_revocations().then(|| self.revocations(now)),
         }
     }
 
-    fn revocations(&self, now: Millis) -> StoredRevocations {
+    fn revocations(&self, now: Millis) -> StoredLosses {
         let registry = &self.node.registry;
         let mut losses: BTreeMap<&Loss, Vec<Slot>> = BTreeMap::new();
         for slot in self.slots.iter() {
@@ -67,7 +65,7 @@ impl DiskState<'_> {
         let losses = losses
             .into_iter()
             .map(|(loss, slots)| SlotsWithLoss { slots: ranges(slots), loss: loss.to_frame(now) });
-        StoredRevocations {
+        StoredLosses {
             ttl_ms: registry.revocations_expire_at().since(now),
             losses: losses.collect(),
         }
@@ -83,7 +81,7 @@ impl DiskState<'_> {
             }
         }
         for KnownReplicaSet { set, slots, is_from_owner, .. } in &votes.replica_sets {
-            let loss = match votes.has_revocations && votes.revocations.is_none() {
+            let loss = match votes.tracks_losses && votes.loss_tracking.is_none() {
                 true => self.node.registry.learn_revocations(set, None, now),
                 false => None,
             };
@@ -92,11 +90,11 @@ impl DiskState<'_> {
                 self.node.registry.learn(slot, set, loss.clone(), *is_from_owner);
             }
         }
-        if votes.has_revocations {
-            let ttl_ms = votes.revocations.as_ref().map(|stored| stored.ttl_ms);
+        if votes.tracks_losses {
+            let ttl_ms = votes.loss_tracking.as_ref().map(|stored| stored.ttl_ms);
             self.node.registry.record_revocations(ttl_ms, now);
         }
-        let stored = votes.revocations.iter().filter(|_| !is_disabled(Rule::StoreLoss));
+        let stored = votes.loss_tracking.iter().filter(|_| !is_disabled(Rule::StoreLoss));
         for SlotsWithLoss { slots, loss } in stored.flat_map(|stored| &stored.losses) {
             let loss = Arc::new(Loss::from_frame(loss, now));
             for slot in slots.iter().flat_map(|range| range.iter()) {

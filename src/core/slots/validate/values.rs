@@ -7,8 +7,8 @@ use orbweb_protocol::peer::{
     ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, TableChange, VersionVector,
 };
 use orbweb_protocol::peer::{
-    KnownReplicaSet, KnownRevocations, RangeTerm, Registration, ReplicaSet, TablePart,
-    TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
+    KnownReplicaSet, LossTracking, RangeTerm, Registration, ReplicaSet, TablePart, TableVersion,
+    ValueDelta, ValueSnapshot, ValuesSnapshot,
 };
 use orbweb_protocol::value::{Patch, VALUE_BYTES_MAX, VALUE_TTL_MS_MAX, ValueRequest};
 use orbweb_values::table::REPLY_TTL_MS;
@@ -103,13 +103,13 @@ pub(super) fn check_version(
 
 pub(super) fn check_registrations(sets: &[Registration], slots: u16) -> Result<(), InvalidFrame> {
     sets.iter().try_for_each(|registration| check_replica_set(&registration.set))?;
-    sets.iter().flat_map(|it| &it.revocations).try_for_each(check_revocations)?;
+    sets.iter().flat_map(|it| &it.loss_tracking).try_for_each(check_revocations)?;
     check_slot_ranges(&sets.iter().flat_map(|it| &it.slots).copied().collect::<Vec<_>>(), slots)
 }
 
 pub(super) fn check_known_sets(sets: &[KnownReplicaSet], slots: u16) -> Result<(), InvalidFrame> {
     sets.iter().try_for_each(|known| check_replica_set(&known.set))?;
-    sets.iter().flat_map(|it| &it.revocations).try_for_each(check_revocations)?;
+    sets.iter().flat_map(|it| &it.loss_tracking).try_for_each(check_revocations)?;
     let ranges = sets.iter().flat_map(|known| &known.slots);
     check_slot_ranges(
         &ranges.map(|slots| RangeTerm { slots: *slots, term: 1 }).collect::<Vec<_>>(),
@@ -118,7 +118,7 @@ pub(super) fn check_known_sets(sets: &[KnownReplicaSet], slots: u16) -> Result<(
 }
 
 /// Any duration is valid: the arithmetic on them saturates.
-fn check_revocations(known: &KnownRevocations) -> Result<(), InvalidFrame> {
+fn check_revocations(known: &LossTracking) -> Result<(), InvalidFrame> {
     let replicas = known.loss.as_ref().map_or(0, |loss| loss.replicas.len());
     ensure(replicas <= NODES_MAX, InvalidFrame::Nodes)
 }

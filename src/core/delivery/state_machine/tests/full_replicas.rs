@@ -72,8 +72,8 @@ fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
     let sets = vec![Registration {
         set,
         slots,
-        has_revocations: false,
-        revocations: None,
+        tracks_losses: false,
+        loss_tracking: None,
         waited_ms: None,
     }];
     mesh.inject_frame(follower, owner, PeerFrame::Register { number: 50, sets });

@@ -211,7 +211,7 @@ fn each_disk_knows_that_its_cluster_has_revocations() {
 
     heal(&mut mesh);
     disks.sync(&mut mesh);
-    assert!(nodes.iter().all(|node| disks.read(*node).votes.expect("votes").has_revocations));
+    assert!(nodes.iter().all(|node| disks.read(*node).votes.expect("votes").tracks_losses));
     run_without(&mut mesh, &[owner, follower], 6_000);
     assert_eq!(connect(&mut mesh, third), Err(ErrorCode::NoReplica));
 }
@@ -229,6 +229,6 @@ fn a_restored_revocation_sets_the_flag() {
     let mut disks = Disks::attach(&mut mesh);
     mesh.run(6_000);
     disks.sync(&mut mesh);
-    let has_flag = |node: &Incarnation| disks.read(*node).votes.expect("votes").has_revocations;
+    let has_flag = |node: &Incarnation| disks.read(*node).votes.expect("votes").tracks_losses;
     assert!(mesh.machines.keys().all(has_flag));
 }

@@ -65,8 +65,8 @@ impl ValueRecovery {
             let KnownReplicaSet {
                 set, slots, is_from_owner, lease_remaining_ms: leased_ms, ..
             } = known;
-            let loss = match known.has_revocations {
-                true => registry.learn_revocations(set, known.revocations.as_ref(), now),
+            let loss = match known.tracks_losses {
+                true => registry.learn_revocations(set, known.loss_tracking.as_ref(), now),
                 false => None,
             };
 

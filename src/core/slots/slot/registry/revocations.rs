@@ -6,7 +6,7 @@ use super::ReplicaSetRegistry;
 use super::waits::Age;
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{KnownRevocations, ReplicaSet, RevocationLoss};
+use orbweb_protocol::peer::{KnownLoss, LossTracking, ReplicaSet};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::PROTOCOL_OF_LOST_REVOCATIONS;
 
@@ -32,13 +32,13 @@ impl Loss {
         Self { age: Age::new(0, now), expires_at, replicas }
     }
 
-    pub(crate) fn from_frame(loss: &RevocationLoss, now: Millis) -> Self {
+    pub(crate) fn from_frame(loss: &KnownLoss, now: Millis) -> Self {
         let age = Age::new(loss.age_ms, now);
         Self { age, expires_at: now + loss.ttl_ms, replicas: loss.replicas.clone() }
     }
 
-    pub(crate) fn to_frame(&self, now: Millis) -> RevocationLoss {
-        RevocationLoss {
+    pub(crate) fn to_frame(&self, now: Millis) -> KnownLoss {
+        KnownLoss {
             age_ms: self.age_ms(now),
             ttl_ms: self.expires_at.since(now),
             replicas: self.replicas.clone(),
@@ -93,7 +93,7 @@ impl ReplicaSetRegistry {
     pub(crate) fn learn_revocations(
         &mut self,
         set: &ReplicaSet,
-        known: Option<&KnownRevocations>,
+        known: Option<&LossTracking>,
         now: Millis,
     ) -> Option<Arc<Loss>> {
         self.record_revocations(known.map(|known| known.ttl_ms), now);
@@ -119,12 +119,12 @@ impl ReplicaSetRegistry {
         loss: Option<&Loss>,
         cluster: &ClusterState,
         now: Millis,
-    ) -> Option<KnownRevocations> {
+    ) -> Option<LossTracking> {
         if cluster.protocol_version < PROTOCOL_OF_LOST_REVOCATIONS {
             return None;
         }
 
         let ttl_ms = self.revocations_expire_at?.since(now);
-        Some(KnownRevocations { ttl_ms, loss: loss.map(|loss| loss.to_frame(now)) })
+        Some(LossTracking { ttl_ms, loss: loss.map(|loss| loss.to_frame(now)) })
     }
 }
