@@ -46,17 +46,33 @@ impl Outcome {
     /// Adds coverage marks from the change of a node's own counters between two events.
     pub fn mark_counts(&mut self, before: SlotCounters, after: SlotCounters) {
         for (mark, before, after) in [
-            ("claim won", before.slots_won, after.slots_won),
-            ("claim rejected", before.slots_rejected, after.slots_rejected),
-            ("claim incomplete", before.slots_won_incomplete, after.slots_won_incomplete),
-            ("fenced with changes pending", before.changes_fenced, after.changes_fenced),
-            ("snapshot, then tail", before.snapshots_pulled, after.snapshots_pulled),
+            ("claim won", before.replication.slots_won, after.replication.slots_won),
+            ("claim rejected", before.replication.slots_rejected, after.replication.slots_rejected),
+            (
+                "claim incomplete",
+                before.replication.slots_won_incomplete,
+                after.replication.slots_won_incomplete,
+            ),
+            (
+                "fenced with changes pending",
+                before.replication.changes_fenced,
+                after.replication.changes_fenced,
+            ),
+            (
+                "snapshot, then tail",
+                before.replication.snapshots_pulled,
+                after.replication.snapshots_pulled,
+            ),
             (
                 "committed by a substitute follower",
-                before.substitutes_added,
-                after.substitutes_added,
+                before.replication.substitutes_added,
+                after.replication.substitutes_added,
             ),
-            ("snapshot revoked", before.snapshots_revoked, after.snapshots_revoked),
+            (
+                "snapshot revoked",
+                before.replication.snapshots_revoked,
+                after.replication.snapshots_revoked,
+            ),
             ("parked, then served", before.requests_unparked, after.requests_unparked),
             ("duplicate suppressed", before.duplicate_operations, after.duplicate_operations),
             ("query deferred until commit", before.queries_deferred, after.queries_deferred),

@@ -35,6 +35,7 @@ const RULES: &[&[&str]] = &[
     orbweb_streams::mutant::NAMES,
     orbweb_users::mutant::NAMES,
     orbweb_values::mutant::NAMES,
+    orbweb_replication::mutant::NAMES,
     orbweb_protocol::mutant::NAMES,
     orbweb_wal::mutant::NAMES,
 ];

@@ -54,16 +54,16 @@ impl Metrics for NodeMetrics {
             /// Slots that this node is claiming. Above 0 for more than a few seconds: other nodes don't respond
             "orbweb_slot_claiming" => gauge(status.slots_claiming),
             /// Slots won by a claim. Growth while no node joins or leaves: nodes lose contact with each other
-            "orbweb_slot_won" => counter(counters.slots_won),
+            "orbweb_slot_won" => counter(counters.replication.slots_won),
             /// Slots lost to a later claim of another node. Steady growth: nodes disagree on which nodes are alive
-            "orbweb_slot_rejected" => counter(counters.slots_rejected),
+            "orbweb_slot_rejected" => counter(counters.replication.slots_rejected),
             /// Slots won while a live node didn't respond. Any: that node may have had newer data, so find out why it
             /// didn't respond
-            "orbweb_slot_incomplete" => counter(counters.slots_won_incomplete),
+            "orbweb_slot_incomplete" => counter(counters.replication.slots_won_incomplete),
             /// Claims started, each for many slots. Steady growth: nodes join and leave constantly
-            "orbweb_claim_begun" => counter(counters.claims_started),
+            "orbweb_claim_begun" => counter(counters.replication.claims_started),
             /// Duration of slot claims in seconds. The channels of a dead node wait that long; usually below 0.5
-            "orbweb_claim_seconds" => LatencyHistogram::from(counters.claim_durations),
+            "orbweb_claim_seconds" => LatencyHistogram::from(counters.replication.claim_durations),
             /// Owned slots with too few replicas. Above 0 for minutes: another node failure loses data
             "orbweb_slot_under_replicated" => gauge(status.replication.under_replicated),
             /// Slots whose missing replicas are being created, because there are enough nodes. Above 0 for minutes:
@@ -79,19 +79,19 @@ impl Metrics for NodeMetrics {
             "orbweb_slot_values_abandoned" => gauge(status.missing_values.abandoned),
             /// Full slot snapshots that this node has pulled. Growth while no node joins or leaves: nodes lose contact
             /// with each other
-            "orbweb_copy_pulled" => counter(counters.snapshots_pulled),
+            "orbweb_copy_pulled" => counter(counters.replication.snapshots_pulled),
             /// Times that a substitute replaced an unresponsive follower. Growing: a node is overloaded
-            "orbweb_copy_spares" => counter(counters.substitutes_added),
+            "orbweb_copy_spares" => counter(counters.replication.substitutes_added),
             /// Times that a follower found its replica incomplete, and needed a new snapshot. Rare after a fault
-            "orbweb_snapshots_revoked" => counter(counters.snapshots_revoked),
+            "orbweb_snapshots_revoked" => counter(counters.replication.snapshots_revoked),
             /// Changes that aren't yet replicated to enough nodes. Growing: followers are slow or down
             "orbweb_change_uncommitted" => gauge(status.replication.uncommitted),
             /// Changes replicated to enough nodes: publications to channels with history, and user data. 0 while
             /// clients publish to such channels: too few nodes
-            "orbweb_change_committed" => counter(counters.changes_committed),
+            "orbweb_change_committed" => counter(counters.replication.changes_committed),
             /// Changes still uncommitted when their slot was lost; their senders retried. Some are normal after a node
             /// failure; otherwise nodes disagree on which nodes are alive
-            "orbweb_change_fenced" => counter(counters.changes_fenced),
+            "orbweb_change_fenced" => counter(counters.replication.changes_fenced),
             /// Duplicate operations that were applied only once. Some are normal after a node failure; steady growth:
             /// links are failing
             "orbweb_operation_repeated" => counter(counters.duplicate_operations),

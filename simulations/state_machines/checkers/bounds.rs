@@ -21,7 +21,7 @@ pub(crate) fn check(node: Incarnation, machine: &StateMachine) -> anyhow::Result
     );
     let uncommitted = machine.ownership().max_uncommitted();
     ensure!(
-        uncommitted <= orbweb_slots::UNCOMMITTED_MAX + OPERATIONS_MAX,
+        uncommitted <= orbweb_replication::UNCOMMITTED_MAX + OPERATIONS_MAX,
         "I10: {uncommitted} changes of one slot are uncommitted on {node:?}"
     );
     Ok(())

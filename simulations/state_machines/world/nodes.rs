@@ -289,12 +289,13 @@ impl World {
             );
         }
         let after = target.machine.ownership().counters();
-        let claimed =
-            (after.claims_started > before.claims_started).then_some(target.serving).flatten();
+        let claimed = (after.replication.claims_started > before.replication.claims_started)
+            .then_some(target.serving)
+            .flatten();
         if self.checks_enabled {
             let ownership = target.machine.ownership();
             self.promises.check(node, ownership, self.config.slots, claimed, self.now)?;
-            if has_grant || after.slots_won > before.slots_won {
+            if has_grant || after.replication.slots_won > before.replication.slots_won {
                 leases::check(node, ownership, &self.promises, self.config.slots)?;
             }
             let machine = |node| self.nodes.get(&node).map(|it| &it.machine);
@@ -302,12 +303,12 @@ impl World {
                 full_replicas::check(&self.nodes[&node].machine, slot, machine)?;
             }
         }
-        if after.claims_started > before.claims_started {
+        if after.replication.claims_started > before.replication.claims_started {
             self.on_claim_started(node);
             self.log(format_args!("{node:?} begins a claim"));
         }
-        if after.slots_won > before.slots_won {
-            let slots = after.slots_won - before.slots_won;
+        if after.replication.slots_won > before.replication.slots_won {
+            let slots = after.replication.slots_won - before.replication.slots_won;
             self.log(format_args!("{node:?} has won {slots} slots"));
             self.observe_claim_won(node);
         }

@@ -306,7 +306,7 @@ impl MeasuredCluster {
         self.world
             .nodes
             .values()
-            .map(|node| node.machine.ownership().counters().claims_started)
+            .map(|node| node.machine.ownership().counters().replication.claims_started)
             .sum()
     }
 

@@ -297,7 +297,11 @@ fn limits_table() -> String {
         ),
         (
             "uncommitted changes per slot",
-            format!("{} or {}", slots::UNCOMMITTED_MAX, mib(slots::UNCOMMITTED_BYTES_MAX)),
+            format!(
+                "{} or {}",
+                orbweb_replication::UNCOMMITTED_MAX,
+                mib(orbweb_replication::UNCOMMITTED_BYTES_MAX)
+            ),
             "error 111",
         ),
         (

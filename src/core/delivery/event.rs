@@ -24,10 +24,10 @@ use orbweb_protocol::user::UserState;
 use orbweb_protocol::value::{
     ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,
 };
+use orbweb_replication::ReplicationReport;
 use orbweb_slots::headroom::MemoryBreakdown;
 pub use orbweb_slots::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_slots::owner::SlotCounters;
-use orbweb_slots::replication_report::ReplicationReport;
 use orbweb_values::large_write::PreparedWrite;
 
 /// Identifies a gateway shard: a thread that serves a subset of the connections. The server API has a shard id of its

@@ -12,7 +12,7 @@ use orbweb_protocol::peer::{Operation, OperationBody};
 use orbweb_protocol::queue_pool::QueuePool;
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::{Millis, OWNER_TIMEOUT_MS, extended_deadline};
-use orbweb_slots::backoff::Backoff;
+use orbweb_replication::Backoff;
 
 /// The maximum number of pending operations, over all slots.
 pub const OPERATIONS_MAX: usize = 65_536;

@@ -13,14 +13,15 @@ use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueSettings, ValueState};
+use orbweb_replication::IncomingPrepare;
+use orbweb_replication::ReplicationReport;
 use orbweb_slots::disk::DiskState;
 use orbweb_slots::headroom::MemoryUsage;
 use orbweb_slots::output::Output;
+use orbweb_slots::owner::LocalInterest;
 use orbweb_slots::owner::Ownership;
 use orbweb_slots::presence::SessionSettings;
-use orbweb_slots::replication_report::ReplicationReport;
 use orbweb_slots::validate::check;
-use orbweb_slots::{IncomingPrepare, LocalInterest};
 use orbweb_values::large_write::LargeWrite;
 
 /// Capacity that the frame buffers keep between events.

@@ -3,7 +3,7 @@
 //! owner logs its removal, so all replicas have the same values (`values/expiry.rs`). A job is a value that never
 //! expires: its expiry time is the end of its reservation by a worker.
 //!
-//! A table from an old disk may have no history (`values/legacy.rs`).
+//! A table from an old disk may have no history (`table/legacy.rs`).
 mod changes;
 mod collections;
 mod deltas;

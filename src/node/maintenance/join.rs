@@ -59,10 +59,13 @@ async fn wait_until_caught_up(
             return true;
         }
         let status = status.load();
-        if status.counters.snapshot_parts_pulled > parts {
-            (parts, last_progress_at) = (status.counters.snapshot_parts_pulled, Instant::now());
-            let (slots_copied, slots_left) =
-                (status.counters.snapshots_pulled, status.replication.pending_snapshots);
+        if status.counters.replication.snapshot_parts_pulled > parts {
+            (parts, last_progress_at) =
+                (status.counters.replication.snapshot_parts_pulled, Instant::now());
+            let (slots_copied, slots_left) = (
+                status.counters.replication.snapshots_pulled,
+                status.replication.pending_snapshots,
+            );
             tracing::info!(target: LOG_TARGET, slots_copied, slots_left, "node.catching_up");
         }
     }
@@ -122,7 +125,7 @@ mod tests {
             for parts in 1..=3 {
                 sleep(Duration::from_secs(49)).await;
                 let mut next = StateMachineStatus::default();
-                next.counters.snapshot_parts_pulled = parts;
+                next.counters.replication.snapshot_parts_pulled = parts;
                 status.store(Arc::new(next));
             }
         };

@@ -2,7 +2,7 @@
 //! owners. It reads no clock and makes no decisions.
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::Millis;
-use orbweb_slots::replication_report::ReplicationReport;
+use orbweb_replication::ReplicationReport;
 
 /// The log target of this file's events. `log.level` filters by it.
 const LOG_TARGET: &str = "orbweb::node::shortage";

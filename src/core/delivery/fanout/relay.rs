@@ -87,7 +87,7 @@ impl Fanout {
     pub(crate) fn has_due_keys(&self, ownership: &Ownership) -> bool {
         self.relay
             .keys_due_at_commit
-            .is_some_and(|due| ownership.counters().changes_committed >= due)
+            .is_some_and(|due| ownership.counters().replication.changes_committed >= due)
     }
 
     /// Relays the queued publications whose slots are ready.
@@ -120,7 +120,7 @@ impl Fanout {
             if cx.now < first.expires_at && !self.try_relay(first, cx) {
                 if first.request.key.is_some() {
                     self.relay.keys_due_at_commit =
-                        Some(cx.ownership.counters().changes_committed + 1);
+                        Some(cx.ownership.counters().replication.changes_committed + 1);
                 }
                 return;
             }

@@ -13,7 +13,7 @@ use orbweb_protocol::message::Recover;
 use orbweb_protocol::peer::{ControlCommand, Inquiry, Lane, PeerFrame, Query, Response};
 use orbweb_protocol::time::{Millis, extended_deadline};
 use orbweb_protocol::value::ValueQuery;
-use orbweb_slots::backoff::Backoff;
+use orbweb_replication::Backoff;
 
 /// The maximum number of pending queries of local clients.
 pub const QUERIES_MAX: usize = 65_536;

@@ -8,7 +8,7 @@ use orbweb_members::state::ClusterState;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::Millis;
-use orbweb_slots::backoff::Backoff;
+use orbweb_replication::Backoff;
 
 /// The interval between retries to a node that hasn't responded.
 const RETRY_INTERVAL_MS: u64 = 500;

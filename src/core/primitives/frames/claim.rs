@@ -37,6 +37,26 @@ pub struct ClaimResponse<R> {
     pub predecessors: Vec<Predecessor>,
 }
 
+impl<R> ClaimResponse<R> {
+    /// Converts the reports.
+    pub fn map_reports<T>(self, convert: impl FnMut(R) -> T) -> ClaimResponse<T> {
+        ClaimResponse {
+            claim: self.claim,
+            attempt: self.attempt,
+            part: self.part,
+            rejected: self.rejected,
+            digests: self.digests,
+            reports: self.reports.into_iter().map(convert).collect(),
+            live: self.live,
+            failed: self.failed,
+            last: self.last,
+            omissions: self.omissions,
+            replica_sets: self.replica_sets,
+            predecessors: self.predecessors,
+        }
+    }
+}
+
 /// Flags for what a response omits, and for what the claimant may omit. In a large cluster, most responses set both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClaimOmissions {

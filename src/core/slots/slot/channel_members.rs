@@ -17,7 +17,7 @@ impl PresenceTracker<'_, '_> {
     ) {
         let mut entries = Vec::new();
         for PresenceChange { channel, requesters, info } in changes {
-            if cx.node.webhook_filter.includes_members(&channel) {
+            if cx.node.app.webhook_filter.includes_members(&channel) {
                 entries.extend(channel.presence_entry(&info.user));
             }
             let frame = PeerFrame::Presence { slot: self.slot.id, channel, info, joined };
@@ -30,13 +30,13 @@ impl PresenceTracker<'_, '_> {
 
     /// Records the users who are in a channel and aren't recorded yet.
     pub(super) fn sync_members(&mut self, cx: &mut SlotContext<'_>) {
-        if cx.node.webhook_filter.members.is_none() {
+        if cx.node.app.webhook_filter.members.is_none() {
             return;
         }
         let Some(subscribers) = self.slot.state.subscribers.as_deref() else { return };
         let channels = subscribers
             .channels()
-            .filter(|channel| cx.node.webhook_filter.includes_members(channel));
+            .filter(|channel| cx.node.app.webhook_filter.includes_members(channel));
         let entries = channels.flat_map(|channel| subscribers.presence_entries(channel));
         let unrecorded: Vec<Channel> = entries.filter(|entry| !self.is_online(entry)).collect();
         for entry in &unrecorded {

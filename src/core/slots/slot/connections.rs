@@ -19,7 +19,7 @@ const CONNECTIONS_MAX: usize = 512;
 impl PresenceTracker<'_, '_> {
     /// Records the connections of a user that have opened or closed.
     pub(crate) fn sync_connections(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
-        if !cx.node.tracks_connections(user) {
+        if !cx.node.app.tracks_connections(user) {
             return;
         }
         let subscribers = self.slot.state.subscribers.as_deref();
@@ -36,17 +36,17 @@ impl PresenceTracker<'_, '_> {
         let left = recorded.difference(&connected).copied().map(UserChange::Disconnected);
         let (joined, left): (Vec<_>, Vec<_>) = (joined.collect(), left.collect());
         // A requester may not have reported yet that a client is connected.
-        let is_certain = left.is_empty() || !self.slot.state.may_miss_replica(cx.now);
+        let is_certain = left.is_empty() || !self.slot.may_miss_replica(cx.now);
         let left = left.into_iter().filter(|_| is_certain);
         let mut changes = left.chain(joined);
         if !changes.all(|change| self.slot.log_user_change(user, change, cx)) || !is_certain {
-            cx.node.pending.connection_rechecks.insert((self.slot.id, user.clone()));
+            cx.node.app.pending.connection_rechecks.insert((self.slot.id, user.clone()));
         }
     }
 
     /// Syncs the connections of all users of a slot that was just won.
     pub(super) fn sync_all_connections(&mut self, cx: &mut SlotContext<'_>) {
-        if !cx.node.webhook_filter.connections || is_disabled(Rule::NewOwnerChecksConnections) {
+        if !cx.node.app.webhook_filter.connections || is_disabled(Rule::NewOwnerChecksConnections) {
             return;
         }
         let connected =

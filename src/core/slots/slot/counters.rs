@@ -1,31 +1,11 @@
 //! Counters for a node's slots. Metrics and the checkers of simulations read them.
-use orbweb_protocol::histogram::DurationHistogram;
+use orbweb_replication::Counters;
 
 /// Counters for a node's slots since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SlotCounters {
-    /// Claims started. Each covers many slots.
-    pub claims_started: u64,
-    /// How long claims took until they were won.
-    pub claim_durations: DurationHistogram,
-    /// Slots that this node has won. A slot counts each time.
-    pub slots_won: u64,
-    /// Slots that this node claimed and gave up, because a response had a higher epoch.
-    pub slots_rejected: u64,
-    /// Slots won while a live node was unresponsive.
-    pub slots_won_incomplete: u64,
-    /// Changes that weren't committed when their slot was lost.
-    pub changes_fenced: u64,
-    /// Changes that this node has committed as an owner.
-    pub changes_committed: u64,
-    /// Snapshots that this node has pulled.
-    pub snapshots_pulled: u64,
-    /// Parts of snapshots that this node has pulled.
-    pub snapshot_parts_pulled: u64,
-    /// Substitutes that were added for an unresponsive follower.
-    pub substitutes_added: u64,
-    /// Followers that reported an incomplete replica after they had acknowledged their snapshot.
-    pub snapshots_revoked: u64,
+    /// Those of the replication protocol.
+    pub replication: Counters,
     /// Requests that were parked and then handled by this node.
     pub requests_unparked: u64,
     /// Operations that were detected as duplicates.

@@ -27,7 +27,7 @@ impl OwnedSlot<'_> {
     /// Schedules a dispatch if the slot has events.
     pub(crate) fn schedule_events(&self, node: &mut NodeState) {
         if self.data().is_some_and(|data| !data.events().is_empty()) {
-            node.pending.with_events.insert(self.id);
+            node.app.pending.with_events.insert(self.id);
         }
     }
 
@@ -35,12 +35,12 @@ impl OwnedSlot<'_> {
     pub(crate) fn next_batch(&mut self, now: Millis, node: &mut NodeState) -> Option<NextBatch> {
         // Missing nodes may have earlier events that no live node has. Once later ones are acknowledged, those would
         // never be dispatched.
-        if self.state.may_miss_data(now) {
+        if self.owner.may_miss_data(now) {
             return None;
         }
-        let (log, events) = (self.state.log.as_deref(), self.data().map(|it| it.events()));
+        let (log, events) = (self.owner.log(), self.data().map(|it| it.events()));
         let Some((log, events)) = log.zip(events).filter(|(_, events)| !events.is_empty()) else {
-            node.pending.with_events.remove(&self.id);
+            node.app.pending.with_events.remove(&self.id);
             return None;
         };
         // If this owner dies, the next one may not have the uncommitted changes.

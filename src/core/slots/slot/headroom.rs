@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use super::node_state::NodeState;
-use super::owned::{OwnedSlot, OwnerState};
+use super::owned::OwnedSlot;
 use crate::data::slot_data::{DataCounts, DataSize};
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
-use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ValueCounts, ValueSettings};
 use orbweb_values::execution::Growth;
@@ -203,32 +203,24 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         node: &mut NodeState,
     ) -> Option<ErrorCode> {
-        let is_refused = node.memory.usage.is_crowded
+        let is_refused = node.app.memory.usage.is_crowded
             && channel.inbox_user().is_some()
             && !self.state.has_subscribers(channel)
             && !self.data().and_then(|data| data.user(channel)).is_some_and(|it| it.is_online());
-        node.memory.refused += u64::from(is_refused);
+        node.app.memory.refused += u64::from(is_refused);
         is_refused.then_some(ErrorCode::NoMemory)
     }
-}
 
-impl OwnerState {
     /// Returns the error for new data that must be kept, or `None` if there is capacity. Large data, such as a
     /// publication, is refused before small data.
-    pub(crate) fn check_capacity(
-        &self,
-        slot: Slot,
-        is_large: bool,
-        node: &mut NodeState,
-    ) -> Option<ErrorCode> {
-        self.check_level(slot, if is_large { Headroom::Low } else { Headroom::Exhausted }, node)
+    pub(crate) fn check_capacity(&self, is_large: bool, node: &mut NodeState) -> Option<ErrorCode> {
+        self.check_level(if is_large { Headroom::Low } else { Headroom::Exhausted }, node)
     }
 
     /// Like [`Self::check_capacity`], for a write of values. Members may move until no memory is left at all, so that
     /// workers can empty the queue that has filled a node.
     pub(crate) fn check_value_capacity(
         &self,
-        slot: Slot,
         growth: Growth,
         node: &mut NodeState,
     ) -> Option<ErrorCode> {
@@ -237,23 +229,18 @@ impl OwnerState {
             Growth::ByMove => Headroom::Exhausted,
             Growth::Yes => Headroom::ValuesFull,
         };
-        self.check_level(slot, refused_at, node)
+        self.check_level(refused_at, node)
     }
 
-    fn check_level(
-        &self,
-        slot: Slot,
-        refused_at: Headroom,
-        node: &mut NodeState,
-    ) -> Option<ErrorCode> {
-        if !self.accepts_changes() {
+    fn check_level(&self, refused_at: Headroom, node: &mut NodeState) -> Option<ErrorCode> {
+        if !self.owner.accepts_changes() {
             return Some(ErrorCode::TooManyRequests);
         }
-        if node.journal.unsynced.is_disk_failing() {
+        if node.disk.is_failing() {
             return Some(ErrorCode::NoDisk);
         }
-        let headroom = node.memory.least_headroom(|| node.replication_targets(slot));
-        node.memory.check_headroom(headroom, refused_at)
+        let headroom = node.app.memory.least_headroom(|| node.replication_targets(self.id));
+        node.app.memory.check_headroom(headroom, refused_at)
     }
 }
 

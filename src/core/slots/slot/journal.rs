@@ -1,5 +1,5 @@
 //! The journal: a buffer of what must be written to this node's disk, so that the disk matches the data in memory. The
-//! node takes batches from it periodically, and writes and syncs them outside the state machines. `slot/unsynced.rs`
+//! node takes batches from it periodically, and writes and syncs them outside the state machines. `orbweb_replication::Disk`
 //! has the acknowledgements that wait for the sync, if any do.
 //!
 //! The disk is updated like a follower: with the owner's changes one by one, and with snapshots as they arrive. After
@@ -8,12 +8,11 @@
 //! A large slot is rewritten over many batches, from a snapshot of one moment. Its changes are written between the parts.
 //! So while the rewrite only compacts the files, nothing waits for it.
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
-use super::log::change_bytes;
-use super::state::SlotState;
-use super::unsynced::UnsyncedAcks;
+use super::node_state::{Shared, SlotState};
+use super::replicated::change_bytes;
 use crate::data::slot_data::{SlotData, SnapshotParts, snapshot_bytes};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::disk::Record;
@@ -23,6 +22,7 @@ use orbweb_protocol::peer::{Change, SlotSnapshot};
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_replication::{Disk, DiskBatch, Replication};
 
 /// The maximum bytes of changes that wait for the disk. Above it, they are dropped, and their slots are rewritten. Most
 /// of these bytes are shared with the slot data.
@@ -99,8 +99,6 @@ pub(crate) struct Journal {
     to_compact: BTreeSet<Slot>,
     /// The one large slot that is being rewritten.
     running: Option<Rewrite>,
-    /// Acknowledgements that wait for the disk.
-    pub(crate) unsynced: UnsyncedAcks,
 }
 
 impl Journal {
@@ -111,6 +109,7 @@ impl Journal {
         Stamp { epoch, index }: Stamp,
         committed: u64,
         change: &Arc<Change>,
+        disk: &mut Disk,
     ) {
         if matches!(**change, Change::Gaps { .. }) {
             // Release 0.6 couldn't read this change after a rollback.
@@ -119,7 +118,7 @@ impl Journal {
         if self.enabled {
             let entry = Entry::Change { epoch, index, committed, change: Some(change.clone()) };
             // One large change must not make the buffer overflow.
-            self.add(slot, entry, change_bytes(change).min(BUFFER_BYTES_MAX / 4));
+            self.add(slot, entry, change_bytes(change).min(BUFFER_BYTES_MAX / 4), disk);
         }
     }
 
@@ -128,15 +127,26 @@ impl Journal {
     /// The other replica's disk may be restored from a snapshot, and its node serve before this one is back. A write
     /// that this disk doesn't know to be committed would then be discarded. That needs a disk that counts as complete
     /// after a crash.
-    pub(crate) fn append_commit(&mut self, slot: Slot, last: Stamp, committed: u64) {
-        if self.enabled && self.unsynced.is_enabled() && !is_disabled(Rule::StoreCommits) {
+    pub(crate) fn append_commit(
+        &mut self,
+        slot: Slot,
+        last: Stamp,
+        committed: u64,
+        disk: &mut Disk,
+    ) {
+        if self.enabled && disk.syncs_changes() && !is_disabled(Rule::StoreCommits) {
             let Stamp { epoch, index } = last;
-            self.add(slot, Entry::Change { epoch, index, committed, change: None }, 0);
+            self.add(slot, Entry::Change { epoch, index, committed, change: None }, 0, disk);
         }
     }
 
     /// Appends a snapshot that is being merged.
-    pub(crate) fn append_snapshot(&mut self, snapshot: &SlotSnapshot, from_owner: bool) {
+    pub(crate) fn append_snapshot(
+        &mut self,
+        snapshot: &SlotSnapshot,
+        from_owner: bool,
+        disk: &mut Disk,
+    ) {
         if !self.enabled {
             return;
         }
@@ -145,20 +155,21 @@ impl Journal {
             self.to_rewrite.insert(snapshot.slot);
         }
         if self.to_rewrite.contains(&snapshot.slot) {
-            self.unsynced.add(snapshot.slot);
+            disk.record_write(snapshot.slot);
         } else {
             let record = Record::MergedSnapshot { snapshot: snapshot.clone(), from_owner };
-            self.add(snapshot.slot, Entry::Record(Box::new(record)), bytes);
+            self.add(snapshot.slot, Entry::Record(Box::new(record)), bytes, disk);
         }
     }
 
     /// Records that all data of a slot is known to be committed.
-    pub(crate) fn commit_all(&mut self, slot: Slot) {
+    pub(crate) fn commit_all(&mut self, slot: Slot, disk: &mut Disk) {
         if self.enabled {
             self.add(
                 slot,
                 Entry::Record(Box::new(Record::Committed { slot })),
                 SLOT_OVERHEAD_BYTES,
+                disk,
             );
         }
     }
@@ -172,7 +183,7 @@ impl Journal {
 
     /// Marks a slot to be rewritten, so that its old files can be deleted.
     pub(crate) fn mark_for_compaction(&mut self, state: &SlotState) {
-        if !state.is_rewritten_in_steps() {
+        if !is_rewritten_in_steps(state) {
             self.mark_for_rewrite(state.id);
         } else if self.enabled && self.running.as_ref().is_none_or(|it| it.slot != state.id) {
             self.to_compact.insert(state.id);
@@ -180,12 +191,14 @@ impl Journal {
     }
 
     /// Takes the next batch to write. Among the slots to rewrite, those in `priority` come first.
-    pub(crate) fn take_batch<'a>(
+    pub(crate) fn take_batch(
         &mut self,
         priority: &SlotSet,
-        state_of: impl Fn(Slot) -> &'a SlotState,
+        replication: &Replication<Shared>,
+        disk: &mut Disk,
         now: Millis,
-    ) -> Batch {
+    ) -> (Batch, DiskBatch) {
+        let state_of = |slot| &replication.slots[slot];
         let mut entries = std::mem::take(&mut self.entries);
         let change_bytes = std::mem::take(&mut self.bytes);
         self.running.take_if(|it| self.to_rewrite.contains(&it.slot));
@@ -202,22 +215,22 @@ impl Journal {
             && let Some(slot) = next()
         {
             self.to_compact.remove(&slot);
-            if state_of(slot).is_rewritten_in_steps() {
+            if is_rewritten_in_steps(state_of(slot)) {
                 large.push(slot);
                 continue;
             }
-            let (slot_bytes, records) = state_of(slot).to_records(now);
+            let (slot_bytes, records) = to_records(state_of(slot), now);
             bytes += slot_bytes + SLOT_OVERHEAD_BYTES;
             entries.extend(records.into_iter().map(to_entry(slot)));
         }
         // A slot that the disk lacks comes before any compaction.
         if !large.is_empty() && self.running.as_ref().is_none_or(|it| it.is_compaction) {
-            self.running = state_of(large.remove(0)).start_rewrite(false, now);
+            self.running = start_rewrite(state_of(large.remove(0)), false, now);
         }
         self.to_rewrite.extend(large);
         if self.running.is_none() && self.to_rewrite.is_empty() {
             self.running =
-                self.to_compact.pop_first().and_then(|it| state_of(it).start_rewrite(true, now));
+                self.to_compact.pop_first().and_then(|it| start_rewrite(state_of(it), true, now));
         }
         if let Some(rewrite) = &mut self.running {
             let records = rewrite.next_records(change_bytes, now);
@@ -226,9 +239,9 @@ impl Journal {
         self.running.take_if(|it| it.parts.is_empty());
         let unwritten = self.running.as_ref().filter(|it| !it.is_compaction).map(|it| it.slot);
         let is_unwritten = |slot: &Slot| unwritten == Some(*slot) || self.to_rewrite.contains(slot);
-        let (number, has_waiters) =
-            self.unsynced.start_batch(is_unwritten, |slot| state_of(slot).applied_range());
-        Batch {
+        let started @ DiskBatch { number, has_waiters, .. } =
+            replication.start_batch(is_unwritten, disk);
+        let batch = Batch {
             entries,
             votes: None,
             number,
@@ -236,11 +249,12 @@ impl Journal {
             has_more: unwritten.is_some() || !self.to_rewrite.is_empty(),
             is_compacting: self.running.is_some() || !self.to_compact.is_empty(),
             large_slots: Vec::new(),
-        }
+        };
+        (batch, started)
     }
 
-    fn add(&mut self, slot: Slot, entry: Entry, bytes: usize) {
-        self.unsynced.add(slot);
+    fn add(&mut self, slot: Slot, entry: Entry, bytes: usize, disk: &mut Disk) {
+        disk.record_write(slot);
         if !self.to_rewrite.is_empty() && self.to_rewrite.contains(&slot) {
             return;
         }
@@ -328,26 +342,23 @@ impl Batch {
     }
 }
 
-impl SlotState {
-    fn is_rewritten_in_steps(&self) -> bool {
-        self.data().is_some_and(|data| {
-            data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes().end()
-        })
-    }
+fn is_rewritten_in_steps(state: &SlotState) -> bool {
+    state.data().is_some_and(|data| {
+        data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes().end()
+    })
+}
 
-    fn start_rewrite(&self, is_compaction: bool, now: Millis) -> Option<Rewrite> {
-        let (slot, promised, data) = (self.id, self.promised(), self.data()?);
-        let (parts, step_bytes) =
-            (data.start_snapshot(slot, &[], None, now), data.values.step_bytes());
-        Some(Rewrite { slot, promised, is_compaction, parts, next_part: 0, step_bytes })
-    }
+fn start_rewrite(state: &SlotState, is_compaction: bool, now: Millis) -> Option<Rewrite> {
+    let (slot, promised, data) = (state.id, state.promised(), state.data()?);
+    let (parts, step_bytes) = (data.start_snapshot(slot, &[], None, now), data.values.step_bytes());
+    Some(Rewrite { slot, promised, is_compaction, parts, next_part: 0, step_bytes })
+}
 
-    /// The size of the data in bytes, and the disk records for all of it.
-    pub(crate) fn to_records(&self, now: Millis) -> (usize, Vec<Record>) {
-        let empty = SlotData::default();
-        let snapshots = self.data().unwrap_or(&empty).snapshot_parts(self.id, &[], now);
-        let (promised, parts) = (self.promised(), snapshots.len() as u32);
-        let record = |(part, snapshot)| Record::Slot { promised, part, parts, snapshot };
-        (self.data().map_or(0, SlotData::bytes), (0..).zip(snapshots).map(record).collect())
-    }
+/// The size of the data in bytes, and the disk records for all of it.
+fn to_records(state: &SlotState, now: Millis) -> (usize, Vec<Record>) {
+    let empty = SlotData::default();
+    let snapshots = state.data().map_or(&empty, Deref::deref).snapshot_parts(state.id, &[], now);
+    let (promised, parts) = (state.promised(), snapshots.len() as u32);
+    let record = |(part, snapshot)| Record::Slot { promised, part, parts, snapshot };
+    (state.data().map_or(0, |data| data.bytes()), (0..).zip(snapshots).map(record).collect())
 }

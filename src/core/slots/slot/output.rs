@@ -3,6 +3,7 @@ use orbweb_protocol::backend::EventBatch;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::value::{ScriptJob, ValueKey};
+pub use orbweb_replication::{ClaimEvent, ClaimStep};
 use orbweb_users::subscribers::RequesterNodes;
 
 /// A frame to send. This node itself may be one of the receivers.
@@ -33,41 +34,10 @@ pub struct Output {
     pub claim_events: Vec<ClaimEvent>,
 }
 
-/// A step of one of this node's claims.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClaimEvent {
-    /// The number of the claim on this node.
-    pub claim: u64,
-    /// How far the claim has come.
-    pub step: ClaimStep,
-    /// How many slots the step concerns.
-    pub slots: usize,
-}
-
-/// The kinds of [`ClaimEvent`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClaimStep {
-    /// All live nodes are asked to promise the slots.
-    Started,
-    /// The given node has promised a higher epoch for the slots.
-    RejectedBy(Incarnation),
-    /// The slots are won.
-    Won {
-        /// The time since the claim started.
-        elapsed_ms: u64,
-        /// Whether every node has responded.
-        is_complete: bool,
-    },
-}
-
 impl Output {
     /// Sends a frame to one node.
     pub fn send(&mut self, to: Incarnation, lane: Lane, frame: PeerFrame) {
         self.frames.push(OutgoingFrame { to: [to].into_iter().collect(), lane, frame });
-    }
-
-    pub(crate) fn log_claim(&mut self, claim: u64, step: ClaimStep, slots: usize) {
-        self.claim_events.push(ClaimEvent { claim, step, slots });
     }
 
     /// Sends a frame to several nodes. Does nothing if there are none.

@@ -28,6 +28,8 @@ pub struct OwnerRequest {
     pub received_at: Millis,
     /// It is dropped if it is still parked after this time.
     pub deadline: Millis,
+    /// Whether it was parked already when this node last started to claim its slot.
+    pub precedes_claim: bool,
 }
 
 impl OwnerRequest {
@@ -79,7 +81,14 @@ impl Parked {
     ) -> OwnerRequest {
         self.requests += 1;
         let deadline = now + PARKED_TIMEOUT_MS;
-        OwnerRequest { sequence: self.requests, from, frame, received_at: now, deadline }
+        OwnerRequest {
+            sequence: self.requests,
+            from,
+            frame,
+            received_at: now,
+            deadline,
+            precedes_claim: false,
+        }
     }
 
     /// The number of requests received so far. Each later one has a higher [`OwnerRequest::sequence`].
@@ -171,6 +180,13 @@ impl Parked {
         })
     }
 
+    /// Records that this node starts to claim a slot.
+    pub(crate) fn mark_before_claim(&mut self, slot: Slot) {
+        for request in self.slots.get_mut(&slot).into_iter().flatten() {
+            request.precedes_claim = true;
+        }
+    }
+
     /// Whether a slot has parked requests.
     pub fn has_requests(&self, slot: Slot) -> bool {
         self.slots.contains_key(&slot)
@@ -257,6 +273,7 @@ mod tests {
     fn request(sequence: u64, since: u64) -> OwnerRequest {
         let frame = PeerFrame::Inspect { number: 1 };
         OwnerRequest {
+            precedes_claim: false,
             sequence,
             from: Incarnation(1),
             frame,

@@ -74,7 +74,7 @@ impl PresenceTracker<'_, '_> {
     /// Syncs a user's record with the connections that the owner sees. A user who has connected is online at once. For
     /// a user who has disconnected, the offline timer starts.
     pub(super) fn sync_status(&mut self, user: &Channel, cx: &mut SlotContext<'_>) {
-        if !cx.node.tracks_presence(user) {
+        if !cx.node.app.tracks_presence(user) {
             return;
         }
         match (self.slot.state.has_subscribers(user), self.is_online(user)) {
@@ -82,13 +82,13 @@ impl PresenceTracker<'_, '_> {
                 self.slot.id,
                 user,
                 cx.now,
-                &mut cx.node.pending,
+                &mut cx.node.app.pending,
             ),
             (true, false) => {
-                self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.pending);
+                self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.app.pending);
                 self.slot.log_user_change(user, UserChange::Online, cx);
             }
-            _ => self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.pending),
+            _ => self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.app.pending),
         }
         self.sync_connections(user, cx);
     }
@@ -97,7 +97,7 @@ impl PresenceTracker<'_, '_> {
     pub(super) fn sync_all(&mut self, cx: &mut SlotContext<'_>) {
         let subscribed =
             self.slot.state.subscribers.as_deref().into_iter().flat_map(Subscribers::channels);
-        let subscribed = subscribed.filter(|user| cx.node.tracks_presence(user));
+        let subscribed = subscribed.filter(|user| cx.node.app.tracks_presence(user));
         let joined = subscribed.filter(|user| !self.is_online(user));
         let records = self.slot.data().into_iter().flat_map(|data| data.users());
         let records = records.filter(|(_, record)| record.is_online()).map(|(user, _)| user);
@@ -126,14 +126,14 @@ impl PresenceTracker<'_, '_> {
         let Some(disconnected) = disconnected else { return };
         disconnected.timer_start = next_start;
         let change = UserChange::Offline { ago_ms: cx.now.since(disconnected.since) };
-        cx.node.pending.offline_timers.insert((next_start, self.slot.id, user.clone()));
+        cx.node.app.pending.offline_timers.insert((next_start, self.slot.id, user.clone()));
         let is_gone = !self.slot.state.has_subscribers(user) && self.is_online(user);
-        if is_gone && self.slot.state.may_miss_replica(cx.now) {
+        if is_gone && self.slot.may_miss_replica(cx.now) {
             // A requester may not have reported yet that the user is connected.
             return;
         }
         if !is_gone || self.slot.log_user_change(user, change, cx) {
-            self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.pending);
+            self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.app.pending);
         }
     }
 
@@ -144,12 +144,12 @@ impl PresenceTracker<'_, '_> {
         let records = self.slot.data().into_iter().flat_map(|data| data.users());
         let last_expiry = records.filter_map(|(_, record)| record.revocations_expire_at()).max();
         if let Some(expires_at) = last_expiry
-            && expires_at > cx.node.registry.revocations_expire_at().max(cx.now)
+            && expires_at > cx.node.tracks_losses_until().unwrap_or_default().max(cx.now)
         {
-            self.slot.register_revocation(expires_at.since(cx.now), cx);
+            self.slot.protocol().track_losses(expires_at.since(cx.now), cx);
         }
 
-        let ttl_ms = cx.node.sessions.ttl_ms;
+        let ttl_ms = cx.node.app.sessions.ttl_ms;
         let records = self.slot.data().into_iter().flat_map(|data| data.users());
         let expired = records.flat_map(|(user, record)| {
             let mut changes = record.expired_revocations(cx.now);

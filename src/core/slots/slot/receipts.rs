@@ -48,7 +48,7 @@ impl OwnedSlot<'_> {
             return true;
         };
 
-        let can_append = self.state.can_append(cx.node);
+        let can_append = self.owner.can_append(cx.node);
         if can_append {
             self.advance(user, PositionField::inbox(), seen, cx);
         }
@@ -87,7 +87,9 @@ impl OwnedSlot<'_> {
         options: ChannelOptions,
         cx: &mut SlotContext<'_>,
     ) -> ChannelOptions {
-        if cx.node.webhook_filter.undelivered_after_ms.is_none() || channel.inbox_user().is_none() {
+        if cx.node.app.webhook_filter.undelivered_after_ms.is_none()
+            || channel.inbox_user().is_none()
+        {
             return options;
         }
         let stream = self.data().and_then(|data| data.stream(channel));
@@ -117,11 +119,12 @@ impl OwnedSlot<'_> {
 
     /// Creates an event for each message that has waited long enough. Returns when the next one is due.
     pub(super) fn report_undelivered(&mut self, cx: &mut SlotContext<'_>) -> Millis {
-        let Some(wait_ms) = cx.node.webhook_filter.undelivered_after_ms else {
+        let Some(wait_ms) = cx.node.app.webhook_filter.undelivered_after_ms else {
             return Millis::NEVER;
         };
         // After a failover, receipts may be on their way.
-        if self.state.may_miss_data(cx.now) || cx.now.since(self.state.won_at) < REJOIN_WINDOW_MS {
+        if self.owner.may_miss_data(cx.now) || cx.now.since(self.owner.won_at()) < REJOIN_WINDOW_MS
+        {
             return cx.now;
         }
 
@@ -162,7 +165,7 @@ impl OwnedSlot<'_> {
         }
 
         for position in due.into_iter().rev() {
-            if self.data()?.events().is_half_full() || !self.state.can_append(cx.node) {
+            if self.data()?.events().is_half_full() || !self.owner.can_append(cx.node) {
                 return Some(cx.now);
             }
             // Each replica derives the event from this change, so a new owner neither loses it nor makes another.

@@ -9,27 +9,25 @@ mod catch_up;
 mod expiry;
 mod merge;
 
+use std::ops::Deref;
 use std::sync::Arc;
 
+use super::follower::FollowedSlot;
 use super::headroom::MemoryUsage;
-use super::log::Waiters;
-use super::node_state::{NodeState, SlotContext};
+use super::node_state::{NodeState, Shared, SlotContext, SlotState};
 use super::owned::OwnedSlot;
-use super::state::SlotState;
+use super::waiters::Waiters;
 use crate::data::slot_data::{ChangeSource, Committed, DataCounts, DataSize, SlotData};
-use orbweb_protocol::ids::{Epoch, Slot};
 use orbweb_protocol::lazy_free::free_later;
 use orbweb_protocol::peer::{Change, ChangeLink, ChannelInterest, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_replication::Replica;
 use orbweb_values::table::StagedTable;
 
-/// The data of a slot. Most slots of an idle node have none.
+/// The data of a slot, and its share of the node's totals. It dereferences to the data, but only for reading.
 #[derive(Debug, Default)]
-pub(crate) struct Replica(Option<Box<AccountedData>>);
-
-#[derive(Debug, Default)]
-struct AccountedData {
+pub(crate) struct AccountedData {
     data: SlotData,
     /// The size that the node's memory usage includes.
     size: DataSize,
@@ -37,6 +35,37 @@ struct AccountedData {
     counts: DataCounts,
     /// Whether this node was the owner or a designated replica at the last expiry.
     was_replica: bool,
+}
+
+impl Deref for AccountedData {
+    type Target = SlotData;
+
+    fn deref(&self) -> &SlotData {
+        &self.data
+    }
+}
+
+/// The handle to a slot in any role.
+pub(crate) struct AnySlot<'a>(pub(crate) &'a mut SlotState);
+
+/// Modifies the data, if there is any.
+fn update<T>(
+    replica: &mut Replica<Shared>,
+    usage: &mut MemoryUsage,
+    update: impl FnOnce(&mut SlotData) -> T,
+) -> Option<T> {
+    replica.data_mut().map(|it| it.update(usage, update))
+}
+
+/// Makes the applied change with this index visible.
+pub(super) fn commit_change(
+    replica: &mut Replica<Shared>,
+    index: u64,
+    change: &Change,
+    node: &mut NodeState,
+) -> Committed {
+    update(replica, &mut node.app.memory.usage, |data| data.commit(index, change))
+        .unwrap_or(Committed::Nothing)
 }
 
 impl AccountedData {
@@ -49,10 +78,10 @@ impl AccountedData {
 
     fn apply(&mut self, change: &Change, is_proposal: bool, now: Millis, node: &mut NodeState) {
         let source = match is_proposal {
-            true => ChangeSource::Proposal(&node.webhook_filter),
-            false => ChangeSource::Owner(&node.webhook_filter),
+            true => ChangeSource::Proposal(&node.app.webhook_filter),
+            false => ChangeSource::Owner(&node.app.webhook_filter),
         };
-        self.update(&mut node.memory.usage, |data| data.apply(change, source, now));
+        self.update(&mut node.app.memory.usage, |data| data.apply(change, source, now));
     }
 
     /// Applies a change that the log has in parts.
@@ -70,40 +99,6 @@ impl AccountedData {
         }
         self.apply(whole, is_proposal, cx.now, cx.node);
         free_later(whole.clone());
-    }
-}
-
-impl Replica {
-    pub(crate) fn data(&self) -> Option<&SlotData> {
-        self.0.as_deref().map(|it| &it.data)
-    }
-
-    /// Creates empty data if there is none.
-    fn open(&mut self, slot: Slot, node: &mut NodeState) -> &mut AccountedData {
-        self.0.get_or_insert_with(|| {
-            node.slots_with_data.insert(slot);
-            Box::default()
-        })
-    }
-
-    /// Modifies the data, if there is any.
-    fn update<T>(
-        &mut self,
-        usage: &mut MemoryUsage,
-        update: impl FnOnce(&mut SlotData) -> T,
-    ) -> Option<T> {
-        self.0.as_deref_mut().map(|it| it.update(usage, update))
-    }
-
-    /// Makes the applied change with this index visible.
-    pub(super) fn commit(
-        &mut self,
-        index: u64,
-        change: &Change,
-        node: &mut NodeState,
-    ) -> Committed {
-        let committed = self.update(&mut node.memory.usage, |data| data.commit(index, change));
-        committed.unwrap_or(Committed::Nothing)
     }
 }
 
@@ -133,12 +128,13 @@ impl OwnedSlot<'_> {
         self.replica.open(self.id, cx.node).apply_joined(&whole, staged, true, cx);
 
         let (slot, stamp) = (self.id, Stamp { epoch: self.epoch, index: link.index });
-        let log = self.log_or_open(cx);
-        cx.node.journal.append_change(slot, stamp, log.committed(), &whole);
+        let committed = self.log_or_open(cx).committed();
+        cx.node.app.journal.append_change(slot, stamp, committed, &whole, &mut cx.node.disk);
 
         let link = Some(ChangeLink { previous: link.index - 1, ..link });
         &mut self
-            .push_to_log(Change::Values { change: replies.into(), lowest_pending, link }, cx)
+            .protocol()
+            .append(Change::Values { change: replies.into(), lowest_pending, link }, cx)
             .waiters
     }
 
@@ -149,41 +145,54 @@ impl OwnedSlot<'_> {
 
     /// Commits the publications that a requester has delivered, because an earlier owner has committed them.
     pub(super) fn commit_delivered(&mut self, channels: &[ChannelInterest], node: &mut NodeState) {
-        self.replica.update(&mut node.memory.usage, |data| data.commit_delivered(channels));
+        update(self.replica, &mut node.app.memory.usage, |data| data.commit_delivered(channels));
     }
 
     /// Commits the values of earlier owners. All registered replicas must have them.
     pub(super) fn commit_inherited_values(&mut self, node: &mut NodeState) {
         let start = Stamp { index: 0, ..self.next_stamp() };
-        self.replica.update(&mut node.memory.usage, |data| data.commit_values(start));
+        update(self.replica, &mut node.app.memory.usage, |data| data.commit_values(start));
     }
 }
 
-impl SlotState {
-    /// Applies and journals the next changes of the owner that this node follows since the index `from`.
+impl FollowedSlot<'_> {
+    /// Applies and journals the owner's next changes. `first` is the index of the first.
     pub(super) fn apply_replicated(
         &mut self,
-        from: u64,
+        first: u64,
         changes: &[Arc<Change>],
         cx: &mut SlotContext<'_>,
     ) {
-        let (slot, epoch) = (self.id, self.promised());
-        let (follower, replica) = self.follow(from);
-        for change in changes {
-            let stamp = Stamp { epoch, index: follower.append(change) };
-            let replica = replica.open(slot, cx.node);
+        let committed = self.follower.committed();
+        for (index, change) in (first..).zip(changes) {
+            self.changes.append(index, change);
+            let stamp = Stamp { epoch: self.epoch, index };
+            let replica = self.replica.open(self.id, cx.node);
+
             if let Change::ValuesPart { change, link, number } = &**change {
-                follower.add_part(change, *link, *number, &replica.data.values, cx.now);
-            } else if let Some((whole, staged)) = follower.join_parts(change) {
+                self.changes.add_part(change, *link, *number, &replica.data.values, cx.now);
+            } else if let Some((whole, staged)) = self.changes.join_parts(change) {
                 replica.apply_joined(&whole, staged, false, cx);
-                cx.node.journal.append_change(slot, stamp, follower.committed(), &whole);
+                cx.node.app.journal.append_change(
+                    self.id,
+                    stamp,
+                    committed,
+                    &whole,
+                    &mut cx.node.disk,
+                );
             } else {
                 replica.apply(change, false, cx.now, cx.node);
-                cx.node.journal.append_change(slot, stamp, follower.committed(), change);
+                cx.node.app.journal.append_change(
+                    self.id,
+                    stamp,
+                    committed,
+                    change,
+                    &mut cx.node.disk,
+                );
             }
         }
-        if replica.data().is_some_and(|data| data.values.has_buffered_changes()) {
-            let bytes_max = follower.buffered_bytes_max();
+
+        if self.data().is_some_and(|data| data.values.has_buffered_changes()) {
             // Like any follower, it writes as many entries as it receives. So the steps in between shrink the buffer at
             // any rate of writes.
             let entry_count = |change: &Arc<Change>| match &**change {
@@ -193,22 +202,35 @@ impl SlotState {
                 _ => 0,
             };
             self.apply_buffered(Some(changes.iter().map(entry_count).sum()), cx.node);
-            self.replica
-                .update(&mut cx.node.memory.usage, |data| data.values.trim_buffer(bytes_max));
+
+            let bytes_max = self.buffered_bytes_max(&cx.node.app.memory.usage);
+            update(self.replica, &mut cx.node.app.memory.usage, |data| {
+                data.values.trim_buffer(bytes_max)
+            });
         }
+    }
+
+    /// Commits all data, because the owner has the same data and has committed it.
+    pub(super) fn commit_all(&mut self, node: &mut NodeState) {
+        update(self.replica, &mut node.app.memory.usage, |data| data.commit_all(self.epoch));
+        node.app.journal.commit_all(self.id, &mut node.disk);
+    }
+}
+
+impl AnySlot<'_> {
+    fn data(&self) -> Option<&SlotData> {
+        self.0.data().map(Deref::deref)
+    }
+
+    fn owned(&mut self) -> Option<OwnedSlot<'_>> {
+        self.0.owned().map(OwnedSlot::from)
     }
 
     /// Updates this slot's share of the node's counts.
     pub(crate) fn measure_data(&mut self, usage: &mut MemoryUsage) {
-        if let Some(AccountedData { data, counts, .. }) = self.replica.0.as_deref_mut() {
+        if let Some(AccountedData { data, counts, .. }) = self.0.replica.data_mut() {
             let before = std::mem::replace(counts, data.counts());
             usage.record_counts(&before, counts);
         }
-    }
-
-    /// Commits all data, because the owner of `epoch` has the same data and has committed it.
-    pub(crate) fn commit_all(&mut self, epoch: Epoch, node: &mut NodeState) {
-        self.replica.update(&mut node.memory.usage, |data| data.commit_all(epoch));
-        node.journal.commit_all(self.id);
     }
 }

@@ -10,18 +10,18 @@ mod transient;
 
 use std::sync::Arc;
 
-use super::node_state::SlotContext;
+use super::node_state::{SlotContext, unpark};
 use super::output::Output;
 use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::{OwnedValues, scope};
 use crate::mutant::{Rule, is_disabled};
 pub(crate) use interest::RequesterDigests;
-pub(super) use operations::SequencedOperation;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::message::{Message, OperationId, Publication};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
+use orbweb_replication::CommitRule;
 
 impl OwnerState {
     /// Sends an ephemeral publication, which no history stores, to the requesters that have subscribers.
@@ -36,7 +36,9 @@ impl OwnerState {
         let frame = PeerFrame::Ephemeral { slot, channel, message };
         out.send_all(&requesters, Lane::Data, frame);
     }
+}
 
+impl OwnedSlot<'_> {
     /// Whether another node may know a position that this node doesn't: a node that was missing when the slot was won,
     /// or one that has returned since and may have kept serving on its own.
     pub(crate) fn peers_may_be_ahead(&self, cx: &SlotContext<'_>) -> bool {
@@ -56,15 +58,13 @@ impl OwnerState {
         sender_may_be_ahead && !is_disabled(Rule::NoGapWhileIncomplete)
             || self.peers_may_be_ahead(cx)
     }
-}
 
-impl OwnedSlot<'_> {
     /// Serves a request, or makes it wait: behind earlier requests of its sender, or until another node has confirmed
     /// that this node still owns the slot.
     pub(crate) fn handle_request(&mut self, request: OwnerRequest, cx: &mut SlotContext<'_>) {
         // The read lease is checked here, when the request arrives. It isn't checked again after the request has waited
         // for a commit, because the response must be sent before anything that is committed later.
-        let must_wait = cx.node.parked.has_earlier_request(self.id, &request)
+        let must_wait = cx.node.app.parked.has_earlier_request(self.id, &request)
             || match &request.frame {
                 // This only fans out a message, and reads nothing.
                 PeerFrame::Query { query, .. } if query.is_at_most_once() => false,
@@ -82,8 +82,8 @@ impl OwnedSlot<'_> {
                     ..
                 }) => {
                     let id = OperationId { requester: request.from, number: *number };
-                    !self.state.accepts_operations(self.id, cx)
-                        || !self.state.accepts_changes()
+                    !self.owner.accepts_writes(self.id, cx)
+                        || !self.owner.accepts_changes()
                         || !OwnedValues(self).accepts_writes(&values.request, cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }
@@ -92,11 +92,14 @@ impl OwnedSlot<'_> {
                 {
                     !self.ensure_record_lease(request.received_at, cx)
                 }
-                PeerFrame::Query { .. } => {
-                    !self.state.ensure_lease(self.id, request.received_at, cx)
-                }
+                PeerFrame::Query { .. } => !self.owner.ensure_lease(
+                    CommitRule::AnyReplicas,
+                    self.id,
+                    request.received_at,
+                    cx,
+                ),
                 PeerFrame::Operation(operation) => {
-                    !self.state.accepts_operations(self.id, cx)
+                    !self.owner.accepts_writes(self.id, cx)
                         || match operation.body.revocation_ttl_ms() {
                             Some(ttl_ms) => !OwnedValues(self).accepts_revocation(ttl_ms, cx),
                             None => OwnedValues(self).lacks_spare_indexes(cx),
@@ -105,20 +108,16 @@ impl OwnedSlot<'_> {
                 _ => false,
             };
         if must_wait {
-            return cx.node.parked.park(self.id, request, cx.out);
+            return cx.node.app.parked.park(self.id, request, cx.out);
         }
-        let request = match self.log_mut() {
-            Some(log) => log.defer_until_committed(request, cx.out),
-            None => Some(request),
-        };
-        if let Some(request) = request {
+        if let Some(request) = self.defer_until_committed(request, cx.out) {
             self.serve(request, cx);
         }
     }
 
     /// Serves the parked requests, in order.
     pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
-        for request in cx.node.unpark(self.id) {
+        for request in unpark(self.id, cx.node) {
             self.handle_request(request, cx);
         }
     }

@@ -1,30 +1,24 @@
-//! Initializes a slot that was just won. The owner starts with this node's data and with the interest that requesters
-//! have reported, and appends detached publications again. Nodes that were missing may report their interest later.
+//! Initializes the subscribers of a slot that was just won, from the interest that requesters have reported. Nodes that
+//! were missing may report theirs later.
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
-use super::state::RequesterInterest;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::ChannelInterest;
 use orbweb_users::subscribers::Subscribers;
+
+/// A requester, and the channels of a slot that it subscribes to.
+pub(super) type RequesterInterest = (Incarnation, Vec<ChannelInterest>);
 
 impl OwnedSlot<'_> {
     /// Starts to own the slot. `interest`: what the requesters have reported.
     pub(crate) fn start_ownership(
         &mut self,
         interest: Vec<RequesterInterest>,
+        unreported: &[Incarnation],
         cx: &mut SlotContext<'_>,
     ) {
-        for (_, channels) in &interest {
-            self.commit_delivered(channels, cx.node);
-        }
-        if self.data().is_some_and(|data| !data.is_empty()) {
-            self.open_log(false, cx.now, cx.node);
-            self.relog_uncommitted(cx);
-            self.reappend_detached(cx);
-            self.log_or_open(cx).mark_inherited();
-            self.schedule_events(cx.node);
-        }
+        self.state.unreported_requesters = unreported.to_vec();
         for (requester, channels) in interest {
             self.catch_up(requester, &channels, cx);
             if !is_disabled(Rule::InterestInClaims) {

@@ -1,8 +1,8 @@
 //! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
-use super::log::Waiters;
 use super::node_state::{NodeState, SlotContext};
+use super::outcomes::SequencedOperation;
 use super::owned::OwnedSlot;
-use super::requests::SequencedOperation;
+use super::waiters::Waiters;
 use crate::data::slot_data::SlotData;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
@@ -17,15 +17,17 @@ impl OwnedSlot<'_> {
     /// user's inbox. `None`: the sender gets the result once the change is committed.
     pub(super) fn change_user(
         &mut self,
-        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        SequencedOperation { id, status, .. }: SequencedOperation,
         user: Channel,
         ttl_ms: u64,
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
+        let is_retry = status.is_retry();
+
         // Connections learn of a revocation by reading the record.
         if change.is_revocation()
-            && (self.state.may_miss_values(cx.now) || self.may_miss_revocations(cx))
+            && (self.owner.may_miss_registered_data(cx.now) || self.may_miss_revocations(cx))
         {
             return Some(Outcome::Failed(if is_retry {
                 ErrorCode::Internal
@@ -43,15 +45,15 @@ impl OwnedSlot<'_> {
         let deletes = change.is_tombstone()
             && record.is_some_and(|record| record.last(&change.field()).is_some());
         let refusal = refusal.or_else(|| match deletes {
-            true => (!self.state.accepts_changes()).then_some(ErrorCode::TooManyRequests),
-            false => self.state.check_capacity(self.id, false, cx.node),
+            true => (!self.owner.accepts_changes()).then_some(ErrorCode::TooManyRequests),
+            false => self.check_capacity(false, cx.node),
         });
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));
         }
 
         if change.is_revocation() {
-            self.state.values.revocation_index = self.next_stamp().index;
+            self.owner.track_next_change();
         }
         let change = match self.data().and_then(|data| data.user(&user)) {
             Some(record) => record.keep_start(change),
@@ -68,7 +70,7 @@ impl OwnedSlot<'_> {
         change: UserChange,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let can_append = self.state.can_append(cx.node);
+        let can_append = self.owner.can_append(cx.node);
         if can_append {
             self.propose_user_change(None, user.clone(), 0, change, cx);
         }
@@ -86,7 +88,7 @@ impl OwnedSlot<'_> {
     ) -> &mut Waiters {
         let range = change.is_tracked().then(|| self.next_range());
         let stamped = StampedChange { stamp: self.next_stamp(), change };
-        let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.sessions.ttl_ms);
+        let ttl_ms = ttl_ms.max(RECORD_TTL_MIN_MS).max(cx.node.app.sessions.ttl_ms);
         self.propose(Change::User { user, ttl_ms, operation, stamped, range }, cx)
     }
 
@@ -103,16 +105,14 @@ impl OwnedSlot<'_> {
         change: &UserChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        cx.node.counters.duplicate_operations += 1;
+        cx.node.app.counters.duplicate_operations += 1;
         let field = change.field();
-        if let Some(waiting) =
-            self.log_mut().and_then(|log| log.find_uncommitted_field(user, &field))
-        {
+        if let Some(waiting) = self.find_uncommitted_field(user, &field) {
             let is_waiting = waiting.add_operation(id);
             return (!is_waiting).then_some(Outcome::NotOwner(None));
         }
-        let replicas = self.state.committed_replicas();
-        if self.state.has_required_replicas(cx.node) {
+        let replicas = self.owner.committed_replicas();
+        if self.owner.has_required_replicas(cx.node) {
             return Some(Outcome::Changed { replicas });
         }
         // The change has lost replicas since, so it is logged again.
@@ -132,7 +132,7 @@ impl OwnedSlot<'_> {
         stamped: StampedChange,
         cx: &mut SlotContext<'_>,
     ) -> Option<&mut Waiters> {
-        if self.log_mut().is_some_and(|log| log.is_uncommitted(user, &stamped)) {
+        if self.is_uncommitted(user, &stamped) {
             return None;
         }
         let record = self.data().and_then(|data| data.user(user));
@@ -152,7 +152,7 @@ impl OwnedSlot<'_> {
     ) {
         let channel = match notification {
             UserNotification::None => return,
-            UserNotification::Attributes if !cx.node.sessions.pushes_attributes => return,
+            UserNotification::Attributes if !cx.node.app.sessions.pushes_attributes => return,
             UserNotification::Connections | UserNotification::Attributes => user.clone(),
             // Only the backend is notified of whether a channel has subscribers.
             UserNotification::Status if user.inbox_user().is_none() => return,
@@ -164,7 +164,7 @@ impl OwnedSlot<'_> {
 
     /// Whether only missing nodes may have acknowledged changes of records.
     pub(super) fn may_miss_records(&self, cx: &SlotContext<'_>) -> bool {
-        self.state.may_miss_data(cx.now) || self.may_miss_revocations(cx)
+        self.owner.may_miss_data(cx.now) || self.may_miss_revocations(cx)
     }
 
     /// The user state that subscribers of the user's channel get. `Err`: another node may have a record that this node
@@ -176,14 +176,14 @@ impl OwnedSlot<'_> {
     ) -> Result<UserState, ErrorCode> {
         if channel.inbox_user().is_some() && self.may_miss_records(cx) {
             // Requesters retry the first error at once, but the second can last.
-            let is_brief = self.state.may_miss_data(cx.now);
+            let is_brief = self.owner.may_miss_data(cx.now);
             return Err(if is_brief { ErrorCode::Internal } else { ErrorCode::NoReplica });
         }
 
         let (parts, now) = (state_parts(cx.node), cx.now);
         match self.data().and_then(|data| known_user_state(data, channel, parts, now)) {
             Some(state) => Ok(self.with_loss(state, cx)),
-            None if channel.user().is_some() && self.state.may_miss_replica(now) => {
+            None if channel.user().is_some() && self.may_miss_replica(now) => {
                 Err(ErrorCode::Internal)
             }
             None if channel.status_user().is_some() => Ok(UserState::Status(Status::Unknown)),
@@ -214,5 +214,5 @@ pub(super) fn empty_user_state(cx: &SlotContext<'_>) -> UserState {
 
 /// The parts of a user's state that requesters get.
 pub(super) fn state_parts(node: &NodeState) -> StateParts {
-    StateParts { starts: true, attributes: node.sessions.pushes_attributes }
+    StateParts { starts: true, attributes: node.app.sessions.pushes_attributes }
 }

@@ -5,7 +5,7 @@ mod large_write;
 mod missing;
 mod reads;
 mod removal;
-mod replicas;
+mod replica_set;
 mod revocations;
 mod scripts;
 mod workers;
@@ -14,11 +14,10 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::log::Waiters;
 use super::node_state::SlotContext;
+use super::outcomes::{OperationStatus, SequencedOperation};
 use super::owned::OwnedSlot;
-use super::requests::SequencedOperation;
-use crate::mutant::{Rule, is_disabled};
+use super::waiters::Waiters;
 use large_write::write_sizes;
 use orbweb_primitives::lazy_box::HasEmpty;
 use orbweb_protocol::codes::ErrorCode;
@@ -27,13 +26,15 @@ use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{PROTOCOL_OF_PATCHES, ValueKey, ValueRequest};
+use orbweb_replication::SetPhase;
 use orbweb_values::execution::{Executed, Execution, WriteMode};
 use orbweb_values::large_write::{Parts, set_index};
 use orbweb_values::table::{REPLY_TTL_MS, ValueTable};
 use orbweb_values::workers::ready_for_workers;
+pub(crate) use reads::current_value;
 pub(super) use reads::scope;
-pub(crate) use removal::KEYS_PER_CHANGE;
-pub(crate) use replicas::{OwnerValueState, ValuePhase, ValueSource};
+pub(crate) use removal::{KEYS_PER_CHANGE, needs_tombstones};
+pub(crate) use replica_set::ValueWrites;
 pub(crate) use scripts::RunningScript;
 use scripts::ScriptPhase;
 
@@ -43,16 +44,6 @@ pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);
 impl OwnedValues<'_, '_> {
     fn table(&self) -> &ValueTable {
         self.0.data().map_or(ValueTable::EMPTY, |data| &data.values)
-    }
-
-    /// The phase for a request that has arrived. If the request must wait for a replica set, schedules its registration.
-    fn phase_for_request(&self, cx: &mut SlotContext<'_>) -> ValuePhase {
-        let phase = self.0.state.value_phase(cx.node, cx.now);
-        if let ValuePhase::Unused | ValuePhase::Registering = phase {
-            cx.node.registry.activate();
-            cx.node.pending.to_reconcile.insert(self.0.id);
-        }
-        phase
     }
 
     /// Whether an operation can be served at once. A slot's first operation starts the version vector
@@ -68,53 +59,34 @@ impl OwnedValues<'_, '_> {
         }
 
         self.reconfirm_after_pause(cx);
-        self.take_over(cx);
-        self.phase_for_request(cx) == ValuePhase::Serving && self.is_set_confirmed(cx)
-    }
-
-    /// Whether an operation may have been executed, and it is unknown whether it took effect.
-    pub(super) fn is_in_doubt(
-        &self,
-        SequencedOperation { id, is_retry, .. }: SequencedOperation,
-    ) -> bool {
-        let replies = self.table().replies();
-        (is_retry || replies.contains(id))
-            && replies.get(id).is_none()
-            && !is_disabled(Rule::RetryGetsFirstReply)
+        self.0.protocol().take_over(cx);
+        self.0.protocol().request_set(cx) == SetPhase::Serving && self.0.protocol().confirm_set(cx)
     }
 
     /// Executes a request, unless it was executed before. `None`: the sender gets the result once the change is
     /// committed.
     pub(super) fn apply(
         &mut self,
-        SequencedOperation { id, lowest, .. }: SequencedOperation,
+        SequencedOperation { id, lowest, status }: SequencedOperation,
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let original_reply = self
-            .table()
-            .replies()
-            .get(id)
-            .filter(|_| !is_disabled(Rule::RetryGetsFirstReply))
-            .cloned();
-        if let Some(original_reply) = original_reply {
-            if self.lacks(request.keys(), cx) {
-                return Some(Outcome::Failed(ErrorCode::Internal));
+        match status {
+            OperationStatus::Replied(_) if self.lacks(request.keys(), cx) => {
+                Some(Outcome::Failed(ErrorCode::Internal))
             }
-            cx.node.counters.duplicate_operations += 1;
-            let is_uncommitted =
-                self.0.log_mut().is_some_and(|log| log.find_by_waiter(id).is_some());
-            return (!is_uncommitted).then_some(Outcome::Values(original_reply));
-        }
-        let code = match cx.node.refusals.get(self.0.id, id) {
-            Some(code) => code,
-            None => {
+            OperationStatus::Replied(reply) => {
+                cx.node.app.counters.duplicate_operations += 1;
+                self.0.find_by_waiter(id).is_none().then_some(Outcome::Values(reply))
+            }
+            OperationStatus::RefusedBefore(code) => Some(Outcome::Failed(code)),
+            OperationStatus::New => {
                 let code = self.execute(id, lowest, request, cx).err()?;
-                cx.node.refusals.record(self.0.id, id, code);
-                code
+                cx.node.app.refusals.record(self.0.id, id, code);
+                Some(Outcome::Failed(code))
             }
-        };
-        Some(Outcome::Failed(code))
+            other => unreachable!("{id:?} on values is {other:?}"),
+        }
     }
 
     /// Executes a new request and logs its result, or refuses it.
@@ -127,7 +99,7 @@ impl OwnedValues<'_, '_> {
     ) -> Result<(), ErrorCode> {
         if self.lacks(request.keys(), cx) {
             return Err(ErrorCode::NoReplica);
-        } else if !self.0.state.accepts_changes() {
+        } else if !self.0.owner.accepts_changes() {
             return Err(ErrorCode::TooManyRequests);
         }
 
@@ -181,7 +153,7 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
         let Some(growth) = executed.growth else { return Ok(()) };
-        self.0.state.check_value_capacity(self.0.id, growth, cx.node).map_or(Ok(()), Err)
+        self.0.check_value_capacity(growth, cx.node).map_or(Ok(()), Err)
     }
 
     /// Starts to compute the slot's next change, from the values as they were at `time`.
@@ -193,13 +165,10 @@ impl OwnedValues<'_, '_> {
     fn write_mode(&self, cx: &SlotContext<'_>) -> WriteMode {
         WriteMode {
             is_partial: cx.node.has_missing_replicas(self.0.id),
-            needs_tombstones: cx.node.needs_tombstones(self.0.id, cx.now),
-            reports_expiry: cx.node.memory.value_settings.reports_expiry,
+            needs_tombstones: needs_tombstones(self.0.id, cx.now, cx.node),
+            reports_expiry: cx.node.app.memory.value_settings.reports_expiry,
             allows_patches: cx.node.cluster.protocol_version >= PROTOCOL_OF_PATCHES,
-            set_chosen_at: Stamp {
-                epoch: self.0.epoch,
-                index: self.0.state.values.chosen_at_index,
-            },
+            set_chosen_at: Stamp { epoch: self.0.epoch, index: self.0.owner.set_chosen_at() },
         }
     }
 

@@ -20,7 +20,7 @@ fn lose_changes_on_the_follower(mesh: &mut Mesh, kind: RequestKind) {
 }
 
 fn revoked_snapshots(mesh: &Mesh, owner: Incarnation) -> u64 {
-    mesh.machines[&owner].ownership().counters().snapshots_revoked
+    mesh.machines[&owner].ownership().counters().replication.snapshots_revoked
 }
 
 #[test]

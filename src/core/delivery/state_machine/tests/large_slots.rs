@@ -212,7 +212,8 @@ fn a_snapshot_that_is_requested_again_during_the_copy_needs_no_second_copy() {
 #[test]
 fn a_long_copy_leaves_the_other_replicas_valid() {
     let (mut writer, [joiner, owner, follower]) = start_join(SIZES[1]);
-    let pulled = |mesh: &Mesh| mesh.machines[&follower].status().counters.snapshots_pulled;
+    let pulled =
+        |mesh: &Mesh| mesh.machines[&follower].status().counters.replication.snapshots_pulled;
     let before = pulled(&writer.links.mesh);
     writer.write_until(|mesh| !mesh.machines[&joiner].status().is_catching_up);
     let knows_previous_run = |mesh: &Mesh, node| {

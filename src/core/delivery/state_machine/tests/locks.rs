@@ -163,7 +163,7 @@ fn a_read_of_an_expired_key_waits_while_the_log_is_full() {
     assert_eq!(is_granted(mesh.request(owner, set_with_ttl(1_000))), Ok(true));
     mesh.run(800);
     mesh.drop_if = is_replication;
-    for _ in 0..orbweb_slots::UNCOMMITTED_MAX {
+    for _ in 0..orbweb_replication::UNCOMMITTED_MAX {
         mesh.start_request(owner, alice(), publication("1"));
     }
     mesh.run(150);

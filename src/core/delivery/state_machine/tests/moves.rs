@@ -81,7 +81,10 @@ fn a_claimant_serves_other_slots_while_it_pulls_a_large_one() {
     );
     links.run(10_000);
     assert!(owns(&links, alice().slot(SLOTS)));
-    assert_eq!(links.mesh.machines[&claimant].status().counters.slots_won_incomplete, 0);
+    assert_eq!(
+        links.mesh.machines[&claimant].status().counters.replication.slots_won_incomplete,
+        0
+    );
 }
 
 #[test]

@@ -359,7 +359,9 @@ fn a_slot_moves_to_a_joining_node_once_and_parks_nothing_even_if_views_lag() {
     mesh.run(11_000);
     let won = |mesh: &Mesh| {
         old.map(|node| {
-            mesh.machines.get(&node).map(|machine| machine.ownership().counters().slots_won)
+            mesh.machines
+                .get(&node)
+                .map(|machine| machine.ownership().counters().replication.slots_won)
         })
     };
     let before = won(&mesh);

@@ -1,6 +1,6 @@
 //! The replication factor changes at run time. Nodes may learn of the change at different times.
 use super::*;
-use orbweb_slots::replication_report::ReplicationReport;
+use orbweb_replication::ReplicationReport;
 
 impl Mesh {
     /// Changes the effective replication factor of these nodes.

@@ -63,7 +63,7 @@ impl SlotData {
         now: Millis,
     ) {
         self.invalidate_digest();
-        // The publications of `procedures/fanout.rs` have no place among their requester's operations.
+        // The publications of `owner/fanout.rs` have no place among their requester's operations.
         if operation.number > 0 {
             self.applied.record(operation);
         }

@@ -1,5 +1,5 @@
 //! The user records of a slot, keyed by inbox. The slot's owner decides how they change and when they are removed.
-//! `data/user.rs` defines the record itself.
+//! `users/record.rs` defines the record itself.
 use std::collections::BTreeMap;
 
 use super::SlotData;

@@ -3,16 +3,18 @@
 //! buffered during a copy.
 use std::sync::Arc;
 
+use super::{AnySlot, update};
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::follower::FollowedSlot;
 use crate::slot::journal::Journal;
 use crate::slot::node_state::NodeState;
-use crate::slot::state::SlotState;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
     Change, KnownTable, RecentChange, SlotSnapshot, TableChange, TablePart,
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_replication::Disk;
 
 /// A slot needs spare replicas only if it has this many times the values of the node's average slot. Evenly sharded
 /// values would otherwise all get them.
@@ -31,12 +33,12 @@ pub(super) enum CatchUp {
     Refused,
 }
 
-impl SlotState {
+impl AnySlot<'_> {
     /// Decides whether the slot needs spare replicas. An owner then assigns its followers again.
     pub(crate) fn classify_size(&mut self, now: Millis, node: &mut NodeState) {
-        let large_bytes = node.memory.value_settings.large_slot_bytes;
+        let large_bytes = node.app.memory.value_settings.large_slot_bytes;
         if let Some(bytes) = large_bytes {
-            self.replica.update(&mut node.memory.usage, |data| {
+            update(&mut self.0.replica, &mut node.app.memory.usage, |data| {
                 data.values.existing_mut().map(|table| table.set_large_bytes(bytes))
             });
         }
@@ -44,16 +46,14 @@ impl SlotState {
         let is_above_average = || {
             let cluster = &node.cluster;
             let replicas = usize::from(cluster.placement.slots()) * cluster.replication_factor();
-            let average = node.memory.usage.breakdown.values
+            let average = node.app.memory.usage.breakdown.values
                 / (replicas / cluster.view.len().max(1)).max(1) as u64;
             table.bytes() as u64 >= AVERAGE_FACTOR * average || large_bytes.is_some()
         };
-        let has_changed = match table.is_large() && is_above_average() {
-            true => node.large_slots.insert(self.id),
-            false => table.has_shrunk() && node.large_slots.remove(&self.id),
-        };
-        if let Some(mut owned) = self.owned().filter(|_| has_changed) {
-            owned.assign_followers(now, node);
+        if table.is_large() && is_above_average() {
+            self.0.set_large(true, now, node);
+        } else if table.has_shrunk() {
+            self.0.set_large(false, now, node);
         }
     }
 
@@ -68,27 +68,28 @@ impl SlotState {
         let extensions = snapshot.extensions.as_deref_mut()?;
         let is_catch_up = |it: &mut _| matches!(it, TablePart::Changes(_) | TablePart::Omitted(_));
         let part = extensions.table_part.take_if(is_catch_up)?;
-        let (slot, owner) = (self.id, self.promised().owner);
+        let (slot, owner) = (self.0.id, self.0.promised().owner);
         let epoch = extensions.values.take().map(|values| values.epoch);
-        let result = self.replica.update(&mut node.memory.usage, |data| match (part, epoch) {
-            _ if owner != node.me && owner != from => CatchUp::Refused,
-            (TablePart::Changes(changes), _) => {
-                for RecentChange { change, age_ms } in changes {
-                    if data.values.try_apply(&change, now - age_ms) {
-                        node.journal.append_late_change(slot, change);
+        let result =
+            update(&mut self.0.replica, &mut node.app.memory.usage, |data| match (part, epoch) {
+                _ if owner != node.me && owner != from => CatchUp::Refused,
+                (TablePart::Changes(changes), _) => {
+                    for RecentChange { change, age_ms } in changes {
+                        if data.values.try_apply(&change, now - age_ms) {
+                            node.app.journal.append_late_change(slot, change, &mut node.disk);
+                        }
+                    }
+                    CatchUp::Continues
+                }
+                (TablePart::Omitted(version), Some(epoch)) => {
+                    data.values.apply_buffered(0, drop);
+                    match data.values.includes(KnownTable { epoch, version }, owner != node.me) {
+                        true => CatchUp::Complete,
+                        false => CatchUp::Incomplete,
                     }
                 }
-                CatchUp::Continues
-            }
-            (TablePart::Omitted(version), Some(epoch)) => {
-                data.values.apply_buffered(0, drop);
-                match data.values.includes(KnownTable { epoch, version }, owner != node.me) {
-                    true => CatchUp::Complete,
-                    false => CatchUp::Incomplete,
-                }
-            }
-            _ => CatchUp::Incomplete,
-        });
+                _ => CatchUp::Incomplete,
+            });
         let result = result.unwrap_or(CatchUp::Incomplete);
         if result != CatchUp::Complete {
             // A node that knows an operation's number must have its effects.
@@ -96,20 +97,19 @@ impl SlotState {
         }
         Some(result)
     }
+}
 
-    /// Whether this node is a follower with buffered changes that it can apply.
-    pub(crate) fn is_catching_up(&self) -> bool {
-        self.follower().is_some() && self.data().is_some_and(|data| data.values.is_catching_up())
-    }
-
+impl FollowedSlot<'_> {
     /// Applies a follower's buffered changes with about this many keys and members; `None` = those of one step.
-    pub(crate) fn apply_buffered(&mut self, entries: Option<usize>, node: &mut NodeState) {
-        let Some(committed) = self.follower().map(|follower| follower.committed()) else { return };
-        let (slot, epoch) = (self.id, self.promised());
-        self.replica.update(&mut node.memory.usage, |data| {
+    pub(in crate::slot) fn apply_buffered(&mut self, entries: Option<usize>, node: &mut NodeState) {
+        let committed = self.follower.committed();
+        let (slot, epoch) = (self.id, self.epoch);
+        update(self.replica, &mut node.app.memory.usage, |data| {
             let Some(table) = data.values.existing_mut() else { return };
             let entries = entries.unwrap_or(table.step_entries());
-            table.apply_buffered(entries, |change| node.journal.append_late_change(slot, change));
+            table.apply_buffered(entries, |change| {
+                node.app.journal.append_late_change(slot, change, &mut node.disk)
+            });
             let index = table.last_index(epoch);
             if (1..=committed).contains(&index) {
                 table.commit(Stamp { epoch, index });
@@ -120,7 +120,7 @@ impl SlotState {
 
 impl Journal {
     /// A replay applies changes only in the order of the disk. So one that had to wait for others is appended again.
-    fn append_late_change(&mut self, slot: Slot, change: TableChange) {
+    fn append_late_change(&mut self, slot: Slot, change: TableChange, disk: &mut Disk) {
         if !self.enabled || is_disabled(Rule::JournalLateChanges) {
             return;
         }
@@ -134,6 +134,6 @@ impl Journal {
                 Change::Values { change, lowest_pending, link: Some(link) },
             ),
         };
-        self.append_change(slot, stamp, 0, &Arc::new(change));
+        self.append_change(slot, stamp, 0, &Arc::new(change), disk);
     }
 }

@@ -1,11 +1,11 @@
 //! Drops the expired data of a slot: publications, idle streams, values, tombstones, and the slot data itself once it
 //! is empty. Only the owner decides which streams and tombstones are deleted, and it replicates that to its followers.
+use super::{AnySlot, update};
 use crate::data::slot_data::{DataCounts, DataSize};
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::node_state::{NodeState, SlotContext};
-use crate::slot::owned::OwnedSlot;
-use crate::slot::state::{Role, SlotState};
-use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues};
+use crate::slot::node_state::{Log, NodeState, SlotContext};
+use crate::slot::owned::{OwnedSlot, OwnerState};
+use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues, needs_tombstones};
 use orbweb_protocol::peer::{Change, PurgedKey};
 use orbweb_protocol::time::{Millis, REQUEST_TIMEOUT_MS_MAX};
 use orbweb_streams::idempotency::IDEMPOTENCY_TTL_MS;
@@ -16,50 +16,46 @@ const REQUESTER_EXPIRY_MS: u64 = REQUEST_TIMEOUT_MS_MAX + REPLY_TTL_MS / 2 * 3;
 /// How often a slot extends the TTL of its tombstones while replicas are unreachable.
 const KEEP_TOMBSTONES_INTERVAL_MS: u64 = TOMBSTONE_TTL_MS / 8;
 
-impl SlotState {
+impl AnySlot<'_> {
     /// Drops what has expired. Returns when to call this again, unless the slot or the cluster changes earlier.
     pub(crate) fn expire(&mut self, cx: &mut SlotContext<'_>) -> Millis {
-        self.assert_invariants(cx.node);
+        self.0.assert_invariants(cx.node);
 
         // A follower keeps streams and tombstones until the owner deletes them. A claimant decides nothing before it
         // owns the slot.
-        let (is_owner, is_claimant) = match self.role() {
-            Role::Owner(_) => (true, false),
-            Role::Claimant(_) => (false, true),
-            Role::Idle | Role::Follower(_) => (false, false),
-        };
+        let is_owner = self.0.owner().is_some();
+        let is_claimant = self.0.is_claimant();
+        debug_assert!(
+            !is_owner || self.data().is_none_or(|it| !it.has_detached()),
+            "detached on the owner of {:?}",
+            self.0.id
+        );
         let cluster = cx.node.cluster.clone();
         // A live owner keeps this replica up to date, and decides what is deleted.
-        let is_follower = self.follower().is_some() && cluster.is_live(self.promised().owner);
+        let is_follower = self.0.follower().is_some() && cluster.is_live(self.0.promised().owner);
         let must_keep = is_claimant || is_follower;
-        let mut is_log_idle = true;
-        if let Some(log) = self.owner_mut().and_then(|owned| owned.log.as_deref_mut()) {
-            log.retain_requesters(|requester| cluster.is_live(requester));
-            is_log_idle = log.shrink();
-        }
-        if let Some((follower, _)) = self.follower_mut() {
-            follower.shrink();
-        }
-        if let Some(owned) = self.owner_mut() {
-            owned.workers.take_if(|workers| workers.expire(cx.now));
-            owned.paged_reads.take_if(|reads| reads.expire(cx.now));
-            owned.exports.expire(cx.now);
+        let is_log_idle = self.owned().is_none_or(|mut owned| owned.expire_state(cx));
+        if let Some(followed) = self.0.followed() {
+            followed.app.shrink();
         }
         let is_replica =
-            is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.id);
+            is_owner || is_claimant || cluster.is_designated_replica(cx.node.me, self.0.id);
         let may_drop = !is_replica
-            && (!self.is_registered_replica(cx.node) || is_disabled(Rule::KeepWhileRegistered));
-        let (handoff, promised) = (self.handoff(), self.promised());
+            && (!self.0.is_registered_replica(cx.node) || is_disabled(Rule::KeepWhileRegistered));
+        let (redundant_digest, promised) = (self.0.redundant_digest(), self.0.promised());
         self.schedule_value_removal(cx);
         self.classify_size(cx.now, cx.node);
         let awaits_unreachable_replicas =
-            self.owner().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
+            self.owned().is_some_and(|owned| owned.awaits_unreachable_replicas(cx.node, cx.now));
         let may_keep_tombstones =
-            cx.node.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
-        let was_replica = (self.replica.0.as_deref_mut())
+            cx.node.app.memory.usage.is_half_free() && !is_disabled(Rule::KeepTombstones);
+        let was_replica = self
+            .0
+            .replica
+            .data_mut()
             .is_some_and(|it| std::mem::replace(&mut it.was_replica, is_replica));
         let has_recent_rejoin = cx.node.departures.has_recent_rejoin(cx.now);
-        let dropped = self.replica.update(&mut cx.node.memory.usage, |data| {
+        let dropped = update(&mut self.0.replica, &mut cx.node.app.memory.usage, |data| {
             if let Some(values) = data.values.existing_mut() {
                 let is_away = |node| {
                     (has_recent_rejoin || !cluster.view.contains(node))
@@ -71,7 +67,7 @@ impl SlotState {
             data.prune_requesters(|requester| cluster.is_live(requester));
             if was_replica && !is_replica {
                 data.touch(cx.now);
-            } else if may_drop && handoff.is_safe_to_drop(data.digest()) {
+            } else if may_drop && redundant_digest.is_some_and(|digest| digest == data.digest()) {
                 let before = data.digest();
                 data.discard_stale(cx.now);
                 data.clear_events();
@@ -87,18 +83,20 @@ impl SlotState {
         let has_old_tombstones = !tombstones.is_empty();
         let idle = data.idle_streams(cx.now);
         if dropped {
-            cx.node.journal.mark_for_rewrite(self.id);
-            self.report_dropped_data(cx.node);
+            cx.node.app.journal.mark_for_rewrite(self.0.id);
+            self.0.report_dropped_data(cx.node);
         }
         for (channel, position) in idle {
             // The stream proves that an idempotency key belongs to a publication. Without the stream, a retry would be
             // appended again.
             let has_idempotency_key =
                 self.data().is_some_and(|it| it.idempotency_keys().has_any_for(&channel));
-            let has_subscribers = self.owner().is_some_and(|owned| owned.has_subscribers(&channel));
+            let has_subscribers =
+                self.owned().is_some_and(|owned| owned.state.has_subscribers(&channel));
             if must_keep || has_idempotency_key || has_subscribers {
-                self.replica
-                    .update(&mut cx.node.memory.usage, |data| data.touch_stream(&channel, cx.now));
+                update(&mut self.0.replica, &mut cx.node.app.memory.usage, |data| {
+                    data.touch_stream(&channel, cx.now)
+                });
             } else {
                 self.delete(Change::DeleteStream { channel, position }, cx);
             }
@@ -119,20 +117,18 @@ impl SlotState {
     }
 
     /// The next deadline of a slot that this node owns, or follows as a designated replica.
-    fn next_expiry(&self, cx: &SlotContext<'_>) -> Millis {
-        let Some(data) = self.data() else { return Millis::NEVER };
-        let has_timers = self.owner().is_some_and(|owned| {
-            let is_waiting = !owned.can_append(cx.node) || owned.may_miss_replica(cx.now);
-            is_waiting
-                || owned.workers.is_some()
-                || owned.paged_reads.is_some()
-                || !owned.exports.is_empty()
+    fn next_expiry(&mut self, cx: &SlotContext<'_>) -> Millis {
+        let has_timers = self.owned().is_some_and(|owned| {
+            let is_waiting = !owned.owner.can_append(cx.node) || owned.may_miss_replica(cx.now);
+            let OwnerState { workers, paged_reads, exports, .. } = &*owned.state;
+            is_waiting || workers.is_some() || paged_reads.is_some() || !exports.is_empty()
         });
+        let Some(data) = self.data() else { return Millis::NEVER };
         if has_timers || data.values.is_large() {
             return cx.now;
         }
-        let deadline = data.next_expiry(cx.node.sessions.ttl_ms, cx.now);
-        match cx.node.needs_tombstones(self.id, cx.now) {
+        let deadline = data.next_expiry(cx.node.app.sessions.ttl_ms, cx.now);
+        match needs_tombstones(self.0.id, cx.now, cx.node) {
             true => deadline.min(cx.now + KEEP_TOMBSTONES_INTERVAL_MS),
             false => deadline,
         }
@@ -142,44 +138,43 @@ impl SlotState {
     /// its own replica. It isn't journaled, because the data expires again after a restart.
     fn delete(&mut self, change: Change, cx: &mut SlotContext<'_>) {
         match self.owned() {
-            Some(mut owned) if owned.state.can_append(cx.node) => {
+            Some(mut owned) if owned.owner.can_append(cx.node) => {
                 owned.propose(change, cx);
             }
             Some(_) => {}
             None => {
-                self.replica.open(self.id, cx.node).apply(&change, false, cx.now, cx.node);
-                self.report_dropped_data(cx.node);
+                self.0.replica.open(self.0.id, cx.node).apply(&change, false, cx.now, cx.node);
+                self.0.report_dropped_data(cx.node);
             }
         }
     }
 
-    /// Drops all data, and removes the slot from the set of slots with data.
+    /// Drops all data.
     pub(crate) fn drop_data(&mut self, node: &mut NodeState) {
-        if let Some(stored) = self.replica.0.take() {
-            node.slots_with_data.remove(&self.id);
-            node.large_slots.remove(&self.id);
-            node.memory.usage.record_resize(stored.size, DataSize::default());
-            node.memory.usage.record_counts(&stored.counts, &DataCounts::default());
-            node.journal.mark_for_rewrite(self.id);
-            self.reset_report();
+        if let Some(stored) = self.0.take_data(node) {
+            node.app.memory.usage.record_resize(stored.size, DataSize::default());
+            node.app.memory.usage.record_counts(&stored.counts, &DataCounts::default());
+            node.app.journal.mark_for_rewrite(self.0.id);
         }
     }
 
     /// Decides whether the tombstones are kept, and schedules the removal of those and of the values that are due.
     fn schedule_value_removal(&mut self, cx: &mut SlotContext<'_>) {
-        let (slot, is_owner) = (self.id, self.owner().is_some());
+        let (slot, is_owner) = (self.0.id, self.0.owner().is_some());
         let (keeps_tombstones, is_half_free) =
-            (cx.node.needs_tombstones(slot, cx.now), cx.node.memory.usage.is_half_free());
-        self.replica.update(&mut cx.node.memory.usage, |data| match data.values.existing_mut() {
-            Some(table) if keeps_tombstones => table.keep_tombstones(cx.now),
-            Some(table) if !is_half_free => table.release_tombstones(),
-            _ => {}
+            (needs_tombstones(slot, cx.now, cx.node), cx.node.app.memory.usage.is_half_free());
+        update(&mut self.0.replica, &mut cx.node.app.memory.usage, |data| {
+            match data.values.existing_mut() {
+                Some(table) if keeps_tombstones => table.keep_tombstones(cx.now),
+                Some(table) if !is_half_free => table.release_tombstones(),
+                _ => {}
+            }
         });
         let Some(table) = self.data().map(|data| &data.values) else { return };
         if is_owner && table.expired_keys(cx.now).next().is_some()
             || table.purgeable_tombstones(cx.now).next().is_some()
         {
-            cx.node.pending.due_values.insert(slot);
+            cx.node.app.pending.due_values.insert(slot);
         }
     }
 
@@ -187,12 +182,12 @@ impl SlotState {
     pub(crate) fn remove_due_values(&mut self, cx: &mut SlotContext<'_>) -> usize {
         let Some(data) = self.data() else { return 0 };
         let expired = data.values.expired_keys(cx.now).take(KEYS_PER_CHANGE);
-        let expired: Vec<_> = expired.take_while(|_| self.owner().is_some()).cloned().collect();
+        let expired: Vec<_> = expired.take_while(|_| self.0.owner().is_some()).cloned().collect();
         let tombstones = data.values.purgeable_tombstones(cx.now).take(KEYS_PER_CHANGE).collect();
         let purged = self.purge_tombstones(tombstones, cx);
         let removed =
             self.owned().map_or(0, |mut owned| OwnedValues(&mut owned).remove(expired, cx));
-        cx.node.counters.values_expired += removed as u64;
+        cx.node.app.counters.values_expired += removed as u64;
         purged + removed
     }
 
@@ -200,17 +195,19 @@ impl SlotState {
     fn purge_tombstones(&mut self, keys: Vec<PurgedKey>, cx: &mut SlotContext<'_>) -> usize {
         let count = keys.len();
         // Without a history, the fingerprint includes the tombstones, so the owner decides for all replicas.
-        let is_local = match self.role() {
-            _ if self.data().is_some_and(|data| data.values.has_history()) => true,
-            Role::Owner(_) | Role::Claimant(_) => false,
-            Role::Follower(_) => !cx.node.cluster.is_live(self.promised().owner),
-            Role::Idle => true,
+        let has_history = self.data().is_some_and(|data| data.values.has_history());
+        let is_decided_by_owner = match self.0.follower() {
+            Some(_) => cx.node.cluster.is_live(self.0.promised().owner),
+            None => self.0.owner().is_some() || self.0.is_claimant(),
         };
+        let is_local = has_history || !is_decided_by_owner;
         if is_local && count > 0 {
-            self.replica.update(&mut cx.node.memory.usage, |data| data.values.purge_locally(&keys));
+            update(&mut self.0.replica, &mut cx.node.app.memory.usage, |data| {
+                data.values.purge_locally(&keys)
+            });
             return count;
         }
-        match self.owned().filter(|owned| count > 0 && owned.state.can_append(cx.node)) {
+        match self.owned().filter(|owned| count > 0 && owned.owner.can_append(cx.node)) {
             Some(mut owned) => owned.propose(Change::PurgeValueTombstones { keys }, cx),
             None => return 0,
         };
@@ -219,10 +216,23 @@ impl SlotState {
 }
 
 impl OwnedSlot<'_> {
+    /// Drops what the owner keeps for requesters that are gone. Returns whether the log is idle.
+    fn expire_state(&mut self, cx: &SlotContext<'_>) -> bool {
+        let OwnerState { decisions, workers, paged_reads, exports, .. } = &mut *self.state;
+        if let Some(decisions) = decisions {
+            decisions.retain_requesters(|requester| cx.node.cluster.is_live(requester));
+        }
+        workers.take_if(|workers| workers.expire(cx.now));
+        paged_reads.take_if(|reads| reads.expire(cx.now));
+        exports.expire(cx.now);
+
+        self.owner.log_mut().is_none_or(Log::shrink)
+    }
+
     /// Deletes the deduplication state of requesters that are gone, once their publications and idempotency keys have
     /// expired. Each restart of a node leaves such a requester behind in every slot. Returns the next deadline.
     fn expire_requesters(&mut self, cx: &mut SlotContext<'_>) -> Millis {
-        let can_append = self.state.can_append(cx.node);
+        let can_append = self.owner.can_append(cx.node);
         let Some(data) = self.data().filter(|_| can_append) else { return cx.now };
         let known = data.applied().last_operations().map(|last| last.requester);
         let mut requesters: Vec<_> = known.filter(|it| !cx.node.cluster.is_live(*it)).collect();
@@ -243,7 +253,7 @@ impl OwnedSlot<'_> {
         });
         // A snapshot in transit would restore these requesters on its follower. This owner would then pull them back,
         // and invalidate all replicas.
-        if !requesters.is_empty() && !cx.node.pending.needs_snapshot.contains(&self.id) {
+        if !requesters.is_empty() && !cx.node.awaits_snapshot(self.id) {
             self.propose(Change::ForgetRequesters { requesters }, cx);
         }
         deadline

@@ -4,39 +4,25 @@ use std::collections::{BTreeSet, HashSet};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Replica;
 use super::catch_up::CatchUp;
+use super::{AnySlot, update};
 use crate::data::slot_data::{AssembledPart, NewPublication, SlotData};
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::follower::FollowerState;
-use crate::slot::handoff::ReportedReplica;
-use crate::slot::node_state::{NodeState, SlotContext};
+use crate::slot::follower::{FollowedSlot, PendingChanges};
+use crate::slot::node_state::{NodeState, Shared, SlotContext};
 use crate::slot::owned::OwnedSlot;
-use crate::slot::state::SlotState;
+use crate::slot::waiters::limit_committed;
 use orbweb_primitives::lazy_box::LazyBox;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PROTOCOL_OF_ARCHIVE;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
+use orbweb_replication::{Merged, Replica};
 use orbweb_streams::stream::Stream;
 use orbweb_values::table::ValueTable;
 
-/// The result of merging a snapshot.
-pub(crate) struct MergeResult {
-    /// Whether the data has changed.
-    pub(crate) changed: bool,
-    /// Whether all of the snapshot could be applied to the local data.
-    pub(crate) is_complete: bool,
-    /// Whether the sender has omitted values that this node doesn't have.
-    pub(crate) lacks_values: bool,
-    /// Whether this node, which neither owns nor claims the slot, has refused the snapshot's values.
-    pub(crate) is_refused: bool,
-    /// The highest epoch in the streams and records that the snapshot contains.
-    pub(crate) epoch: Option<Epoch>,
-}
-
-impl SlotState {
+impl AnySlot<'_> {
     /// Merges a snapshot from a node into the local data.
     pub(crate) fn merge(
         &mut self,
@@ -44,17 +30,19 @@ impl SlotState {
         from: Incarnation,
         now: Millis,
         node: &mut NodeState,
-    ) -> MergeResult {
-        let before = self.replica.open(self.id, node).data.digest();
+    ) -> Merged {
+        // An owner has no detached publications.
+        let is_from_non_owner = !snapshot.detached.is_empty();
+        let before = self.0.replica.open(self.0.id, node).data.digest();
         let catch_up = self.catch_up(&mut snapshot, from, now, node);
-        if let Some(log) = self.log() {
-            log.limit_committed(&mut snapshot);
+        if let Some(log) = self.0.log() {
+            limit_committed(log, &mut snapshot);
         }
 
         let streams = snapshot.streams.iter().map(|stream| &stream.channel);
         let users = snapshot.users.iter().map(|user| &user.user);
         let channels: Vec<Channel> = streams.chain(users).cloned().collect();
-        let promised = self.promised();
+        let promised = self.0.promised();
         let from_owner = promised.owner == from;
 
         // The disk knows less about what is committed, and may be missing out-of-order changes. So a replay could merge
@@ -70,19 +58,19 @@ impl SlotState {
             || table.is_some_and(|table| !table.is_empty() || table.has_buffered_changes())
             || has_values && !is_owner && !from_owner
         {
-            node.journal.mark_for_rewrite(self.id);
+            node.app.journal.mark_for_rewrite(self.0.id);
         }
-        node.journal.append_snapshot(&snapshot, from_owner);
+        node.app.journal.append_snapshot(&snapshot, from_owner, &mut node.disk);
 
         // With a majority, only one side of a partition has written. An owner of release 0.6 assumes that in any cluster,
         // and would never merge the table of a follower that didn't.
         let has_one_history = node.cluster.memberships.is_some()
             || node.cluster.protocol_version < PROTOCOL_OF_ARCHIVE;
-        let stored = self.replica.open(self.id, node);
+        let stored = self.0.replica.open(self.0.id, node);
         let last_merge = stored.data.values.merge_id();
         let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);
         let mut part = AssembledPart { snapshot, table: assembled };
-        let result = stored.update(&mut node.memory.usage, |data| {
+        let result = stored.update(&mut node.app.memory.usage, |data| {
             if let Some(table) = data.values.existing_mut() {
                 table.set_one_history(has_one_history);
             }
@@ -90,7 +78,7 @@ impl SlotState {
                 || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);
             let is_applied = data.merge_from(part, from_owner, now);
 
-            node.counters.value_conflicts +=
+            node.app.counters.value_conflicts +=
                 data.values.existing_mut().map_or(0, ValueTable::take_conflicts);
 
             // The owner's changes must continue its table.
@@ -100,28 +88,19 @@ impl SlotState {
                 && data.values.buffered_epoch() == Some(promised)
                 && !data.values.is_catching_up();
             let lacks_values = catch_up == Some(CatchUp::Incomplete);
-            MergeResult {
-                changed: data.digest() != before,
+            Merged {
+                has_changed: data.digest() != before,
                 is_complete: is_applied && !has_gap && !lacks_values,
-                lacks_values,
-                is_refused,
+                lacks_registered_data: lacks_values,
+                refused_as: is_refused.then(|| refused_digest(data)),
+                is_from_non_owner,
                 epoch: data.max_epoch_of(&channels),
             }
         });
 
         let merge = stored.data.values.merge_id();
-        node.counters.values_merged +=
+        node.app.counters.values_merged +=
             u64::from(is_owner && merge.is_some() && merge != last_merge);
-
-        // The owner must merge the values that a follower has refused, or their writes would be lost.
-        if result.is_refused && from_owner {
-            let data = &stored.data;
-            // The owner may have pulled an equal table from a node that didn't know which changes are committed.
-            let Stamp { epoch, index } = data.values.committed();
-            let digest = xxh3_64_with_seed(&epoch.term.to_le_bytes(), data.digest() ^ index);
-            self.handoff_mut().reported = Some(ReportedReplica { digest, owner_has_data: false });
-            node.pending.orphan_report.schedule_soon(now);
-        }
 
         if ends_table && !is_owner {
             self.classify_size(now, node);
@@ -131,13 +110,11 @@ impl SlotState {
 
     /// Makes the data of a disk the slot's data. The slot has none yet.
     pub(crate) fn restore_data(&mut self, restored: SlotData, node: &mut NodeState) {
-        debug_assert!(self.data().is_none(), "{:?} is restored twice", self.id);
-        self.replica.open(self.id, node).update(&mut node.memory.usage, |data| *data = restored);
-    }
-
-    /// Drops the detached publications that the streams make redundant. Call this only if the streams match the owner's.
-    pub(in crate::slot) fn drop_redundant_detached(&mut self, now: Millis, node: &mut NodeState) {
-        self.replica.drop_detached(self.id, node, |data| data.drop_redundant_detached(now));
+        debug_assert!(self.data().is_none(), "{:?} is restored twice", self.0.id);
+        self.0
+            .replica
+            .open(self.0.id, node)
+            .update(&mut node.app.memory.usage, |data| *data = restored);
     }
 
     /// Drops detached publications from before the current epoch. Call this only if the epoch's owner has all data that
@@ -145,14 +122,14 @@ impl SlotState {
     /// may have evicted them since. Detached publications from the owner's replication log are kept, because they count
     /// as stored.
     pub(crate) fn drop_reappended(&mut self, node: &mut NodeState) {
-        let (slot, promised) = (self.id, self.promised());
-        let (follower, replica) = match self.follower_mut() {
-            Some((follower, replica)) => (Some(&*follower), replica),
-            None => (None, &mut self.replica),
+        let (slot, promised) = (self.0.id, self.0.promised());
+        let (follower, replica) = match self.0.followed() {
+            Some(followed) => (Some(&*followed.app), followed.replica),
+            None => (None, &mut self.0.replica),
         };
-        replica.drop_detached(slot, node, |data| {
+        drop_detached(replica, slot, node, |data| {
             let in_owner_log: HashSet<_> =
-                follower.into_iter().flat_map(FollowerState::pending_publications).collect();
+                follower.into_iter().flat_map(PendingChanges::pending_publications).collect();
             data.drop_detached(|channel, position| {
                 position.epoch.epoch < promised && !in_owner_log.contains(&(channel, position))
             });
@@ -165,18 +142,19 @@ impl OwnedSlot<'_> {
     /// change of the log: followers get it with a snapshot.
     pub(in crate::slot) fn record_unclean_failover(&mut self, cx: &mut SlotContext<'_>) {
         let epoch = self.epoch;
-        self.replica.update(&mut cx.node.memory.usage, |data| data.record_unclean_failover(epoch));
-        cx.node.journal.mark_for_rewrite(self.id);
-        self.handle_merged_data(cx);
+        update(self.replica, &mut cx.node.app.memory.usage, |data| {
+            data.record_unclean_failover(epoch)
+        });
+        cx.node.app.journal.mark_for_rewrite(self.id);
     }
 
     /// Appends detached publications again. Each keeps its idempotency key, which followers wouldn't know otherwise.
     pub(in crate::slot) fn reappend_detached(&mut self, cx: &mut SlotContext<'_>) {
         let mut detached = Vec::new();
-        self.replica.drop_detached(self.id, cx.node, |data| detached = data.take_detached(cx.now));
+        drop_detached(self.replica, self.id, cx.node, |data| detached = data.take_detached(cx.now));
         let channels: BTreeSet<Channel> = detached.iter().map(|(it, ..)| it.clone()).collect();
         for (channel, options, entry) in detached {
-            cx.node.counters.publications_reappended += 1;
+            cx.node.app.counters.publications_reappended += 1;
             let key = self.open_data(cx.node).idempotency_keys().find(entry.operation).cloned();
             let new =
                 NewPublication::new(channel, options, entry.operation, entry.publication.message);
@@ -189,25 +167,6 @@ impl OwnedSlot<'_> {
             if let Some(gaps) = gaps.filter(|_| !is_disabled(Rule::ReplicateGaps)) {
                 self.propose_gaps(&channel, gaps, None, cx);
             }
-        }
-    }
-}
-
-impl Replica {
-    /// Runs `drop` if there are detached publications. The journal can't express their removal, so the slot is rewritten.
-    fn drop_detached(
-        &mut self,
-        slot: Slot,
-        node: &mut NodeState,
-        drop: impl FnOnce(&mut SlotData),
-    ) {
-        let count = |replica: &Self| replica.data().map_or(0, SlotData::detached_count);
-        let before = count(self);
-        if before > 0 {
-            self.update(&mut node.memory.usage, drop);
-        }
-        if count(self) != before {
-            node.journal.mark_for_rewrite(slot);
         }
     }
 }
@@ -235,4 +194,33 @@ fn install_values(
         snapshot.applied.clear();
     }
     is_installed
+}
+
+impl FollowedSlot<'_> {
+    /// Drops the detached publications that the streams make redundant. Call this only if the streams match the owner's.
+    pub(in crate::slot) fn drop_redundant_detached(&mut self, now: Millis, node: &mut NodeState) {
+        drop_detached(self.replica, self.id, node, |data| data.drop_redundant_detached(now));
+    }
+}
+
+/// Runs `drop` if there are detached publications. The journal can't express their removal, so the slot is rewritten.
+fn drop_detached(
+    replica: &mut Replica<Shared>,
+    slot: Slot,
+    node: &mut NodeState,
+    drop: impl FnOnce(&mut SlotData),
+) {
+    let Some(stored) = replica.data_mut().filter(|it| it.has_detached()) else { return };
+    let before = stored.detached_count();
+    stored.update(&mut node.app.memory.usage, drop);
+    if stored.detached_count() != before {
+        node.app.journal.mark_for_rewrite(slot);
+    }
+}
+
+/// The digest under which a replica is reported that has refused values. It includes what is committed: the owner may have
+/// pulled an equal table from a node that didn't know that.
+fn refused_digest(data: &SlotData) -> u64 {
+    let Stamp { epoch, index } = data.values.committed();
+    xxh3_64_with_seed(&epoch.term.to_le_bytes(), data.digest() ^ index)
 }

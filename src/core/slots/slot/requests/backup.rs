@@ -1,9 +1,10 @@
 //! The owner's part of backups: it exports pages of its slot, and logs restored entries like any other change. A restore
 //! only fills empty places. So it can be repeated after any failure, and never replaces newer data.
-use super::operations::{DedupResult, SequencedOperation};
+use super::operations::DedupResult;
 use crate::data::slot_data::NewPublication;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
+use crate::slot::outcomes::SequencedOperation;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::backup::{ExportPage, ExportQuery, Restore, SMALL_SLOT_BYTES, fingerprint};
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -21,7 +22,8 @@ const UNDECIDED: ErrorCode = ErrorCode::TooManyRequests;
 impl OwnedSlot<'_> {
     /// Responds with one page of the slot's entries.
     pub(super) fn export(&mut self, query: &ExportQuery, now: Millis) -> Response {
-        let may_miss_data = self.state.may_miss_values(now) || self.state.may_miss_data(now);
+        let may_miss_data =
+            self.owner.may_miss_registered_data(now) || self.owner.may_miss_data(now);
         if may_miss_data && !is_disabled(Rule::ExportNeedsReplica) {
             return Response::Failed(ErrorCode::NoReplica);
         }
@@ -38,15 +40,16 @@ impl OwnedSlot<'_> {
     /// Adds an entry of a backup. `None`: the sender gets the result once the change is committed.
     pub(super) fn restore(
         &mut self,
-        sequenced @ SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        sequenced: SequencedOperation,
         channel: Channel,
         options: ChannelOptions,
         restore: Restore,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
+        let id = sequenced.id;
         let outcome = match restore {
-            _ if is_retry => return self.restored_before(id, &channel, cx),
-            _ if self.state.may_miss_data(cx.now) => Some(Outcome::Failed(ErrorCode::NoReplica)),
+            _ if sequenced.status.is_retry() => return self.restored_before(id, &channel, cx),
+            _ if self.owner.may_miss_data(cx.now) => Some(Outcome::Failed(ErrorCode::NoReplica)),
             Restore::User(change) => match self.check_field(&channel, &change) {
                 Some(code) => Some(Outcome::Failed(code)),
                 None => self.change_user(sequenced, channel, options.history_ttl_ms, change, cx),
@@ -54,7 +57,7 @@ impl OwnedSlot<'_> {
             Restore::Publication { message, ttl_ms, offset, previous } => {
                 let stream = self.data().and_then(|data| data.stream(&channel));
                 let refusal = check_stream(stream, offset, previous)
-                    .or_else(|| self.state.check_capacity(self.id, true, cx.node));
+                    .or_else(|| self.check_capacity(true, cx.node));
                 if refusal.is_none() {
                     let new = NewPublication {
                         ttl_ms,
@@ -65,10 +68,10 @@ impl OwnedSlot<'_> {
                 refusal.map(Outcome::Failed)
             }
         };
-        let log = self.log_or_open(cx);
-        log.mark_decided(id);
+        let decisions = self.decisions(cx);
+        decisions.mark_decided(id);
         if let Some(Outcome::Failed(code)) = outcome {
-            log.refuse(id, code);
+            decisions.refuse(id, code);
         }
         outcome
     }
@@ -80,7 +83,7 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        if self.log_mut().is_some_and(|log| log.find_by_waiter(id).is_some()) {
+        if self.find_by_waiter(id).is_some() {
             return None;
         }
         match self.deduplicate(channel, id, id, cx) {

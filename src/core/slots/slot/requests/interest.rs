@@ -143,7 +143,7 @@ impl OwnedSlot<'_> {
             if is_behind {
                 // Another node may have the publications that this requester has seen. If not, the response to its
                 // query gives up the position.
-                must_query |= !self.state.peers_or_sender_may_be_ahead(requester, cx);
+                must_query |= !self.peers_or_sender_may_be_ahead(requester, cx);
                 continue;
             }
             match resume.unwrap_or(Resume::UnknownEpoch) {
@@ -193,6 +193,6 @@ fn tracked_channels(
     node: &NodeState,
 ) -> Vec<Channel> {
     let channels =
-        subscribers.channels_of(requester).filter(|channel| node.tracks_presence(channel));
+        subscribers.channels_of(requester).filter(|channel| node.app.tracks_presence(channel));
     channels.cloned().collect()
 }

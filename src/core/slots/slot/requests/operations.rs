@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::data::slot_data::NewPublication;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
+use crate::slot::outcomes::{OperationStatus, SequencedOperation};
 use crate::slot::owned::OwnedSlot;
 use crate::slot::values::OwnedValues;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -13,16 +14,6 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
 use orbweb_streams::stream::Stream;
-
-/// An operation whose sequence number the owner has checked.
-#[derive(Clone, Copy)]
-pub(crate) struct SequencedOperation {
-    pub(crate) id: OperationId,
-    /// Its requester waits for no operation below this number.
-    pub(crate) lowest: u64,
-    /// Whether this operation or a later one of its requester was already applied or refused.
-    pub(crate) is_retry: bool,
-}
 
 /// The result of checking whether an operation is a duplicate.
 pub(super) enum DedupResult {
@@ -68,35 +59,6 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// The number that an operation must have to run next. One on a channel overtakes the parked ones on values.
-    fn expected_number(
-        &mut self,
-        requester: Incarnation,
-        operation: &Operation,
-        cx: &mut SlotContext<'_>,
-    ) -> u64 {
-        let applied = self.open_data(cx.node).applied().last(requester);
-        let decided = self.log_mut().map_or(0, |log| log.last_decided(requester));
-        let next = operation.lowest_pending.max(applied.max(decided) + 1);
-
-        let overtaken =
-            self.log_mut().and_then(|log| log.first_overtaken(requester, operation.lowest_pending));
-        if matches!(operation.body, OperationBody::Values(_)) {
-            return overtaken.unwrap_or(next);
-        } else if operation.number <= next {
-            return next;
-        }
-
-        let mut expected = next;
-        for number in cx.node.parked.value_operations(self.id, requester) {
-            expected += u64::from(number == expected);
-        }
-        for number in next..expected {
-            self.log_or_open(cx).mark_overtaken(OperationId { requester, number });
-        }
-        expected
-    }
-
     /// Applies an operation if it is the next in sequence. `None`: the sender gets the result once the change is
     /// committed.
     fn apply_in_order(
@@ -105,17 +67,16 @@ impl OwnedSlot<'_> {
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        let expected = self.expected_number(requester, &operation, cx);
+        let status = match self.classify(requester, &operation, cx) {
+            OperationStatus::OutOfOrder(expected) => return Some(Outcome::Expected(expected)),
+            OperationStatus::Refused(code) => return Some(Outcome::Failed(code)),
+            status => status,
+        };
+
         let Operation { lowest_pending: lowest, number, channel, options, body, .. } = operation;
         let id = OperationId { requester, number };
-        if number > expected {
-            return Some(Outcome::Expected(expected));
-        }
-        if let Some(code) = self.log_mut().and_then(|log| log.refusal(id, lowest)) {
-            return Some(Outcome::Failed(code));
-        }
-        let (is_retry, ttl_ms) = (number < expected, options.history_ttl_ms);
-        let sequenced = SequencedOperation { id, lowest, is_retry };
+        let (is_retry, ttl_ms) = (status.is_retry(), options.history_ttl_ms);
+        let sequenced = SequencedOperation { id, lowest, status };
         let outcome = match body {
             OperationBody::Publish { message, key } => {
                 return self.publish(sequenced, channel, options, key, message, cx);
@@ -140,12 +101,11 @@ impl OwnedSlot<'_> {
             OperationBody::User(change) | OperationBody::ClientAttribute(change) => {
                 self.change_user(sequenced, channel, ttl_ms, change, cx)
             }
+            OperationBody::Values(_) if sequenced.status == OperationStatus::Unknown => {
+                return Some(Outcome::Failed(ErrorCode::Internal));
+            }
             OperationBody::Values(operation) => {
-                let mut values = OwnedValues(self);
-                if values.is_in_doubt(sequenced) {
-                    return Some(Outcome::Failed(ErrorCode::Internal));
-                }
-                values.apply(sequenced, &operation.request, cx)
+                OwnedValues(self).apply(sequenced, &operation.request, cx)
             }
             OperationBody::Restore(restore) => {
                 return self.restore(sequenced, channel, options, *restore, cx);
@@ -161,11 +121,9 @@ impl OwnedSlot<'_> {
                     _ => false,
                 };
                 self.record_outcome(id, outcome.as_ref(), cx);
-                if is_decided {
-                    // As with a stored publication, the operations after it needn't be resent.
-                    if let Some(log) = self.log_mut() {
-                        log.mark_decided(id);
-                    }
+                // As with a stored publication, the operations after it needn't be resent.
+                if is_decided && self.owner.log().is_some() {
+                    self.decisions(cx).mark_decided(id);
                 }
                 return outcome;
             }
@@ -177,7 +135,7 @@ impl OwnedSlot<'_> {
     /// Publishes to a channel that stores publications, or at least their idempotency keys.
     fn publish(
         &mut self,
-        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        SequencedOperation { id, status, .. }: SequencedOperation,
         channel: Channel,
         options: ChannelOptions,
         key: Option<Arc<str>>,
@@ -189,13 +147,13 @@ impl OwnedSlot<'_> {
             key.as_ref().and_then(|key| data.operation_of_key(&channel, key, cx.now));
         // A known key also proves that the operation was applied, not refused.
         let is_applied = first_with_key.is_some()
-            || data.applied().contains(id)
-            || self.log_mut().is_some_and(|log| log.is_decided(id));
+            || matches!(status, OperationStatus::Applied | OperationStatus::Unchanged);
+        let is_retry = status.is_retry();
         // Check the idempotency key first: such a duplicate has its own sequence number, which no replication log
         // contains.
         for first in first_with_key.into_iter().chain(is_retry.then_some(id)) {
             let duplicate = self.deduplicate(&channel, first, id, cx);
-            cx.node.counters.duplicate_operations +=
+            cx.node.app.counters.duplicate_operations +=
                 u64::from(!matches!(duplicate, DedupResult::New));
             let is_decided = match &duplicate {
                 // An earlier owner may have refused it, and applied later ones.
@@ -207,8 +165,8 @@ impl OwnedSlot<'_> {
                 DedupResult::Done(Outcome::NotOwner(None)) => first_with_key.is_some(),
                 DedupResult::Done(_) | DedupResult::New => false,
             };
-            if let (true, Some(log)) = (is_decided, self.log_mut()) {
-                log.mark_decided(id);
+            if is_decided && self.owner.log().is_some() {
+                self.decisions(cx).mark_decided(id);
             }
             if !matches!(duplicate, DedupResult::New) {
                 return duplicate.outcome();
@@ -216,12 +174,12 @@ impl OwnedSlot<'_> {
         }
         let refusal = match key.is_some() && first_with_key.is_none() {
             true => self.check_key_capacity(cx.node),
-            false => self.state.check_capacity(self.id, true, cx.node),
+            false => self.check_capacity(true, cx.node),
         };
         if let Some(code) = refusal.or_else(|| self.check_waiting_capacity(&channel, cx.node)) {
-            let log = self.log_or_open(cx);
-            log.mark_decided(id);
-            log.refuse(id, code);
+            let decisions = self.decisions(cx);
+            decisions.mark_decided(id);
+            decisions.refuse(id, code);
             return Some(Outcome::Failed(code));
         }
         // Its requester has given up on it while it was parked, or an owner has refused it and forgotten that.
@@ -231,12 +189,12 @@ impl OwnedSlot<'_> {
         }
 
         let options = self.retain_unreported(&channel, options, cx);
-        let creates_event = cx.node.webhook_filter.includes_publications(&channel);
+        let creates_event = cx.node.app.webhook_filter.includes_publications(&channel);
         let new = NewPublication::new(channel, options, id, message);
         self.propose_publication(NewPublication { key, creates_event, ..new }, cx)
             .operations
             .push(id);
-        self.log_or_open(cx).mark_decided(id);
+        self.decisions(cx).mark_decided(id);
         None
     }
 
@@ -251,11 +209,11 @@ impl OwnedSlot<'_> {
             // The requester's next operation isn't applied until the requester knows of the refusal. Otherwise another
             // owner would assume that the refused one was applied.
             Some(Outcome::Failed(code)) => {
-                self.log_or_open(cx).refuse(id, *code);
+                self.decisions(cx).refuse(id, *code);
             }
             None
             | Some(Outcome::Changed { .. } | Outcome::Published { .. } | Outcome::Values(_)) => {
-                self.log_or_open(cx).mark_decided(id);
+                self.decisions(cx).mark_decided(id);
             }
             Some(_) => {}
         }
@@ -271,10 +229,10 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) -> DedupResult {
         if self.data().is_some_and(|data| data.idempotency_keys().is_key_only(channel, first)) {
-            return self.state.previous_outcome(first, true, retry, cx.node).into_published();
+            return self.previous_outcome(first, true, retry, cx.node).into_published();
         }
-        let replicas = self.state.committed_replicas();
-        let has_enough_replicas = self.state.has_required_replicas(cx.node);
+        let replicas = self.owner.committed_replicas();
+        let has_enough_replicas = self.owner.has_required_replicas(cx.node);
         let stream = self.data().and_then(|data| data.stream(channel));
         let position = stream.and_then(|stream| stream.find(first));
         let committed = stream.map_or(0, |stream| stream.committed().offset);
@@ -282,7 +240,7 @@ impl OwnedSlot<'_> {
         // A pulled snapshot may have marked it as committed before this node's replication log does. The number of
         // replicas is then unknown.
         let is_uncommitted =
-            position.is_some_and(|position| self.state.find_uncommitted(position).is_some());
+            position.is_some_and(|position| self.find_uncommitted(position).is_some());
         match position {
             _ if is_disabled(Rule::DedupAfterReplication) => {
                 DedupResult::Done(Outcome::Published { position, replicas })
@@ -292,14 +250,14 @@ impl OwnedSlot<'_> {
             {
                 DedupResult::Done(Outcome::Published { position: Some(position), replicas })
             }
-            Some(_) if !self.state.accepts_changes() && !is_uncommitted => {
+            Some(_) if !self.owner.accepts_changes() && !is_uncommitted => {
                 DedupResult::Done(Outcome::Failed(ErrorCode::Internal))
             }
             Some(position) => {
                 // It is uncommitted, or has lost replicas since. It is logged again if there is capacity, and
                 // acknowledged once enough nodes store it.
                 self.relog_publication(channel, position, cx);
-                let waiting = self.state.find_uncommitted(position);
+                let waiting = self.find_uncommitted(position);
                 match waiting.is_some_and(|it| it.waiters.add_operation(retry)) {
                     true => DedupResult::Pending,
                     false => DedupResult::Done(Outcome::NotOwner(None)),

@@ -54,7 +54,7 @@ impl OwnedSlot<'_> {
         let (number, options) = (*number, *options);
         let mut client_info = None;
         let response = match query {
-            Query::Subscribe { info: Some(_), .. } if cx.node.memory.refuses_presence() => {
+            Query::Subscribe { info: Some(_), .. } if cx.node.app.memory.refuses_presence() => {
                 ErrorCode::NoMemory.into()
             }
             Query::Subscribe { info, recover } => {
@@ -102,7 +102,7 @@ impl OwnedSlot<'_> {
                 true => QueryResult::Ready(Response::Accepted),
                 false => ErrorCode::TooManyRequests.into(),
             },
-            Query::Attributes(_) | Query::Undelivered if self.state.may_miss_data(cx.now) => {
+            Query::Attributes(_) | Query::Undelivered if self.owner.may_miss_data(cx.now) => {
                 ErrorCode::Internal.into()
             }
             Query::Undelivered => {
@@ -111,7 +111,7 @@ impl OwnedSlot<'_> {
             Query::Attributes(key) => {
                 match self.data().and_then(|data| data.user(channel)) {
                     // Another node may have a record that isn't known here.
-                    None if self.state.may_miss_replica(cx.now) => ErrorCode::Internal.into(),
+                    None if self.may_miss_replica(cx.now) => ErrorCode::Internal.into(),
                     record => {
                         let attributes = record.map(|record| record.attributes(key.as_deref()));
                         QueryResult::Ready(Response::Attributes(attributes.unwrap_or_default()))
@@ -121,9 +121,9 @@ impl OwnedSlot<'_> {
         };
         let response = match response {
             QueryResult::Ready(response) => response,
-            QueryResult::AfterCommit(position) => match self.state.find_uncommitted(position) {
+            QueryResult::AfterCommit(position) => match self.find_uncommitted(position) {
                 Some(waiting) if waiting.waiters.accepts_queries() => {
-                    cx.node.counters.queries_deferred += 1;
+                    cx.node.app.counters.queries_deferred += 1;
                     return waiting.waiters.queries.push(request);
                 }
                 _ => Response::Failed(ErrorCode::Internal),
@@ -154,13 +154,13 @@ impl OwnedSlot<'_> {
         if !options.is_stream() {
             return ErrorCode::NotAvailable.into();
         }
-        let peers_may_be_ahead = self.state.peers_may_be_ahead(cx);
+        let peers_may_be_ahead = self.peers_may_be_ahead(cx);
         let existing = self.stream(channel);
         let forward_since = history.since.filter(|_| !history.reverse);
         let is_behind =
             existing.zip(forward_since).is_some_and(|(stream, since)| stream.lags_behind(since));
         let publications = match existing {
-            _ if self.state.may_miss_data(cx.now) || is_behind && peers_may_be_ahead => {
+            _ if self.owner.may_miss_data(cx.now) || is_behind && peers_may_be_ahead => {
                 return ErrorCode::Internal.into();
             }
             Some(stream) if stream.can_read_from(history.since) => stream.read(history),
@@ -184,7 +184,7 @@ impl OwnedSlot<'_> {
         respond: impl FnOnce(Position) -> Response,
     ) -> QueryResult {
         let Some(position) = self.stream(channel).map(Stream::committed) else {
-            if let Some(code) = self.state.check_capacity(self.id, false, cx.node) {
+            if let Some(code) = self.check_capacity(false, cx.node) {
                 return code.into();
             }
             let Stamp { epoch, index } = self.next_stamp();
@@ -207,7 +207,7 @@ impl OwnedSlot<'_> {
         // A stream epoch contains the index of the change that started it.
         let candidates = [committed, Position { offset: 1, ..committed }];
         candidates.into_iter().find(|start| {
-            let waiting = self.state.find_uncommitted(*start);
+            let waiting = self.find_uncommitted(*start);
             waiting.is_some_and(|it| start.offset == 0 || it.index == start.epoch.index)
         })
     }

@@ -1,6 +1,6 @@
 //! Removes the publications from a channel's history, for the server API. The stream keeps its last position.
-use super::operations::SequencedOperation;
 use crate::slot::node_state::SlotContext;
+use crate::slot::outcomes::{OperationStatus, SequencedOperation};
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
@@ -11,23 +11,23 @@ impl OwnedSlot<'_> {
     /// `ttl_ms` is the history's TTL. `None`: the sender gets the result once the change is committed.
     pub(super) fn remove_history(
         &mut self,
-        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        SequencedOperation { id, status, .. }: SequencedOperation,
         channel: Channel,
         ttl_ms: u64,
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
-        if is_retry {
-            cx.node.counters.duplicate_operations += 1;
+        if status.is_retry() {
+            cx.node.app.counters.duplicate_operations += 1;
             // This is also correct after a change of owner: a snapshot carries an operation's number after all of its
             // effects.
-            let is_applied = self.open_data(cx.node).applied().contains(id);
-            return self.state.previous_outcome(id, is_applied, id, cx.node).outcome();
+            let is_applied = status == OperationStatus::Applied;
+            return self.previous_outcome(id, is_applied, id, cx.node).outcome();
         }
         // The publications to remove may exist only on missing nodes, and no live node knows their positions.
-        if self.state.may_miss_data(cx.now) {
+        if self.owner.may_miss_data(cx.now) {
             return Some(Outcome::Failed(ErrorCode::Internal));
         }
-        if !self.state.accepts_changes() {
+        if !self.owner.accepts_changes() {
             return Some(Outcome::Failed(ErrorCode::TooManyRequests));
         }
 

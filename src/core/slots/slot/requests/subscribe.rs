@@ -55,7 +55,7 @@ impl OwnedSlot<'_> {
 
         // The publications that these ask for may be in a stream that only missing nodes have.
         let needs_all = matches!(recover, Recover::Last | Recover::Since(_) | Recover::Unread(_));
-        if needs_all && self.state.may_miss_data(cx.now) {
+        if needs_all && self.owner.may_miss_data(cx.now) {
             return ErrorCode::Internal.into();
         }
 
@@ -64,7 +64,7 @@ impl OwnedSlot<'_> {
             Subscriber::CatchingUp => CATCH_UP_LEN_MAX,
         };
         let (resume, may_be_elsewhere) = resume(self.data(), channel, recover, limit);
-        if may_be_elsewhere && self.state.peers_or_sender_may_be_ahead(requester, cx) {
+        if may_be_elsewhere && self.peers_or_sender_may_be_ahead(requester, cx) {
             return ErrorCode::Internal.into();
         }
         if matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch)
@@ -121,8 +121,8 @@ impl OwnedSlot<'_> {
             // partition, which mustn't cost all other clients a gap. So it counts only if this stream may have replaced
             // one whose replicas are missing.
             Subscriber::New => {
-                let won_at = self.state.won_at;
-                self.state.may_miss_data(won_at)
+                let won_at = self.owner.won_at();
+                self.owner.may_miss_data(won_at)
                     && now.since(won_at) < stream.options().history_ttl_ms
                     && received.is_some_and(|it| stream.began_after(it))
                     && !is_disabled(Rule::RecordLostResume)
@@ -140,7 +140,7 @@ impl OwnedSlot<'_> {
         }
 
         let marker = self.stream(channel)?.loss_marker_of(self.epoch)?;
-        let is_uncommitted = self.state.find_uncommitted(marker).is_some();
+        let is_uncommitted = self.find_uncommitted(marker).is_some();
         (is_uncommitted && !is_disabled(Rule::CommitLossMarker)).then_some(marker)
     }
 

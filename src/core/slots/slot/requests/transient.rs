@@ -4,17 +4,18 @@
 //! and the publication is then delivered twice. If the owner dies at that moment, subscribers may miss it.
 use std::sync::Arc;
 
-use super::operations::{DedupResult, SequencedOperation};
+use super::operations::DedupResult;
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::log::Waiters;
 use crate::slot::node_state::{NodeState, SlotContext};
-use crate::slot::owned::{OwnedSlot, OwnerState};
+use crate::slot::outcomes::{OperationStatus, SequencedOperation};
+use crate::slot::owned::OwnedSlot;
+use crate::slot::waiters::Waiters;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::{Message, OperationId};
 use orbweb_protocol::peer::{Change, Outcome};
 
-impl OwnerState {
+impl OwnedSlot<'_> {
     /// Returns the outcome of `first`, which has no position in a stream, for its duplicate `retry`. `is_applied`:
     /// `first` is known to be applied. Otherwise an earlier owner may have refused it, so the outcome is an error.
     pub(super) fn previous_outcome(
@@ -24,7 +25,7 @@ impl OwnerState {
         retry: OperationId,
         node: &NodeState,
     ) -> DedupResult {
-        let waiting = self.log.as_deref_mut().and_then(|log| log.find_by_waiter(first));
+        let waiting = self.find_by_waiter(first);
         if let Some(waiting) = waiting {
             return match waiting.add_operation(retry) {
                 true => DedupResult::Pending,
@@ -34,21 +35,19 @@ impl OwnerState {
         if !is_applied {
             return DedupResult::Done(Outcome::Failed(ErrorCode::Internal));
         }
-        let replicas = self.committed_replicas();
+        let replicas = self.owner.committed_replicas();
         // If it has lost replicas since, the sender retries until there are new ones.
-        DedupResult::Done(match self.has_required_replicas(node) {
+        DedupResult::Done(match self.owner.has_required_replicas(node) {
             true => Outcome::Changed { replicas },
             false => Outcome::NotOwner(None),
         })
     }
-}
 
-impl OwnedSlot<'_> {
     /// Delivers a publication, unless its key was used before. `None`: the sender gets the result once the key is
     /// committed.
     pub(super) fn publish_transient(
         &mut self,
-        SequencedOperation { id, is_retry, .. }: SequencedOperation,
+        SequencedOperation { id, status, .. }: SequencedOperation,
         channel: Channel,
         key: Arc<str>,
         message: Arc<Message>,
@@ -57,14 +56,14 @@ impl OwnedSlot<'_> {
         let data = self.open_data(cx.node);
         let duplicate = match data.operation_of_key(&channel, &key, cx.now) {
             Some(first) => self.deduplicate(&channel, first, id, cx),
-            None if is_retry => {
-                let is_applied = data.applied().contains(id);
-                self.state.previous_outcome(id, is_applied, id, cx.node).into_published()
+            None if status.is_retry() => {
+                let is_applied = status == OperationStatus::Applied;
+                self.previous_outcome(id, is_applied, id, cx.node).into_published()
             }
             None => DedupResult::New,
         };
         if !matches!(duplicate, DedupResult::New) {
-            cx.node.counters.duplicate_operations += 1;
+            cx.node.app.counters.duplicate_operations += 1;
             return duplicate.outcome();
         }
         if let Some(code) = self.check_key_capacity(cx.node) {
@@ -74,7 +73,7 @@ impl OwnedSlot<'_> {
         waiters.operations.push(id);
         waiters.transient = Some(message);
         let log = self.log_or_open(cx);
-        log.owner_delivers_up_to = log.last();
+        log.suspend_early_delivery(log.last());
         None
     }
 
@@ -94,6 +93,6 @@ impl OwnedSlot<'_> {
     pub(crate) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
         let full = !self.open_data(node).idempotency_keys().has_capacity();
         let full = full.then_some(ErrorCode::TooManyRequests);
-        full.or_else(|| self.state.check_capacity(self.id, true, node))
+        full.or_else(|| self.check_capacity(true, node))
     }
 }

@@ -1,8 +1,8 @@
 //! Logs a large write in parts, so that no step of a state machine takes long. `orbweb_values::large_write` prepares
 //! it, and explains the steps.
 use super::OwnedValues;
-use crate::slot::log::Waiters;
 use crate::slot::node_state::SlotContext;
+use crate::slot::waiters::Waiters;
 use orbweb_protocol::peer::ValuesSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_values::large_write::{Basis, LargeWrite, Parts, PreparedWrite, WriteSizes};
@@ -11,7 +11,7 @@ use orbweb_values::large_write::{Basis, LargeWrite, Parts, PreparedWrite, WriteS
 const WINDOW_PARTS: usize = 4;
 
 pub(super) fn write_sizes(cx: &SlotContext<'_>) -> WriteSizes {
-    WriteSizes::new(cx.node.memory.value_settings.large_slot_bytes)
+    WriteSizes::new(cx.node.app.memory.value_settings.large_slot_bytes)
 }
 
 impl OwnedValues<'_, '_> {
@@ -45,12 +45,12 @@ impl OwnedValues<'_, '_> {
 
     fn send_part(&mut self, parts: &mut Parts, cx: &mut SlotContext<'_>) {
         let part = parts.take_next(self.0.next_stamp());
-        self.0.push_to_log(part, cx);
+        self.0.protocol().append(part, cx);
 
         // The disk gets only the whole change, but it is a sync that lets this node count for an index.
-        cx.node.journal.unsynced.add(self.0.id);
-        self.0.log_or_open(cx).last_large_change = (parts.last_index(), cx.now);
-        cx.node.pending.large_writes.insert(self.0.id);
+        cx.node.disk.record_write(self.0.id);
+        self.0.state.value_writes.last_large_change = (parts.last_index(), cx.now);
+        cx.node.app.pending.large_writes.insert(self.0.id);
     }
 
     /// Logs the remaining parts, and then proposes their change.
@@ -65,7 +65,7 @@ impl OwnedValues<'_, '_> {
             self.send_part(&mut parts, cx);
         }
 
-        self.0.log_or_open(cx).last_large_change = (parts.link().index, cx.now);
+        self.0.state.value_writes.last_large_change = (parts.link().index, cx.now);
         let link = parts.link();
         self.0.propose_joined(change, parts.into_staged(), lowest_pending, link, cx)
     }

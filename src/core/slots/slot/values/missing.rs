@@ -1,11 +1,11 @@
-//! Requests for a slot whose latest values may be on missing nodes (`procedures/claim/values.rs`). They wait at first,
+//! Requests for a slot whose latest values may be on missing nodes. They wait at first,
 //! and are then refused: "absent" would be a guess. Only declared caches resume without their values.
 use super::OwnedValues;
-use super::replicas::ValueSource;
 use crate::slot::node_state::SlotContext;
 use orbweb_members::departures::REJOIN_WINDOW_MS;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::ValueKey;
+use orbweb_replication::Recovery;
 
 /// For this long after a failover, requests wait for the replicas. They have waited for the failover, too, and a
 /// refusal must come before their timeout, whose outcome is unknown.
@@ -18,18 +18,18 @@ impl OwnedValues<'_, '_> {
         keys: impl IntoIterator<Item = &'a ValueKey>,
         cx: &SlotContext<'_>,
     ) -> bool {
-        match self.0.state.values.source {
-            ValueSource::CachesOnly => !cx.node.memory.value_settings.are_cached(keys),
-            _ => self.0.state.may_miss_values(cx.now),
+        match self.0.owner.recovery() {
+            Recovery::Partial => !cx.node.app.memory.value_settings.are_cached(keys),
+            _ => self.0.owner.may_miss_registered_data(cx.now),
         }
     }
 
     /// Whether a request that the owner can't answer is refused at once, and no longer waits.
     pub(super) fn is_refusing(&self, cx: &mut SlotContext<'_>) -> bool {
         // From now on, the status reports the slots that wait.
-        cx.node.registry.activate();
-        self.0.state.values.source != ValueSource::Missing
-            || cx.now.since(self.0.state.won_at) >= PARK_MS
+        cx.node.use_replica_sets();
+        self.0.owner.recovery() != Recovery::Missing
+            || cx.now.since(self.0.owner.won_at()) >= PARK_MS
     }
 
     /// Whether a query only reads a layout that the slot has. A node that has just started needs one before it can use a
@@ -42,8 +42,8 @@ impl OwnedValues<'_, '_> {
     /// With `majority`, a cache is linearizable like any other value.
     fn may_serve_caches(&self, cx: &SlotContext<'_>) -> bool {
         cx.node.cluster.memberships.is_none()
-            && !cx.node.memory.value_settings.caches.is_empty()
-            && cx.now.since(self.0.state.won_at) >= REJOIN_WINDOW_MS
+            && !cx.node.app.memory.value_settings.caches.is_empty()
+            && cx.now.since(self.0.owner.won_at()) >= REJOIN_WINDOW_MS
     }
 
     /// Resumes the slot's caches without their values, if a request for these keys needs that.
@@ -52,12 +52,11 @@ impl OwnedValues<'_, '_> {
         keys: impl IntoIterator<Item = &'a ValueKey>,
         cx: &SlotContext<'_>,
     ) {
-        if self.0.state.values.source == ValueSource::Missing
+        if self.0.owner.recovery() == Recovery::Missing
             && self.may_serve_caches(cx)
-            && cx.node.memory.value_settings.are_cached(keys)
+            && cx.node.app.memory.value_settings.are_cached(keys)
         {
-            self.0.state.values.source = ValueSource::CachesOnly;
-            self.0.state.values.is_unclean = true;
+            self.0.owner.resume_partially();
         }
     }
 }

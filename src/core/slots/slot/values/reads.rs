@@ -3,48 +3,39 @@
 use std::borrow::Cow;
 
 use super::OwnedValues;
-use super::replicas::ValuePhase;
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::lease::LeaseState;
-use crate::slot::log::{DEFERRED_MAX, DeferredResponse};
-use crate::slot::node_state::{NodeState, SlotContext};
-use crate::slot::state::SlotState;
+use crate::slot::node_state::{NodeState, SlotContext, SlotState};
+use crate::slot::waiters::{DEFERRED_MAX, DeferredResponse};
 use orbweb_primitives::lazy_box::HasEmpty as _;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{Lane, PeerFrame, Response};
+use orbweb_protocol::peer::{Change, Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, StepOutcome, TRANSACTION_BYTES_MAX, ValueKey, ValueQuery, ValueResponse,
     ValueState, run_reads,
 };
+use orbweb_replication::{CommitRule, SetPhase};
 use orbweb_values::table::ValueTable;
 use orbweb_values::workers::Awaited;
 
-impl SlotState {
-    /// The state of a key of an owned slot, if the owner may serve it at once.
-    pub(crate) fn current_value(
-        &self,
-        key: &ValueKey,
-        node: &NodeState,
-        now: Millis,
-    ) -> Option<ValueState> {
-        let owned = self.owner()?;
-        let table = self.data().map_or(ValueTable::EMPTY, |data| &data.values);
-        let state = table.committed_state(key, now)?;
-        if state.value.is_none() && table.is_misplaced(key) {
-            return None;
-        }
-        let is_ready =
-            !owned.may_miss_values(now) && owned.value_phase(node, now) == ValuePhase::Serving;
-        let has_lease = match owned.lease_state_for_values(self.id, node, now) {
-            LeaseState::Missing => false,
-            // Only a request can start the renewal.
-            LeaseState::Expiring => owned.lease.is_request_pending(now),
-            LeaseState::Fresh => true,
-        };
-        (is_ready && has_lease).then_some(state)
+/// The state of a key of an owned slot, if the owner may serve it at once.
+pub(crate) fn current_value(
+    slot: &SlotState,
+    key: &ValueKey,
+    node: &NodeState,
+    now: Millis,
+) -> Option<ValueState> {
+    let owner = slot.owner()?;
+    let table = slot.data().map_or(ValueTable::EMPTY, |data| &data.values);
+    let state = table.committed_state(key, now)?;
+    if state.value.is_none() && table.is_misplaced(key) {
+        return None;
     }
+
+    let is_ready =
+        !owner.may_miss_registered_data(now) && owner.set_phase(node, now) == SetPhase::Serving;
+    (is_ready && owner.has_lease(CommitRule::RegisteredSet, slot.id, now, node)).then_some(state)
 }
 
 impl OwnedValues<'_, '_> {
@@ -59,14 +50,13 @@ impl OwnedValues<'_, '_> {
         if self.lacks(keys, cx) {
             return self.is_refusing(cx);
         }
-        if self.phase_for_request(cx) != ValuePhase::Serving
+        if self.0.protocol().request_set(cx) != SetPhase::Serving
             || keys.iter().any(|key| self.is_expiry_held(key, cx.now))
         {
             return false;
         }
 
-        let lease = self.0.state.lease_state_for_values(self.0.id, cx.node, received_at);
-        self.0.state.use_lease(lease, self.0.id, cx)
+        self.0.owner.ensure_lease(CommitRule::RegisteredSet, self.0.id, received_at, cx)
     }
 
     /// Logs the removal of an expired key, before any client sees it as expired. Returns false if the replication log
@@ -76,7 +66,7 @@ impl OwnedValues<'_, '_> {
             return true;
         }
         let removed = self.remove(vec![key.clone()], cx);
-        cx.node.counters.values_expired += removed as u64;
+        cx.node.app.counters.values_expired += removed as u64;
         removed > 0
     }
 
@@ -96,7 +86,7 @@ impl OwnedValues<'_, '_> {
         // Until a key has moved, its value here is the current one.
         let has_moved =
             |key: &ValueKey| table.is_misplaced(key) && !table.state(key, cx.now).version.exists;
-        let checks_placement = !self.0.state.may_miss_values(cx.now);
+        let checks_placement = !self.0.owner.may_miss_registered_data(cx.now);
         let (response, is_committed) = match query {
             _ if checks_placement && query.keys().iter().any(has_moved) => {
                 (Response::Value(ValueResponse::Misplaced), false)
@@ -148,13 +138,18 @@ impl OwnedValues<'_, '_> {
             }
         };
         let response = DeferredResponse { to, number, response };
-        let log =
-            self.0.log_mut().filter(|_| !is_committed && !is_disabled(Rule::ValuesReadCommitted));
-        let last = log.and_then(|log| log.uncommitted.iter_mut().rfind(|it| it.writes_values()));
+        let log = self
+            .0
+            .owner
+            .log_mut()
+            .filter(|_| !is_committed && !is_disabled(Rule::ValuesReadCommitted));
+        let last = log.and_then(|log| {
+            log.uncommitted_mut().rfind(|it| matches!(*it.change, Change::Values { .. }))
+        });
         match last.map(|it| &mut it.waiters) {
             None => response.send(cx.out),
             Some(waiting) if waiting.responses.len() < DEFERRED_MAX => {
-                cx.node.counters.queries_deferred += 1;
+                cx.node.app.counters.queries_deferred += 1;
                 waiting.responses.push(response);
             }
             Some(_) => cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None }),

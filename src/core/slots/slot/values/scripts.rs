@@ -91,7 +91,7 @@ impl OwnedValues<'_, '_> {
             let expired =
                 self.table().expired_keys(cx.now).take(KEYS_PER_CHANGE).cloned().collect();
             let removed = self.remove(expired, cx);
-            cx.node.counters.values_expired += removed as u64;
+            cx.node.app.counters.values_expired += removed as u64;
             if removed < KEYS_PER_CHANGE {
                 break;
             }
@@ -226,7 +226,7 @@ impl OwnedValues<'_, '_> {
 
     /// Logs the next parts of a large write, if there is one, and serves its request after the last.
     pub(in crate::slot) fn continue_large_write(&mut self, cx: &mut SlotContext<'_>) {
-        if !self.0.state.accepts_changes() {
+        if !self.0.owner.accepts_changes() {
             return;
         }
         let Some(mut running) =
@@ -248,7 +248,7 @@ impl OwnedValues<'_, '_> {
             goes_on = parts.unsent() > 0;
         }
         // A full log would park the request, which voids the write.
-        let goes_on = goes_on || !self.0.state.accepts_changes();
+        let goes_on = goes_on || !self.0.owner.accepts_changes();
 
         running.phase =
             if goes_on { ScriptPhase::Sending(write) } else { ScriptPhase::Prepared(write) };

@@ -1,7 +1,7 @@
 //! Workers that wait for jobs or members: the owner queues their queries, and responds when there is something to take.
 use super::OwnedValues;
-use crate::slot::log::DeferredResponse;
 use crate::slot::node_state::SlotContext;
+use crate::slot::waiters::DeferredResponse;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::collection::{CollectionKind, EntryId};
 use orbweb_protocol::ids::Incarnation;

@@ -1,0 +1,35 @@
+//! The procedures that span many slots, and the entry points of the protocol. Each file has the methods of
+//! `Replication` for one procedure, for both of its sides. They connect the parts, which make the decisions.
+mod acceptor;
+mod announce;
+mod claim;
+mod disk;
+mod events;
+mod handover;
+mod leases;
+mod logs;
+mod orphans;
+mod promise;
+mod pull;
+mod recovery;
+mod registration;
+mod report;
+mod snapshots;
+
+pub use acceptor::{IncomingPrepare, LocalReports, REPORT_PART_BYTES};
+pub use logs::EARLY_DELIVERY_REPLICAS;
+use orbweb_primitives::frames::{RangeTerm, SlotEpoch};
+use orbweb_primitives::ids::{Epoch, Incarnation};
+pub use pull::PulledPart;
+pub use recovery::MissingData;
+pub use report::ReplicationReport;
+
+/// The maximum number of slots in one message. That keeps it under about 100 KiB.
+const SLOTS_PER_MESSAGE: usize = 2_048;
+
+/// Each slot of these ranges, with the epoch that its term means for this owner.
+fn epochs(ranges: &[RangeTerm], owner: Incarnation) -> impl Iterator<Item = SlotEpoch> {
+    ranges.iter().flat_map(move |&RangeTerm { slots, term }| {
+        slots.iter().map(move |slot| SlotEpoch { slot, epoch: Epoch { term, owner } })
+    })
+}

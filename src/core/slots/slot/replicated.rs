@@ -1,0 +1,219 @@
+//! Describes streams, users and values to the replication protocol: their sizes, commit rules and snapshots.
+use std::ops::Deref;
+
+use super::follower::PendingChanges;
+use super::node_state::Shared;
+use super::output::Output;
+use super::owned::OwnerState;
+use super::replica::AccountedData;
+use super::waiters::Waiters;
+use crate::data::slot_data::{SnapshotAssembler, SnapshotParts, snapshot_bytes};
+use crate::mutant::{Rule, is_disabled};
+use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::{
+    Change, ChannelInterest, ENTRY_OVERHEAD_BYTES, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame,
+    RecentChange, SlotInterest, SlotPositions, SlotSnapshot, TableChange, ValueDelta,
+};
+use orbweb_protocol::time::Millis;
+use orbweb_protocol::value::PROTOCOL_OF_PATCHES;
+use orbweb_replication::{
+    CommitRule, ForSlot, Measured, Message as ReplicationMessage, MessageOf, NextPart, Recipient,
+    RegisteredData, Replicated, SummaryScope,
+};
+
+/// A snapshot that is being sent.
+#[derive(Debug)]
+pub(crate) struct OutgoingSnapshot {
+    parts: SnapshotParts,
+    /// The receiver can decode what this version has.
+    protocol_version: u16,
+}
+
+impl Replicated for Shared {
+    type Data = AccountedData;
+    type Change = Change;
+    type Summary = SlotPositions;
+    type Snapshot = OutgoingSnapshot;
+    type Part = SlotSnapshot;
+    type Assembler = SnapshotAssembler;
+    type Report = Vec<ChannelInterest>;
+    type Waiters = Waiters;
+    type Owner = OwnerState;
+    type Follower = PendingChanges;
+    type Output = Output;
+
+    #[inline]
+    fn change_bytes(change: &Change) -> usize {
+        change_bytes(change)
+    }
+
+    fn commit_rule(change: &Change) -> CommitRule {
+        match change {
+            Change::Values { .. } => CommitRule::RegisteredSet,
+            // An inherited revocation has no operation. The takeover of the values covers it.
+            Change::User { stamped, operation: Some(_), .. }
+                if stamped.change.is_revocation() && !is_disabled(Rule::OnlyReplicasRevoke) =>
+            {
+                CommitRule::RegisteredSet
+            }
+            _ => CommitRule::AnyReplicas,
+        }
+    }
+
+    fn digest(data: &AccountedData) -> u64 {
+        data.digest()
+    }
+
+    fn is_empty(data: &AccountedData) -> bool {
+        data.is_empty()
+    }
+
+    fn registered(data: &AccountedData) -> RegisteredData {
+        let table = &data.values;
+        RegisteredData {
+            is_empty: table.is_empty(),
+            is_large: table.is_large(),
+            taken_over_in: table.has_history().then(|| table.epoch()),
+            committed: table.committed(),
+        }
+    }
+
+    fn is_complete(data: Option<&AccountedData>, follower: &PendingChanges) -> bool {
+        follower.are_applied(data.map(Deref::deref))
+    }
+
+    fn summary(
+        slot: Slot,
+        data: Option<&AccountedData>,
+        scope: SummaryScope,
+    ) -> Measured<SlotPositions> {
+        let mut positions = SlotPositions { slot, streams: Vec::new(), table: None };
+        if let Some(data) = data
+            && scope.has_other_data
+        {
+            // If a slot has more streams, the sender sends the remaining ones in full.
+            positions.streams = data.known_positions();
+            positions.streams.truncate(scope.entries_max);
+        }
+        if let Some(data) = data
+            && scope.has_registered_data
+        {
+            positions.table = data.values.known().map(Box::new);
+        }
+        Measured { size: positions.streams.len(), value: positions }
+    }
+
+    fn has_diverged(data: &AccountedData, other: &SlotPositions) -> bool {
+        other.table.as_deref().is_some_and(|known| data.values.lacks_commits_of(known))
+    }
+
+    fn snapshot(
+        data: &AccountedData,
+        known: SlotPositions,
+        to: Recipient,
+        now: Millis,
+    ) -> OutgoingSnapshot {
+        let Recipient { node, protocol_version } = to;
+        let is_decodable = |changes: &Vec<RecentChange>| {
+            protocol_version >= PROTOCOL_OF_PATCHES || !changes.iter().any(has_patches)
+        };
+        let changes = known
+            .table
+            .and_then(|table| data.values.changes_after(&table, node, now))
+            .filter(is_decodable);
+        OutgoingSnapshot {
+            parts: data.start_snapshot(known.slot, &known.streams, changes, now),
+            protocol_version,
+        }
+    }
+
+    fn next_part(snapshot: &mut OutgoingSnapshot, now: Millis) -> NextPart<SlotSnapshot> {
+        let mut part = snapshot.parts.next(now).expect("no part is asked for after the last");
+        if snapshot.protocol_version < PROTOCOL_OF_ARCHIVE {
+            part.set_archive(Vec::new());
+        }
+        NextPart { bytes: snapshot_bytes(&part), part, is_last: snapshot.parts.is_empty() }
+    }
+
+    #[inline]
+    fn send(out: &mut Output, to: &[Incarnation], lane: Lane, message: MessageOf<Self>) {
+        out.send_all(to, lane, to_frame(message));
+    }
+}
+
+#[inline]
+fn to_frame(message: MessageOf<Shared>) -> PeerFrame {
+    match message {
+        ReplicationMessage::Prepare { claim, attempt, slots, live_hash } => {
+            PeerFrame::Prepare { claim, attempt, slots, live_hash: Some(live_hash) }
+        }
+        ReplicationMessage::Promise(part) => PeerFrame::Promise(
+            part.map_reports(|it| SlotInterest { slot: it.slot, channels: it.value }),
+        ),
+        ReplicationMessage::Owned { slots, is_preferred_owner } => {
+            PeerFrame::Owned { slots, is_preferred_owner }
+        }
+        ReplicationMessage::Fenced(slots) => PeerFrame::Fenced { slots },
+        ReplicationMessage::Replicate(tails) => PeerFrame::Replicate { tails },
+        ReplicationMessage::Replicated(slots) => PeerFrame::Replicated { slots },
+        ReplicationMessage::Follow(slots) => PeerFrame::Follow { slots },
+        ReplicationMessage::Followed(slots) => PeerFrame::Followed { slots },
+        ReplicationMessage::CaughtUp => PeerFrame::CaughtUp,
+        ReplicationMessage::Pull { claim, pull, slots } => {
+            PeerFrame::Pull { claim, pull, slots: values_of(slots) }
+        }
+        ReplicationMessage::Pulled { claim, pull, number, parts, last } => {
+            PeerFrame::Pulled { claim, pull, number, snapshots: values_of(parts), last }
+        }
+        ReplicationMessage::PulledAck { pull, number } => PeerFrame::PulledAck { pull, number },
+        ReplicationMessage::Register { number, sets } => PeerFrame::Register { number, sets },
+        ReplicationMessage::Registered { number, rejected } => {
+            PeerFrame::Registered { number, rejected }
+        }
+        ReplicationMessage::LeaseRequest { number, slots } => {
+            PeerFrame::NodeLeaseRequest { number, slots }
+        }
+        ReplicationMessage::LeaseGrant { number, generation, rejected } => {
+            PeerFrame::NodeLeaseGrant { number, generation, rejected }
+        }
+        ReplicationMessage::OrphanReport(slots) => PeerFrame::OrphanReport { slots },
+        ReplicationMessage::OrphanAck(slots) => PeerFrame::OrphanAck { slots },
+        ReplicationMessage::Handover { view_hash, held } => PeerFrame::Handover { view_hash, held },
+        ReplicationMessage::Probe { lane, sent_at } => PeerFrame::Probe { lane, sent_at },
+        ReplicationMessage::ProbeReply { lane, sent_at } => PeerFrame::ProbeReply { lane, sent_at },
+    }
+}
+
+/// On the wire, each of these names its own slot.
+fn values_of<T>(items: Vec<ForSlot<T>>) -> Vec<T> {
+    items.into_iter().map(|item| item.value).collect()
+}
+
+/// Whether a node that was rolled back since a change couldn't decode it.
+fn has_patches(recent: &RecentChange) -> bool {
+    let TableChange::Values(change, ..) = &recent.change else { return false };
+    change.deltas.iter().any(|delta| matches!(delta, ValueDelta::Patch { .. }))
+}
+
+/// The approximate size of a change in bytes.
+pub(crate) fn change_bytes(change: &Change) -> usize {
+    match change {
+        Change::Publish { entry, .. } => {
+            entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES
+        }
+        Change::User { stamped, .. } => stamped.change.len() + ENTRY_OVERHEAD_BYTES,
+        Change::Remove { removal, .. } => (removal.last_positions.len() + 1) * ENTRY_OVERHEAD_BYTES,
+        Change::EventsDelivered { watermarks, .. } => (watermarks.len() + 1) * ENTRY_OVERHEAD_BYTES,
+        Change::IdempotencyKey { key, .. } => key.len() + ENTRY_OVERHEAD_BYTES,
+        Change::Values { change, .. } | Change::ValuesPart { change, .. } => change.size_bytes(),
+        Change::PurgeValueTombstones { keys } => {
+            keys.iter().map(|it| it.key.name().len() + ENTRY_OVERHEAD_BYTES).sum()
+        }
+        Change::ForgetRequesters { requesters } => requesters.len() * ENTRY_OVERHEAD_BYTES,
+        Change::Gaps { gaps, .. } => (gaps.len() + 1) * ENTRY_OVERHEAD_BYTES,
+        Change::CreateStream { .. }
+        | Change::DeleteStream { .. }
+        | Change::PurgeUserTombstones { .. }
+        | Change::TakeOverValues { .. } => ENTRY_OVERHEAD_BYTES,
+    }
+}
