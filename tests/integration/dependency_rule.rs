@@ -11,9 +11,22 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// A layer may depend on itself and on later ones. `orbweb` is the root crate, and the others are directories of `src`.
 const LAYERS: [&str; 5] = ["orbweb", "frontends", "cluster", "support", "core"];
 /// Each may depend only on later ones.
-const CORE_CRATES: [&str; 9] =
-    ["delivery", "wal", "slots", "streams", "users", "values", "members", "protocol", "primitives"];
-const HIDDEN_FROM_FRONTENDS: [&str; 5] = ["engine", "membership", "storage", "wal", "slots"];
+const CORE_CRATES: [&str; 10] = [
+    "wal",
+    "delivery",
+    "slots",
+    "values",
+    "users",
+    "streams",
+    "protocol",
+    "replication",
+    "members",
+    "primitives",
+];
+/// They hold one kind of data each, and `slots` combines them.
+const DATA_CRATES: [&str; 3] = ["streams", "users", "values"];
+const HIDDEN_FROM_FRONTENDS: [&str; 6] =
+    ["engine", "membership", "storage", "wal", "slots", "replication"];
 const FRONTENDS_WITH_TRANSPORT: [&str; 2] = ["gateway", "gatewayworker"];
 
 struct Crate {
@@ -82,7 +95,13 @@ fn broken_rule(crates: &Crates, from: &str, to: &str) -> Option<&'static str> {
     }
     match layer {
         "core" if position(&CORE_CRATES, to) <= position(&CORE_CRATES, from) => {
-            Some("the order within core is delivery, ownership, protocol")
+            Some("within core, a crate depends only on those above it in the table")
+        }
+        "core"
+            if DATA_CRATES.contains(&from)
+                && (DATA_CRATES.contains(&to) || to == "replication") =>
+        {
+            Some("the crates of the data know neither each other nor replication")
         }
         "frontends" if HIDDEN_FROM_FRONTENDS.contains(&to) => {
             Some("frontends reach the state machines only through client")
@@ -91,6 +110,51 @@ fn broken_rule(crates: &Crates, from: &str, to: &str) -> Option<&'static str> {
             Some("only gateway and gatewayworker use transport")
         }
         _ => reaches(crates, to, from).then_some("crates don't depend on each other in a circle"),
+    }
+}
+
+/// The first path segment after each `crate::` in the files of a module, outside comments and tests.
+fn imported_modules(module: &Path) -> BTreeSet<String> {
+    let text = read_to_string(module.with_extension("rs")).unwrap_or_default();
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let paths = lines.flat_map(|line| line.split("crate::").skip(1));
+    let mut imported: BTreeSet<String> = paths
+        .map(|path| path.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect())
+        .collect();
+
+    for child in child_modules(module) {
+        imported.extend(imported_modules(&module.join(child)));
+    }
+    imported
+}
+
+fn child_modules(directory: &Path) -> BTreeSet<String> {
+    let paths =
+        read_dir(directory).into_iter().flatten().map(|entry| entry.expect("an entry").path());
+    let files = paths.filter(|path| path.extension().is_some_and(|it| it == "rs"));
+    let names = files.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()));
+    names.filter(|name| name != "lib" && !name.ends_with("tests")).collect()
+}
+
+#[test]
+fn the_modules_of_the_core_import_each_other_in_no_circle() {
+    for name in ["slots", "values", "users", "streams", "replication", "members", "primitives"] {
+        let root = Path::new(ROOT).join("src/core").join(name);
+        let modules = child_modules(&root).into_iter().map(|module| {
+            let mut dependencies = imported_modules(&root.join(&module));
+            dependencies.remove(&module);
+            (module, Crate { layer: "core", dependencies })
+        });
+        let modules: Crates = modules.collect();
+
+        assert!(
+            modules.values().any(|it| !it.dependencies.is_empty()),
+            "no import of {name} was found"
+        );
+        let circle: Vec<_> =
+            modules.keys().filter(|module| reaches(&modules, module, module)).collect();
+        assert!(circle.is_empty(), "these modules of {name} import each other: {circle:?}");
     }
 }
 
@@ -114,7 +178,9 @@ fn the_manifests_obey_the_dependency_rule() {
 
 #[test]
 fn the_simulations_of_the_state_machines_depend_only_on_the_core() {
-    for directory in ["simulations/state_machines", "simulations/simulator"] {
+    for directory in
+        ["simulations/replication", "simulations/state_machines", "simulations/simulator"]
+    {
         let (name, Crate { dependencies, .. }) =
             read_crate("simulations", &Path::new(ROOT).join(directory));
         assert!(
@@ -132,6 +198,9 @@ fn each_part_of_the_rule_forbids_a_dependency() {
         ("api", "orbweb", "to its right"),
         ("orbweb", "simulations", "to its right"),
         ("protocol", "slots", "within core"),
+        ("replication", "protocol", "within core"),
+        ("values", "streams", "neither each other"),
+        ("users", "replication", "nor replication"),
         ("redis", "engine", "through client"),
         ("hooks", "slots", "through client"),
         ("api", "transport", "use transport"),

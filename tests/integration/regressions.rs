@@ -15,8 +15,8 @@ use orbweb_protocol::peer::{
     OperationBody, PeerFrame, RangeTerm, SlotPositions, SlotRange, Subscribed,
 };
 use orbweb_protocol::time::Millis;
+use orbweb_replication::PARTS_IN_FLIGHT;
 use orbweb_slots::presence::SessionSettings;
-use orbweb_slots::pull::PARTS_IN_FLIGHT;
 
 const SLOTS: u16 = 16;
 const SETTINGS: Settings = Settings {
@@ -133,7 +133,7 @@ fn a_claimant_retries_before_it_proceeds_without_a_node() {
     cluster.run(1_500);
     assert_eq!(owners(&cluster,), [successor]);
     assert_eq!(
-        cluster.machines[&successor].status().counters.slots_won_incomplete,
+        cluster.machines[&successor].status().counters.replication.slots_won_incomplete,
         0,
         "it has the third's data"
     );
