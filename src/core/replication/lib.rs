@@ -87,8 +87,10 @@
 //! # Restarts and lost messages
 //!
 //! A restarted node is a new incarnation, and counts for nothing that its predecessor has promised or stored, unless its
-//! disk proves it (`procedures/disk.rs`). Any message may be lost, so each is retried. But a node sends nothing large
-//! again until a probe shows that it is no longer in transit (`transit.rs`). `timeouts.rs` has all durations.
+//! disk proves it (`procedures/disk.rs`). So it learns the members' promises before it votes (`learner.rs`).
+//!
+//! Any message may be lost, so each is retried. But a node sends nothing large again until a probe shows that it is no
+//! longer in transit (`transit.rs`). `timeouts.rs` has all durations.
 //!
 //! # The files
 //!

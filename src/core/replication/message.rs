@@ -7,6 +7,9 @@ use orbweb_primitives::frames::{
 use orbweb_primitives::ids::Slot;
 use orbweb_primitives::time::Millis;
 
+/// The maximum number of slots in one message. That keeps it under about 100 KiB.
+pub(crate) const SLOTS_PER_MESSAGE: usize = 2_048;
+
 /// A message to another node, or to this one. Any of them may be lost, duplicated or late.
 ///
 /// `C` is a change, `S` the summary of a replica, `P` a part of a snapshot, and `R` a report for a new owner.

@@ -73,6 +73,8 @@ orbweb_primitives::rules! {
     LeaseNeedsRegistration = "lease-needs-registration",
     /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
+    /// A joining node learns the promises to dead owners before it counts towards a majority.
+    LearnPromises = "learn-promises",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",
     /// A leaving node stays until the others have a majority without it.

@@ -24,9 +24,6 @@ pub use pull::PulledPart;
 pub use recovery::MissingData;
 pub use report::ReplicationReport;
 
-/// The maximum number of slots in one message. That keeps it under about 100 KiB.
-const SLOTS_PER_MESSAGE: usize = 2_048;
-
 /// Each slot of these ranges, with the epoch that its term means for this owner.
 fn epochs(ranges: &[RangeTerm], owner: Incarnation) -> impl Iterator<Item = SlotEpoch> {
     ranges.iter().flat_map(move |&RangeTerm { slots, term }| {

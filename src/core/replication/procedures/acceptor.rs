@@ -2,10 +2,10 @@
 //! own role in them. It reports its replicas, its replica sets and what its application adds, in one or more parts.
 use std::collections::BTreeSet;
 
-use super::{SLOTS_PER_MESSAGE, epochs};
+use super::epochs;
 use crate::application::{Application, NodeEvent};
 use crate::disk::Vote;
-use crate::message::{ForSlot, Measured, Message};
+use crate::message::{ForSlot, Measured, Message, SLOTS_PER_MESSAGE};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
 use crate::replication::Replication;

@@ -2,9 +2,8 @@
 //! each follower in one message, and so do their acknowledgements.
 use std::collections::BTreeMap;
 
-use super::SLOTS_PER_MESSAGE;
 use crate::application::{Application, OwnerEvent};
-use crate::message::Message;
+use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::node::Context;
 use crate::replicated::Replicated;
 use crate::replication::Replication;

@@ -8,9 +8,8 @@
 //! may have the only replica. Data that came from the preferred owner itself doesn't count.
 use std::collections::BTreeMap;
 
-use super::SLOTS_PER_MESSAGE;
 use crate::application::{Application, ReplicaEvent};
-use crate::message::Message;
+use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node, OrphanReportTimer};
 use crate::orphans::OrphanStatus;

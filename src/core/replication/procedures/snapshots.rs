@@ -2,10 +2,9 @@
 //! that have arrived meanwhile, and acknowledges the snapshot.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::SLOTS_PER_MESSAGE;
 use crate::application::{Application, ReplicaEvent};
 use crate::log::Log;
-use crate::message::Message;
+use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::node::Context;
 use crate::replicated::Replicated;
 use crate::replication::Replication;

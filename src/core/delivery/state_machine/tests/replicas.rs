@@ -307,6 +307,27 @@ fn a_node_that_has_restarted_gives_an_owner_in_the_minority_no_majority() {
 }
 
 #[test]
+fn a_node_that_has_joined_again_gives_a_replaced_owner_no_majority() {
+    let (mut mesh, [owner, follower, substitute, fourth, fifth]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner, substitute], 6_000);
+    assert_eq!(is_granted(mesh.request(follower, unlock())), Ok(true));
+
+    // The new owner restarts. The two nodes beside it are too few to claim its slots.
+    let restarted = restart(&mut mesh, follower);
+    let state =
+        ClusterState { serving: Serving::No, ..mesh.cluster_state(&[fourth, fifth], &[restarted]) };
+    mesh.set_cluster_state(&[restarted, fourth, fifth], &state);
+    mesh.run(1_000);
+
+    // The first owner sees all nodes again, but those that know of its successor don't respond.
+    let side = [owner, substitute, restarted];
+    mesh.partitioned = side.into();
+    mesh.set_view_on(&side, &[owner, substitute, restarted, fourth, fifth], &[]);
+    let reply = reply_within(&mut mesh, owner, unlock(), 4_000);
+    assert_ne!(reply.map(is_granted), Some(Ok(true)), "the lock is released twice");
+}
+
+#[test]
 fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_changes() {
     let (mut mesh, [owner, follower, ..]) = five_nodes_with_lock();
     mesh.partitioned = vec![follower];
