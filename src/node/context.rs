@@ -27,7 +27,7 @@ use orbweb_delivery::event::StateMachineStatus;
 use orbweb_gateway::GatewayStats;
 use orbweb_gatewayworker::GatewayWorkerStats;
 use orbweb_members::state::ClusterState;
-use orbweb_membership::absent::Standing;
+use orbweb_membership::absent::Absence;
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
@@ -252,10 +252,7 @@ impl LocalNodeContext {
         let mut failures = self.peers.as_ref().map(Peers::dial_failures).unwrap_or_default();
         if let Some(snapshot) = self.snapshot() {
             let replaced = || {
-                snapshot
-                    .absent
-                    .values()
-                    .filter(|it| it.is_dialed && it.standing != Standing::Missing)
+                snapshot.absent.values().filter(|it| it.is_dialed && it.kind != Absence::Missing)
             };
             failures.retain(|DialFailure { address, .. }| {
                 snapshot.seeds.contains(address)

@@ -9,7 +9,7 @@ use crate::node::maintenance::persistence::member_names;
 use orbweb_api::cluster_query::ForgetResponse;
 use orbweb_api::{MissingMember, QuorumReport};
 use orbweb_members::serving::{Decision, WaitReason};
-use orbweb_membership::absent::Standing;
+use orbweb_membership::absent::Absence;
 use orbweb_membership::{Command, MemberState, SeedSettings, Snapshot};
 use orbweb_protocol::ids::NodeName;
 use orbweb_protocol::membership::NameHash;
@@ -83,10 +83,8 @@ impl MembershipControl {
         if snapshot.members.iter().any(|member| member.id.name == name) {
             return ForgetResponse::Running;
         }
-        let absent = snapshot
-            .absent
-            .get(&name)
-            .filter(|it| it.is_dialed || it.standing == Standing::Missing);
+        let absent =
+            snapshot.absent.get(&name).filter(|it| it.is_dialed || it.kind == Absence::Missing);
         if absent.is_none() && !snapshot.quorum.counts(&name) {
             return ForgetResponse::Unknown;
         }

@@ -18,9 +18,9 @@ const VACATED_MAX: usize = 64;
 /// How long the address of a member is dialed, unless a quorum counts it.
 pub const DIAL_TTL_MS: u64 = 3_600_000;
 
-/// The status of a member that isn't `up`.
+/// What the absence of a member means for the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum Absence {
     /// It was `up`, and disappeared without a drain. The status reports it.
     Missing,
     /// It may return, but the cluster is complete without it: a new node has replaced it, or this node never saw it
@@ -40,7 +40,7 @@ pub struct AbsentMember {
     /// When it was last seen, counted from the start of this node. 0 if that was in an earlier run.
     pub since: Millis,
     /// It stays the same while the member restarts, because that may fail again.
-    pub standing: Standing,
+    pub kind: Absence,
     /// Whether its address is dialed, so that a long partition heals without seeds.
     pub is_dialed: bool,
     /// Whether it was seen within seconds. The last nodes to lose power see the others fail first, and must wait for
@@ -65,7 +65,7 @@ impl AbsentMembers {
             incarnation: None,
             address,
             since: Millis(0),
-            standing: Standing::Lost,
+            kind: Absence::Lost,
             is_dialed: true,
             is_recent: false,
         };
@@ -121,29 +121,25 @@ impl AbsentMembers {
     /// Stops dialing and reporting the members that an operator has removed.
     pub(super) fn forget(&mut self, is_removed: impl Fn(&NodeName) -> bool) {
         for (_, absent) in self.by_name.iter_mut().filter(|(name, _)| is_removed(name)) {
-            *absent = AbsentMember {
-                standing: Standing::Gone,
-                is_dialed: false,
-                is_recent: false,
-                ..*absent
-            };
+            *absent =
+                AbsentMember { kind: Absence::Gone, is_dialed: false, is_recent: false, ..*absent };
         }
     }
 
     fn record_departure(&mut self, member: &LiveMember, now: Millis) {
         let state = member.metadata.state;
-        let standing = match state {
-            MemberState::Up => Standing::Missing,
-            MemberState::Leaving => Standing::Gone,
+        let kind = match state {
+            MemberState::Up => Absence::Missing,
+            MemberState::Leaving => Absence::Gone,
             MemberState::Recovering | MemberState::Joining => {
-                self.by_name.get(&member.id.name).map_or(Standing::Lost, |earlier| earlier.standing)
+                self.by_name.get(&member.id.name).map_or(Absence::Lost, |earlier| earlier.kind)
             }
         };
         let absent = AbsentMember {
             incarnation: Some(member.id.incarnation),
             address: member.address,
             since: now,
-            standing,
+            kind,
             is_dialed: state != MemberState::Leaving,
             is_recent: true,
         };
@@ -155,12 +151,10 @@ impl AbsentMembers {
 
     /// A new node replaces the member that has been missing for longest.
     fn record_arrival(&mut self, name: &NodeName) {
-        let is_new =
-            self.by_name.remove(name).is_none_or(|absent| absent.standing == Standing::Lost);
-        let missing =
-            self.by_name.values_mut().filter(|absent| absent.standing == Standing::Missing);
+        let is_new = self.by_name.remove(name).is_none_or(|absent| absent.kind == Absence::Lost);
+        let missing = self.by_name.values_mut().filter(|absent| absent.kind == Absence::Missing);
         if is_new && let Some(replaced) = missing.min_by_key(|absent| absent.since) {
-            replaced.standing = Standing::Lost;
+            replaced.kind = Absence::Lost;
         }
     }
 
@@ -171,7 +165,7 @@ impl AbsentMembers {
 
         let uncounted = self.by_name.iter().filter(|(name, _)| !is_counted(name));
         let mut uncounted: Vec<_> = uncounted
-            .map(|(name, absent)| (absent.standing != Standing::Gone, absent.since, name.clone()))
+            .map(|(name, absent)| (absent.kind != Absence::Gone, absent.since, name.clone()))
             .collect();
         uncounted.sort_unstable();
         for (.., name) in uncounted.iter().rev().skip(UNCOUNTED_MAX) {
@@ -210,7 +204,7 @@ mod tests {
             }
             absent.observe(Millis(0), &live, |_| false);
         }
-        let missing = absent.by_name.iter().filter(|(_, it)| it.standing == Standing::Missing);
+        let missing = absent.by_name.iter().filter(|(_, it)| it.kind == Absence::Missing);
         missing.map(|(name, _)| name.as_str()).collect()
     }
 

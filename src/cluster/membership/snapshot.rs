@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::absent::{AbsentMember, Standing};
+use super::absent::{Absence, AbsentMember};
 use super::metadata::{MemberDigest, MemberMetadata, MemberState};
 use super::standby::Impairment;
 use super::versions::LowestVersion;
@@ -212,7 +212,7 @@ impl Snapshot {
 
     /// The members that were `up`, and disappeared without a drain.
     pub fn missing(&self) -> Vec<NodeName> {
-        let missing = self.absent.iter().filter(|(_, absent)| absent.standing == Standing::Missing);
+        let missing = self.absent.iter().filter(|(_, absent)| absent.kind == Absence::Missing);
         missing.map(|(name, _)| name.clone()).collect()
     }
 

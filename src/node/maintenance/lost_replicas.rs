@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use orbweb_members::state::ClusterState;
 use orbweb_membership::Snapshot;
-use orbweb_membership::absent::Standing;
+use orbweb_membership::absent::Absence;
 use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::faults::{Fault, Faults};
@@ -42,7 +42,7 @@ impl LostReplicas {
         // The node is back with its data, or an operator has accepted its loss.
         let is_settled = |node: &NodeId| {
             cluster.is_live(node.incarnation)
-                || snapshot.absent.get(&node.name).is_some_and(|it| it.standing == Standing::Gone)
+                || snapshot.absent.get(&node.name).is_some_and(|it| it.kind == Absence::Gone)
         };
         if !self.lost.is_empty() && self.lost.iter().all(is_settled) {
             self.lost.clear();
