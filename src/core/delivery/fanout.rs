@@ -89,7 +89,7 @@ impl Fanout {
             publisher: Publisher::default(),
             relay: Relay::default(),
             duplicates: Duplicates::default(),
-            peers: Peers::default(),
+            peers: Peers::new(),
             bytes_max: BYTES_MAX,
             last_round_at: Millis(0),
             dropped: 0,
@@ -217,11 +217,12 @@ impl Fanout {
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
-        while let Some(node) = self.peers.exceeding_limit(self.bytes_max, cx) {
+        for node in self.peers.exceeding_limit(self.bytes_max, cx) {
             self.reset_channel(node);
             self.peers.give_up(node);
         }
-        self.dropped += self.peers.tick(cx);
+        self.dropped += self.peers.count_missed();
+        self.peers.tick(cx);
 
         // Confirmations come after the flush above, so that they can share a packet with the next publication.
         let is_round_due = cx.now.since(self.last_round_at) >= ROUND_MS;

@@ -12,6 +12,7 @@ mod member_list;
 pub mod mesh;
 pub mod mutant;
 pub mod operations;
+pub mod peer_table;
 pub mod router;
 pub mod shared;
 pub mod state_machine;

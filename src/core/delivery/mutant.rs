@@ -21,8 +21,6 @@ orbweb_protocol::rules! {
     SkipBeforeSubscription = "skip-before-subscription",
     /// A node whose publications wait asks the preferred owner whether it has missed a claim.
     ComparePromises = "compare-promises",
-    /// A node's earlier run that is listed again doesn't end the queue for its current run.
-    IgnoreEarlierRuns = "ignore-earlier-runs",
     /// Publications that a full queue drops are counted before their node returns.
     CountDropsAtOnce = "count-drops-at-once",
     /// A node learns which channels have lost publications, and ends their subscriptions.

@@ -7,7 +7,8 @@
 //! - [`placement`]: the ring, which gives each slot a preferred owner and a preference list.
 //! - [`quorum`]: which members count, and how they agree on that. [`serving`] turns it into a verdict.
 //! - [`state`]: all of that as one value, which the state machines get.
-//! - [`departures`]: the nodes that have left recently, and may return with data.
+//! - [`roster`]: how long others rely on a node that is missing.
+//! - [`departures`]: what recent failures mean for the data that a claim finds.
 //! - [`stall`] and [`restart`]: what a node concludes from its own pauses, and from its disk.
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods)]
@@ -18,6 +19,7 @@ pub mod names;
 pub mod placement;
 pub mod quorum;
 pub mod restart;
+pub mod roster;
 pub mod serving;
 pub mod stall;
 pub mod state;

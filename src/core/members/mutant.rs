@@ -1,6 +1,8 @@
 //! This crate's rules for [mutation testing](orbweb_primitives::mutant).
 
 orbweb_primitives::rules! {
+    /// A node's earlier run that is listed again doesn't end the queue for its current run.
+    IgnoreEarlierRuns = "ignore-earlier-runs",
     /// A large slot has a spare replica, so that its writes wait for no copy after a failure.
     SpareReplica = "spare-replica",
     /// A slot whose replicas would share a zone gets one more in another zone.

@@ -55,6 +55,18 @@ impl Sub<u64> for Millis {
     }
 }
 
+impl From<Millis> for Duration {
+    fn from(time: Millis) -> Self {
+        Self::from_millis(time.0)
+    }
+}
+
+impl From<Duration> for Millis {
+    fn from(time: Duration) -> Self {
+        Self(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 /// Returns the time since the Unix epoch, for credentials and for display. It may jump, and it differs between nodes.
 pub type WallClock = fn() -> Duration;
 

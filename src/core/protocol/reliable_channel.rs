@@ -74,6 +74,10 @@ pub struct ReliableChannel<W, T> {
     in_flight_bytes: usize,
     /// When the oldest message in flight was sent, or a message was last acknowledged.
     last_progress: Option<T>,
+    /// How often the retransmission timeout has doubled since a message was last acknowledged.
+    doublings: u32,
+    /// Whether a packet seemed lost at the last check.
+    was_overdue: bool,
     packets_sent: u64,
     /// Whether the first packets were sent again, because the peer hadn't got them.
     has_restarted: bool,
@@ -113,6 +117,8 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
             in_flight: 0,
             in_flight_bytes: 0,
             last_progress: None,
+            doublings: 0,
+            was_overdue: false,
             packets_sent: 0,
             has_restarted: false,
             received: (0, 0),
@@ -126,8 +132,9 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
 
     /// Starts a new generation to the same peer, and drops all unacknowledged messages.
     pub fn reset(&mut self, generation: u64) {
-        let Self { received, newest_packet, is_synced, pending_ack, .. } = *self;
-        *self = Self { received, newest_packet, is_synced, pending_ack, ..Self::new(generation) };
+        let Self { doublings, received, newest_packet, is_synced, pending_ack, .. } = *self;
+        let new = Self::new(generation);
+        *self = Self { doublings, received, newest_packet, is_synced, pending_ack, ..new };
     }
 
     /// Queues a message, and returns its sequence number.
@@ -195,7 +202,7 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
     }
 
     /// Whether the oldest packet in flight is unacknowledged `timeout` after it would have crossed the slowest link.
-    pub fn is_lost(&self, now: T, timeout: Duration) -> bool {
+    fn is_lost(&self, now: T, timeout: Duration) -> bool {
         if !self.is_stalled(now, timeout) {
             return false;
         }
@@ -207,6 +214,22 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
             }
         }
         self.is_stalled(now, timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64))
+    }
+
+    /// Retransmits if a packet seems lost at this call and the previous one: after a stall of this node, the
+    /// acknowledgement may only be unread. The timeout then doubles, at most `doublings_max` times in a row.
+    pub fn retransmit_if_lost(&mut self, now: T, doublings_max: u32) {
+        let is_overdue = self.is_lost(now, RETRANSMIT_TIMEOUT * (1 << self.doublings));
+        let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
+        if was_overdue && is_overdue {
+            self.retransmit();
+            self.doublings = doublings_max.min(self.doublings + 1);
+        }
+    }
+
+    /// Returns to the shortest retransmission timeout.
+    pub fn reset_backoff(&mut self) {
+        self.doublings = 0;
     }
 
     /// Schedules all unacknowledged messages for the next packets.
@@ -311,6 +334,7 @@ impl<W: ChannelMessage, T: Copy + Sub<Output = Duration>> ReliableChannel<W, T> 
                 self.in_flight_bytes -= bytes;
             }
             self.last_progress = Some(now);
+            self.reset_backoff();
         }
     }
 }
