@@ -15,7 +15,6 @@ mod subscriptions;
 mod tests;
 mod wire;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -23,13 +22,15 @@ use tokio::time::Instant;
 
 use super::{BusError, BusMessage, BusSpace, BusTopic, PatternSyntax, TopicKind};
 use crate::mutant::{Rule, is_disabled};
+use orbweb_delivery::peer_table::PeerTable;
+use orbweb_members::roster::{Roster, Timeouts};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_runtime::memory::MemoryBudget;
 
 pub use handover::Checkpoint;
 use handover::Handover;
 pub use members::BusMembers;
-use members::{DISCOVERY_TIMEOUT, FormerPeer};
+use members::{DISCOVERY_TIMEOUT, FAILURE_TIMEOUT, MISSING_TIMEOUT};
 use peer::BusPeer;
 use startup_buffer::StartupBuffer;
 use subscriptions::SubscriptionTable;
@@ -61,8 +62,8 @@ pub struct Router {
     /// Since when each topic space has had local subscribers.
     subscribed_since: [Instant; BusSpace::ALL.len()],
     /// The other members, including *missing* ones: those that recently dropped out of the membership.
-    peers: BTreeMap<Incarnation, BusPeer>,
-    former_peers: BTreeMap<Incarnation, FormerPeer>,
+    peers: PeerTable<BusPeer>,
+    roster: Roster<Instant>,
     /// Until when this node waits to discover all members; `None` once discovery is over.
     discovery_deadline: Option<Instant>,
     startup_buffer: StartupBuffer,
@@ -71,8 +72,6 @@ pub struct Router {
     round: u64,
     /// The last sync round that all peers have acknowledged.
     synced_round: u64,
-    /// The generation of the newest reliable channel, across all peers.
-    last_generation: u64,
     /// Messages published on this node.
     pub(super) published: u64,
     /// How often the backlog for a peer was dropped.
@@ -86,14 +85,13 @@ impl Router {
             table: SubscriptionTable::new(&memory),
             memory,
             subscribed_since: [now; BusSpace::ALL.len()],
-            peers: BTreeMap::new(),
-            former_peers: BTreeMap::new(),
+            peers: PeerTable::default(),
+            roster: Roster::new(Timeouts { failed: FAILURE_TIMEOUT, gone: MISSING_TIMEOUT }),
             discovery_deadline: Some(now + DISCOVERY_TIMEOUT),
             startup_buffer: StartupBuffer::new(now),
             handover: Handover::default(),
             round: 0,
             synced_round: 0,
-            last_generation: 0,
             published: 0,
             backlog_drops: 0,
         }
@@ -287,7 +285,7 @@ impl Router {
         let Some(mut turn) = subscribers.next_turn.checked_rem(total) else { return false };
         subscribers.next_turn = turn + 1;
         for remote in &subscribers.remote {
-            let Some(peer) = self.peers.get_mut(&remote.node).filter(|peer| has_turns(peer)) else {
+            let Some(peer) = self.peers.get_mut(remote.node).filter(|peer| has_turns(peer)) else {
                 continue;
             };
             if turn < u64::from(remote.subscribers) {
@@ -310,6 +308,6 @@ impl Router {
 }
 
 /// Whether the subscribers of a node count.
-fn is_counted(peers: &BTreeMap<Incarnation, BusPeer>, node: Incarnation) -> bool {
+fn is_counted(peers: &PeerTable<BusPeer>, node: Incarnation) -> bool {
     peers.get(&node).is_some_and(BusPeer::is_counted)
 }

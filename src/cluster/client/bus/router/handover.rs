@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::members::{FAILURE_TIMEOUT, MISSING_TIMEOUT};
+use super::peer::BusPeer;
 use super::wire::PeerMessage;
 use super::{LocalSubscribers, Router};
 use crate::mutant::{Rule, is_disabled};
@@ -65,20 +66,11 @@ impl Router {
             return None;
         }
 
-        let former = self.former_peers.iter().map(|(node, former)| (node, &former.peer));
-        let positions: BTreeMap<_, _> = self
-            .peers
-            .iter()
-            .chain(former)
-            .map(|(node, peer)| (*node, peer.channel.position()))
-            .collect();
+        let mut positions: BTreeMap<_, _> =
+            self.peers.iter().map(|(node, peer)| (*node, peer.channel.position())).collect();
+        positions.extend(self.peers.given_up().map(|(node, peer)| (node, peer.channel.position())));
         let process = self.handover.resumable_as;
-        let live = self
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.missing_since.is_none())
-            .map(|(node, _)| *node)
-            .collect();
+        let live = self.peers.select(BusPeer::is_live);
         (process.is_some() || positions.is_empty()).then_some(Checkpoint {
             process,
             positions,
@@ -96,8 +88,8 @@ impl Router {
         self.handover.deadline =
             (!self.handover.inherited.live.is_empty()).then(|| now + FAILURE_TIMEOUT);
         self.handover.is_ready = true;
-        for (node, peer) in &mut self.peers {
-            if let Some(request) = self.handover.request_for(*node) {
+        for (node, peer) in self.peers.iter_mut() {
+            if let Some(request) = self.handover.request_for(node) {
                 peer.send(request);
             }
         }
@@ -124,11 +116,11 @@ impl Router {
         predecessor: Incarnation,
         position: ReceivePosition,
     ) {
-        let previous = self.peers.remove(&predecessor);
+        let previous = self.peers.remove(predecessor);
         self.table.remove_node(predecessor);
         let missed =
             previous.as_ref().and_then(|previous| previous.channel.messages_after(position));
-        let Some(peer) = self.peers.get_mut(&successor) else { return };
+        let Some(peer) = self.peers.get_mut(successor) else { return };
 
         peer.send(PeerMessage::Resumed { is_complete: missed.is_some() });
         for message in missed.into_iter().flatten() {

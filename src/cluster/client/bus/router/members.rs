@@ -7,6 +7,8 @@ use tokio::time::Instant;
 
 use super::peer::BusPeer;
 use super::{BusPacket, Router};
+use crate::mutant::{Rule, is_disabled};
+use orbweb_members::roster::{Observation, Standing};
 use orbweb_protocol::ids::Incarnation;
 
 /// How long a starting node waits to discover all members. Its seeds may be down.
@@ -15,8 +17,6 @@ pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long messages are buffered for a missing peer. It may only be stalled or partitioned.
 pub(super) const MISSING_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of expired peers to remember, so that no message of a returning peer is processed twice.
-const FORMER_PEERS_MAX: usize = 1_024;
 
 /// The other nodes that run a bus.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,37 +31,23 @@ pub struct BusMembers {
     pub resumable_as: Option<Incarnation>,
 }
 
-/// A peer that has been missing for too long. Neither messages nor subscriptions are kept for it.
-#[derive(Debug)]
-pub(super) struct FormerPeer {
-    pub(super) peer: BusPeer,
-    /// The number of messages that this node had published when the peer expired.
-    published: u64,
-}
-
 impl Router {
     /// Updates the set of peers.
     pub fn set_members(&mut self, members: &BusMembers, now: Instant) {
         self.handover.resumable_as = members.resumable_as;
         self.startup_buffer.expire(now);
-        for (node, peer) in &mut self.peers {
-            match members.peers.contains(node) {
-                true => peer.mark_present(now),
-                false => {
-                    peer.missing_since.get_or_insert(now);
-                    peer.has_failed |= members.exited.contains(node);
-                }
-            }
-        }
         for node in &members.peers {
             if !self.peers.contains_key(node) {
-                let mut peer = self.connect_peer(*node, now);
-                if let Some(request) = self.handover.request_for(*node) {
-                    peer.send(request);
-                }
-                self.peers.insert(*node, peer);
+                self.add_peer(*node, now);
             }
         }
+
+        // Without names or drains, a queue outlives its process. The next process may ask for it.
+        let observation =
+            Observation { exited: &members.exited, ..Observation::of(&members.peers) };
+        self.roster.observe(observation, now);
+        self.peers.set_standings(|node| self.roster.standing(node), now);
+
         if members.is_complete {
             self.discovery_deadline = None;
         }
@@ -70,9 +56,8 @@ impl Router {
 
     /// Whether [`Self::poll_packets`] may have work to do, now or later.
     pub fn has_pending_work(&self) -> bool {
-        let has_pending_work = |it: &BusPeer| {
-            !it.channel.is_idle() || it.acked_round < self.round || it.missing_since.is_some()
-        };
+        let has_pending_work =
+            |it: &BusPeer| !it.channel.is_idle() || it.acked_round < self.round || !it.is_live();
         self.synced_round < self.round
             || !self.startup_buffer.is_empty()
             || self.handover.deadline.is_some()
@@ -88,70 +73,79 @@ impl Router {
 
         self.discovery_deadline.take_if(|deadline| now >= *deadline);
         self.startup_buffer.expire(now);
-        self.expire_missing_peers(now);
+        if self.roster.poll(now) {
+            self.peers.set_standings(|node| self.roster.standing(node), now);
+        }
+        for node in self.peers.select(|peer| peer.standing == Standing::Gone) {
+            self.give_up(node);
+        }
+        for node in
+            self.peers.select(|it| it.is_overflowing(|| !self.memory.has_unsent_capacity(0)))
+        {
+            self.drop_overflowing_backlog(node);
+        }
+        self.peers.retransmit_lost(|_| !is_disabled(Rule::BusRetransmits), now);
+
         let mut packets = Vec::new();
-        for (node, peer) in &mut self.peers {
-            peer.has_failed |=
-                peer.missing_since.is_some_and(|since| now - since >= FAILURE_TIMEOUT);
-            if peer.is_overflowing(|| !self.memory.has_unsent_capacity(0)) {
-                // Log only once while the peer acknowledges nothing.
-                if peer.channel.acked() > 0 {
-                    tracing::warn!(%node, "bus.messages_dropped");
-                }
-                self.last_generation += 1;
-                self.backlog_drops += u64::from(peer.reset(self.last_generation));
-                peer.open(&self.table);
-                if let Some(request) = self.handover.request_for(*node) {
-                    peer.send(request);
-                }
-            }
-            if peer.missing_since.is_none() {
-                packets.extend(peer.poll_packets(self.round, now).map(|packet| (*node, packet)));
-            }
+        for (node, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.is_live()) {
+            packets.extend(peer.poll_packets(self.round, now).map(|packet| (node, packet)));
         }
         self.update_synced_round();
         packets
     }
 
-    fn connect_peer(&mut self, node: Incarnation, now: Instant) -> BusPeer {
-        if let Some(FormerPeer { mut peer, published }) = self.former_peers.remove(&node) {
+    /// Drops the backlog of a peer, and closes its channel.
+    pub(super) fn reset_peer(&mut self, node: Incarnation) {
+        let peer = self.peers.get_mut(node).expect("only a peer has a backlog");
+        self.backlog_drops += u64::from(peer.prepare_reset());
+        self.peers.reset(node);
+    }
+
+    fn add_peer(&mut self, node: Incarnation, now: Instant) {
+        let peer = self.peers.add(node);
+        if let Some(published) = peer.given_up_after.take() {
             if published < self.published {
                 peer.mark_messages_dropped();
             }
-            peer.mark_present(now);
             peer.open(&self.table);
-            return peer;
-        }
-        self.last_generation += 1;
-        let mut peer = BusPeer::new(self.last_generation);
-        if self.round > 0 {
+        } else if self.round > 0 {
             peer.open(&self.table);
             for message in self.startup_buffer.replay(now) {
                 peer.send(message);
             }
         }
-        peer
+
+        if let Some(request) = self.handover.request_for(node) {
+            peer.send(request);
+        }
     }
 
-    fn expire_missing_peers(&mut self, now: Instant) {
-        let is_expired = |_: &Incarnation, peer: &mut BusPeer| {
-            peer.missing_since.is_some_and(|since| now - since >= MISSING_TIMEOUT)
-        };
-        for (node, mut peer) in self.peers.extract_if(.., is_expired) {
-            if !peer.is_open {
-                continue;
-            }
-            self.last_generation += 1;
-            self.backlog_drops += u64::from(peer.reset(self.last_generation));
-            peer.forget_subscriptions();
-            self.table.remove_node(node);
-            self.former_peers.insert(node, FormerPeer { peer, published: self.published });
+    fn drop_overflowing_backlog(&mut self, node: Incarnation) {
+        // Log only once while the peer acknowledges nothing.
+        if self.peers[&node].channel.acked() > 0 {
+            tracing::warn!(%node, "bus.messages_dropped");
         }
-        while self.former_peers.len() > FORMER_PEERS_MAX
-            && let Some((&node, _)) =
-                self.former_peers.iter().min_by_key(|(_, it)| it.peer.missing_since)
-        {
-            self.former_peers.remove(&node);
+        self.reset_peer(node);
+
+        let peer = self.peers.get_mut(node).expect("a reset keeps the peer");
+        peer.open(&self.table);
+        if let Some(request) = self.handover.request_for(node) {
+            peer.send(request);
         }
+    }
+
+    /// Keeps neither messages nor subscriptions for a peer.
+    fn give_up(&mut self, node: Incarnation) {
+        if !self.peers[&node].is_open {
+            self.peers.remove(node);
+            return;
+        }
+        self.reset_peer(node);
+
+        let peer = self.peers.get_mut(node).expect("a reset keeps the peer");
+        peer.forget_subscriptions();
+        peer.given_up_after = Some(self.published);
+        self.table.remove_node(node);
+        self.peers.give_up(node);
     }
 }

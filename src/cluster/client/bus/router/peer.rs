@@ -7,7 +7,9 @@ use super::subscriptions::SubscriptionTable;
 use super::wire::{BusPacket, LossReport, PeerMessage};
 use crate::bus::BusSpace;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_protocol::reliable_channel::{ChannelMessage, RETRANSMIT_TIMEOUT, ReliableChannel};
+use orbweb_delivery::peer_table::Peer;
+use orbweb_members::roster::Standing;
+use orbweb_protocol::reliable_channel::{ChannelMessage, ReliableChannel};
 
 /// How long a peer may take to acknowledge a sync round or any message. After that, nothing waits for it. Socket.IO
 /// times out after 5 s.
@@ -20,8 +22,6 @@ const STALLED_BACKLOG_BYTES_MAX: usize = 64 << 20;
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// Replaces `BACKPRESSURE_BYTES` and `STALLED_BACKLOG_BYTES_MAX` while the node is low on memory.
 const LOW_MEMORY_BACKLOG_BYTES: usize = 1 << 20;
-/// How often the retransmission timeout doubles. The backoff keeps duplicates from filling the queue of a slow link.
-const BACKOFF_EXPONENT_MAX: u32 = 2;
 
 /// How much of the peer's subscription snapshot this node has received.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,10 +37,9 @@ pub(super) struct BusPeer {
     pub(super) channel: ReliableChannel<PeerMessage, Instant>,
     /// Whether this node has opened the channel by sending its snapshot. Nodes with unused buses exchange no packets.
     pub(super) is_open: bool,
-    /// Since when the peer has not been a member.
-    pub(super) missing_since: Option<Instant>,
-    /// Whether it is missing, and has exited or has been missing for long.
-    pub(super) has_failed: bool,
+    pub(super) standing: Standing,
+    /// The number of messages that this node had published when it gave the peer up. `None` unless it is given up.
+    pub(super) given_up_after: Option<u64>,
     pub(super) snapshot_state: SnapshotState,
     /// The number of topics with subscribers on the peer, by topic space.
     pub(super) topic_counts: [usize; BusSpace::ALL.len()],
@@ -64,17 +63,21 @@ pub(super) struct BusPeer {
     last_progress: Option<(Instant, u64)>,
     /// Whether the peer has acknowledged nothing of its backlog for `RESPONSE_TIMEOUT`.
     is_stalled: bool,
-    /// The number of retransmissions since `last_progress`, capped at `BACKOFF_EXPONENT_MAX`.
-    backoff_exponent: u32,
 }
 
-impl BusPeer {
-    pub(super) fn new(generation: u64) -> Self {
+impl Peer for BusPeer {
+    type Message = PeerMessage;
+    type Time = Instant;
+
+    const DOUBLINGS_MAX: u32 = 2;
+    const GIVEN_UP_MAX: usize = 1_024;
+
+    fn new(channel: ReliableChannel<PeerMessage, Instant>) -> Self {
         Self {
-            channel: ReliableChannel::new(generation),
+            channel,
             is_open: false,
-            missing_since: None,
-            has_failed: false,
+            standing: Standing::Live,
+            given_up_after: None,
             snapshot_state: SnapshotState::Pending,
             topic_counts: Default::default(),
             acked_round: 0,
@@ -86,10 +89,30 @@ impl BusPeer {
             snapshot_bytes: 0,
             last_progress: None,
             is_stalled: false,
-            backoff_exponent: 0,
         }
     }
 
+    fn channel(&mut self) -> &mut ReliableChannel<PeerMessage, Instant> {
+        &mut self.channel
+    }
+
+    fn standing(&self) -> Standing {
+        self.standing
+    }
+
+    /// The timeouts of a peer that returns start again.
+    fn set_standing(&mut self, standing: Standing, now: Instant) {
+        self.standing = standing;
+        if standing == Standing::Live {
+            self.sync_requested_at = self.sync_requested_at.map(|_| now);
+            self.is_unresponsive = false;
+            self.is_stalled = false;
+            self.last_progress = None;
+        }
+    }
+}
+
+impl BusPeer {
     /// Opens the reliable channel by sending a subscription snapshot, unless it is already open.
     pub(super) fn open(&mut self, table: &SubscriptionTable) {
         if !std::mem::replace(&mut self.is_open, true) {
@@ -111,8 +134,8 @@ impl BusPeer {
         self.sync_requested_at = None;
     }
 
-    /// Drops the backlog and resets the channel to this generation. Returns whether payloads were dropped.
-    pub(super) fn reset(&mut self, generation: u64) -> bool {
+    /// Call it before the channel is reset. Returns whether that drops payloads.
+    pub(super) fn prepare_reset(&mut self) -> bool {
         let acked = self.channel.acked();
         if acked > 0 {
             self.loss_report = LossReport::default();
@@ -121,7 +144,6 @@ impl BusPeer {
         self.loss_report.dropped_messages |= drops_payloads;
         // The new channel repeats the sync request. That must not extend the timeout of a stalled peer.
         self.is_unresponsive |= self.is_stalled && self.sync_requested_at.is_some();
-        self.channel.reset(generation);
         (self.is_open, self.messages_end_seq, self.snapshot_bytes) = (false, 0, 0);
         self.last_progress = self.last_progress.map(|(since, _)| (since, 0));
         drops_payloads
@@ -138,15 +160,8 @@ impl BusPeer {
         (self.snapshot_state, self.topic_counts) = (SnapshotState::Pending, Default::default());
     }
 
-    /// Marks the peer as a member. If it was missing, its timeouts restart.
-    pub(super) fn mark_present(&mut self, now: Instant) {
-        if self.missing_since.take().is_some() {
-            self.has_failed = false;
-            self.sync_requested_at = self.sync_requested_at.map(|_| now);
-            (self.is_unresponsive, self.is_stalled, self.last_progress, self.backoff_exponent) =
-                (false, false, None, 0);
-            self.channel.retransmit();
-        }
+    pub(super) fn is_live(&self) -> bool {
+        self.standing == Standing::Live
     }
 
     pub(super) fn send(&mut self, message: PeerMessage) {
@@ -172,20 +187,20 @@ impl BusPeer {
     pub(super) fn is_interested(&self, space: BusSpace) -> bool {
         let is_interest_unknown = self.snapshot_state != SnapshotState::Complete
             && !is_disabled(Rule::BusSendsToUnannounced);
-        let is_excluded = self.missing_since.is_some() && is_disabled(Rule::BusWaitsForMissing);
+        let is_excluded = !self.is_live() && is_disabled(Rule::BusWaitsForMissing);
         (is_interest_unknown || self.topic_counts[space as usize] > 0) && !is_excluded
     }
 
     /// Whether the peer is a member and acknowledges sync rounds in time.
     pub(super) fn is_responsive(&self) -> bool {
-        self.missing_since.is_none() && !self.is_unresponsive
+        self.is_live() && !self.is_unresponsive
     }
 
     /// Whether the peer's subscribers count. A slow or missing peer gets its messages late, so they do until it fails.
     pub(super) fn is_counted(&self) -> bool {
         match is_disabled(Rule::BusKeepsSuspected) {
             true => self.is_responsive(),
-            false => !self.has_failed || is_disabled(Rule::BusCountsLiveNodes),
+            false => self.standing < Standing::Failed || is_disabled(Rule::BusCountsLiveNodes),
         }
     }
 
@@ -221,20 +236,14 @@ impl BusPeer {
             || self.last_progress.is_none_or(|(_, acked_before)| acked_before != acked)
         {
             self.last_progress = (self.channel.unacked_bytes() > 0).then_some((now, acked));
-            self.backoff_exponent = 0;
         }
         self.is_stalled = self.last_progress.is_some_and(|(since, _)| !is_within_timeout(since));
-        let retransmit_timeout = RETRANSMIT_TIMEOUT * (1 << self.backoff_exponent);
-        if self.channel.is_lost(now, retransmit_timeout) && !is_disabled(Rule::BusRetransmits) {
-            self.backoff_exponent = BACKOFF_EXPONENT_MAX.min(self.backoff_exponent + 1);
-            self.channel.retransmit();
-        }
         std::iter::from_fn(move || self.channel.next_packet(now).map(BusPacket))
     }
 
     /// Whether the peer is a member and its backlog is not stalled.
     fn is_healthy(&self) -> bool {
-        self.missing_since.is_none() && !self.is_stalled
+        self.is_live() && !self.is_stalled
     }
 
     fn backlog_exceeds(&self, bytes_max: usize, is_low_on_memory: impl Fn() -> bool) -> bool {
@@ -250,13 +259,14 @@ mod tests {
 
     #[test]
     fn a_channel_reset_does_not_extend_the_timeout_of_a_stalled_peer() {
-        let (mut peer, start) = (BusPeer::new(1), Instant::now());
+        let (mut peer, start) = (BusPeer::new(ReliableChannel::new(1)), Instant::now());
         let table = SubscriptionTable::new(&MemoryBudget::default());
         peer.open(&table);
         peer.poll_packets(0, start).for_each(drop);
         peer.poll_packets(1, start + RESPONSE_TIMEOUT).for_each(drop);
         assert!(peer.is_responsive() && !peer.is_healthy());
-        peer.reset(2);
+        peer.prepare_reset();
+        peer.channel.reset(2);
         peer.open(&table);
         assert!(!peer.is_responsive());
         peer.handle_sync_ack(1);

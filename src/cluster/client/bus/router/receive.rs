@@ -23,13 +23,12 @@ impl Router {
         if self.handover.is_frozen {
             return;
         }
-        let Some(peer) = self.peers.get_mut(&from) else { return };
+        let Some(peer) = self.peers.get_mut(from) else { return };
         let event = peer.channel.handle_packet(packet.0, now);
         if event.peer_lost_state {
-            self.last_generation += 1;
-            self.backlog_drops += u64::from(peer.reset(self.last_generation));
+            self.reset_peer(from);
         }
-        peer.open(&self.table);
+        self.peers.get_mut(from).expect("a reset keeps the peer").open(&self.table);
         if event.peer_reset || event.peer_lost_state {
             // The reset may have dropped the request for a queue, or its response.
             self.finish_resume(from, false, local);
@@ -47,7 +46,7 @@ impl Router {
         now: Instant,
         local: &mut impl LocalSubscribers,
     ) {
-        let Some(peer) = self.peers.get_mut(&from) else { return };
+        let Some(peer) = self.peers.get_mut(from) else { return };
         match peer_message {
             PeerMessage::SnapshotBegin(LossReport { dropped_messages, lost_subscriptions }) => {
                 if std::mem::take(&mut peer.topic_counts).iter().any(|topics| *topics > 0) {
