@@ -19,10 +19,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::directory::{Directory, NameChange};
 use super::request::{ClientChange, PhpRequest, Recipients};
 use super::roster::{Roster, Standing};
+use orbweb_delivery::peer_table::{Peer, PeerTable};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::reliable_channel::{
-    ChannelEvent, Packet, RETRANSMIT_TIMEOUT, ReliableChannel,
-};
+use orbweb_protocol::reliable_channel::{ChannelEvent, Packet, ReliableChannel};
 
 mod client_ids;
 mod message;
@@ -76,9 +75,7 @@ pub(super) type NodeList = SmallVec<[Incarnation; 2]>;
 #[derive(Debug)]
 pub(super) struct PeerGateways {
     local_node: Incarnation,
-    /// The last generation given to any reliable channel. Each reset takes a new one.
-    last_generation: u64,
-    peers: BTreeMap<Incarnation, PeerGateway>,
+    peers: PeerTable<PeerGateway>,
     ids: IdAllocator,
     /// The peer that owns each block of client IDs.
     block_owners: BTreeMap<u16, Incarnation>,
@@ -99,6 +96,40 @@ struct PeerGateway {
     workers: WorkerStatus,
     pending_hashes: PendingNameHashes,
     skipped: SkippedMessages,
+}
+
+impl Peer for PeerGateway {
+    type Message = PeerMessage;
+    type Time = Instant;
+
+    /// A PHP process may be blocked until a response arrives.
+    const DOUBLINGS_MAX: u32 = 0;
+    /// A peer that returns gets a full sync.
+    const GIVEN_UP_MAX: usize = 0;
+
+    fn new(channel: ReliableChannel<PeerMessage, Instant>) -> Self {
+        Self {
+            channel,
+            standing: Standing::Live,
+            has_exited: false,
+            workers: WorkerStatus::default(),
+            pending_hashes: PendingNameHashes::default(),
+            skipped: SkippedMessages::default(),
+        }
+    }
+
+    fn channel(&mut self) -> &mut ReliableChannel<PeerMessage, Instant> {
+        &mut self.channel
+    }
+
+    fn standing(&self) -> Standing {
+        self.standing
+    }
+
+    fn set_standing(&mut self, standing: Standing, _: Instant) {
+        self.standing = standing;
+        self.skipped.mark_stale(&mut self.channel);
+    }
 }
 
 impl PeerGateway {
@@ -122,8 +153,7 @@ impl PeerGateways {
     pub(super) fn new(local_node: Incarnation) -> Self {
         Self {
             local_node,
-            last_generation: 0,
-            peers: BTreeMap::new(),
+            peers: PeerTable::default(),
             ids: IdAllocator::default(),
             block_owners: BTreeMap::new(),
             peers_by_name_hash: HashMap::new(),
@@ -152,25 +182,19 @@ impl PeerGateways {
         roster: &Roster,
         address: SocketAddrV4,
         directory: &mut Directory,
+        now: Instant,
     ) -> Vec<Incarnation> {
         let is_peer =
             |node: &Incarnation| self.contains(*node) || roster.standing(*node) == Standing::Live;
         let at_address = roster.nodes(Standing::Failed).filter(|(_, it)| *it == address);
         let nodes = at_address.map(|(node, _)| node).filter(is_peer).collect();
         let mut lost = self.set_nodes(&nodes, directory);
-        for (node, peer) in &mut self.peers {
-            peer.has_exited = roster.has_exited(*node);
-            let previous = std::mem::replace(&mut peer.standing, roster.standing(*node));
-            if peer.standing != previous {
-                peer.skipped.mark_stale(&mut peer.channel);
-            }
-            match peer.standing {
-                standing if standing == previous => {}
-                Standing::Live => peer.channel.retransmit(),
-                Standing::Suspected => {}
-                Standing::Failed | Standing::Gone => lost.push(*node),
-            }
+
+        for (node, peer) in self.peers.iter_mut() {
+            peer.has_exited = roster.has_exited(node);
         }
+        let changed = self.peers.set_standings(|node| roster.standing(node), now);
+        lost.extend(changed.into_iter().filter(|node| roster.standing(*node) >= Standing::Failed));
         lost
     }
 
@@ -186,7 +210,7 @@ impl PeerGateways {
         let removed: Vec<Incarnation> =
             self.peers.keys().filter(|node| !nodes.contains(node)).copied().collect();
         for node in &removed {
-            self.peers.remove(node);
+            self.peers.remove(*node);
             self.forget(*node);
         }
         if was_alone != nodes.is_empty() {
@@ -196,18 +220,7 @@ impl PeerGateways {
         self.reserve_id_block();
         for node in &nodes {
             if !self.peers.contains_key(node) {
-                let (workers, pending_hashes) =
-                    (WorkerStatus::default(), PendingNameHashes::default());
-                let (channel, standing) = (ReliableChannel::new(0), Standing::Live);
-                let peer = PeerGateway {
-                    channel,
-                    standing,
-                    has_exited: false,
-                    workers,
-                    pending_hashes,
-                    skipped: SkippedMessages::default(),
-                };
-                self.peers.insert(*node, peer);
+                self.peers.add(*node);
                 self.start_full_sync(*node);
             }
         }
@@ -225,9 +238,7 @@ impl PeerGateways {
 
     /// Resets the channel to a peer, and sends it the full state.
     fn start_full_sync(&mut self, node: Incarnation) {
-        let Some(peer) = self.peers.get_mut(&node) else { return };
-        self.last_generation += 1;
-        peer.channel.reset(self.last_generation);
+        let peer = self.peers.reset(node);
         peer.pending_hashes = PendingNameHashes::default();
         let (acquired, released) = (self.ids.blocks(), Vec::new());
         peer.channel.push(PeerMessage::Blocks { acquired, released });
@@ -309,7 +320,7 @@ impl PeerGateways {
 
     /// Queues a message for a peer.
     pub(super) fn send(&mut self, to: Incarnation, message: PeerMessage) {
-        if let Some(peer) = self.peers.get_mut(&to) {
+        if let Some(peer) = self.peers.get_mut(to) {
             peer.channel.push(message);
         }
     }
@@ -337,7 +348,7 @@ impl PeerGateways {
     }
 
     fn forward_to(&mut self, to: Incarnation, request: &PhpRequest<'_>, frame: Bytes) {
-        let Some(peer) = self.peers.get_mut(&to) else { return };
+        let Some(peer) = self.peers.get_mut(to) else { return };
         let seq = peer.channel.push(PeerMessage::Command(frame));
         let joined = match request {
             PhpRequest::Change(_, ClientChange::BindUser(user)) => NameHash::user(user),
@@ -359,25 +370,22 @@ impl PeerGateways {
         now: Instant,
         is_reliable: impl Fn(Incarnation) -> bool,
     ) -> Vec<(Incarnation, PeerPacket)> {
+        self.peers.retransmit_lost(|node| !is_reliable(node), now);
+
         let mut packets = Vec::new();
-        for (node, peer) in &mut self.peers {
-            if peer.standing != Standing::Live && !is_reliable(*node) {
+        for (node, peer) in self.peers.iter_mut() {
+            if peer.standing != Standing::Live && !is_reliable(node) {
                 continue;
             }
             peer.skipped.poll(&mut peer.channel, now);
-            if peer.channel.is_lost(now, RETRANSMIT_TIMEOUT) && !is_reliable(*node) {
-                peer.channel.retransmit();
-            }
-            packets.extend(std::iter::from_fn(|| Some((*node, peer.channel.next_packet(now)?))));
+            packets.extend(std::iter::from_fn(|| Some((node, peer.channel.next_packet(now)?))));
         }
         packets
     }
 
     /// Retransmits at once what a peer hasn't acknowledged.
     pub(super) fn retransmit(&mut self, node: Incarnation) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.channel.retransmit();
-        }
+        self.peers.retransmit(node);
     }
 
     /// Handles a packet from a peer.
@@ -387,7 +395,7 @@ impl PeerGateways {
         packet: PeerPacket,
         now: Instant,
     ) -> PacketOutcome {
-        let Some(peer) = self.peers.get_mut(&from) else { return PacketOutcome::default() };
+        let Some(peer) = self.peers.get_mut(from) else { return PacketOutcome::default() };
         let ChannelEvent { messages, peer_reset, peer_lost_state } =
             peer.channel.handle_packet(packet, now);
         let processed = peer.channel.processed();
@@ -404,14 +412,14 @@ impl PeerGateways {
                 }
                 PeerMessage::Names { added, removed } => self.apply_names(from, &added, &removed),
                 PeerMessage::Workers(workers) => {
-                    if let Some(peer) = self.peers.get_mut(&from) {
+                    if let Some(peer) = self.peers.get_mut(from) {
                         peer.workers = workers;
                     }
                 }
                 message => event.messages.push(message),
             }
         }
-        if let Some(peer) = self.peers.get_mut(&from) {
+        if let Some(peer) = self.peers.get_mut(from) {
             peer.pending_hashes.remove_before(processed);
         }
         if peer_lost_state {
@@ -504,8 +512,7 @@ impl PeerGateways {
                     && bytes > SMALL_BACKLOG_BYTES_MAX
                     && (peer.has_exited || is_low_on_memory()))
         };
-        let slow = self.peers.iter().filter(|(_, peer)| overflows(peer));
-        let slow: Vec<Incarnation> = slow.map(|(node, _)| *node).collect();
+        let slow = self.peers.select(overflows);
         let running = slow.iter().copied().filter(|node| !self.peers[node].has_exited).collect();
         for node in slow {
             if self.peers[&node].standing == Standing::Failed {

@@ -163,7 +163,7 @@ impl BackupWorld {
         let now = self.instant();
         let Some(process) = self.processes.get_mut(&id) else { return Ok(()) };
         if process.roster.poll(now) {
-            process.routing.set_roster(&process.roster, process.address);
+            process.routing.set_roster(&process.roster, process.address, now);
         }
         for (to, packet) in process.routing.due_packets(now) {
             self.send(id, to, Message::Commands(packet));

@@ -74,7 +74,7 @@ impl BackupWorld {
         process.in_minority_since =
             view.in_minority.then(|| process.in_minority_since.unwrap_or(now));
         process.roster.set_cluster(view.clone(), instant);
-        process.routing.set_roster(&process.roster, process.address);
+        process.routing.set_roster(&process.roster, process.address, instant);
     }
 
     pub(super) fn start(&mut self, machine: u8) {

@@ -73,7 +73,7 @@ impl EventLoop {
         if self.php_connections.addresses.set_nodes(addresses) {
             self.php_connections.broadcast_addresses(&mut self.writes);
         }
-        for lost in self.peers.set_roster(&self.roster, address, &mut self.directory) {
+        for lost in self.peers.set_roster(&self.roster, address, &mut self.directory, now) {
             self.direct_links.close(lost, &mut self.writes);
             self.finish_queries_without(lost);
         }

@@ -32,8 +32,8 @@ impl UserRouting {
     }
 
     /// Call it whenever the roster has changed. `address` is where workers reach this node.
-    pub fn set_roster(&mut self, roster: &Roster, address: SocketAddrV4) {
-        self.peers.set_roster(roster, address, &mut self.directory);
+    pub fn set_roster(&mut self, roster: &Roster, address: SocketAddrV4, now: Instant) {
+        self.peers.set_roster(roster, address, &mut self.directory, now);
     }
 
     /// Adds a client of a user, and returns its ID.

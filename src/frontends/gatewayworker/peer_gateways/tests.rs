@@ -232,7 +232,7 @@ fn the_queue_for_a_missing_peer_is_bounded() {
         alone.dead.extend(has_exited.then_some(node(1)));
         for cluster in [cluster(&[1, 2]), alone] {
             roster.set_cluster(cluster, Instant::now());
-            peers.set_roster(&roster, address, &mut directory);
+            peers.set_roster(&roster, address, &mut directory, Instant::now());
         }
         let half = Bytes::from(vec![0; bytes_max / 2]);
         for is_kept in [true, false] {
