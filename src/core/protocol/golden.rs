@@ -138,6 +138,7 @@ fn peer_frames_match_released_versions() {
         large_slots::frames(),
         vec![replicas::promise_with_predecessors(), PeerFrame::Busy(SLOT)],
         replicas::with_lost_revocations(),
+        replicas::recall(),
         replicas::with_waits(),
         vec![replicas::gaps(), batches::patch()],
     ]

@@ -43,6 +43,7 @@ pub use orbweb_primitives::frames::{
     RangeTerm, Registration, ReplicaSet, SNAPSHOT_PART_BYTES, SlotDigest, SlotEpoch, SlotRange,
     SlotTerm, TailAck, ranges, ranges_by_term,
 };
+pub use orbweb_primitives::membership::PromisedSlots;
 pub use query::{Attribute, Query, Replay, Response, Subscribed};
 pub use slots::{LastPosition, SlotComparison, SlotPositions};
 pub use snapshot::{
@@ -486,6 +487,17 @@ pub enum PeerFrame {
     ComparePromises {
         /// The slots, with the epochs that the sender has promised.
         slots: Vec<SlotEpoch>,
+    },
+
+    // Version 8.
+    /// Asks a member for all of its promises, before the sender registers any replica set (control lane).
+    Recall,
+    /// The response to `Recall` (control lane).
+    Recalled {
+        /// The highest promise of each slot that has one.
+        promises: Vec<PromisedSlots>,
+        /// Whether the sender has finished its own recall, or needs none.
+        is_voter: bool,
     },
 }
 

@@ -3,8 +3,7 @@
 //! when every owner has confirmed that it has caught up. A member that returns from standby is a learner, too.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::message::{Message, SLOTS_PER_MESSAGE};
-use crate::mutant::{Rule, is_disabled};
+use crate::message::Message;
 use crate::node::{Context, Node};
 use crate::replicated::Replicated;
 use crate::slots::Slots;
@@ -12,8 +11,8 @@ use crate::timeouts::{
     BOOTSTRAP_MS, CAUGHT_UP_RESEND_MS_MAX, CAUGHT_UP_RESEND_MS_PER_NODE, LEARNER_CHECK_MS,
 };
 use orbweb_members::state::ClusterState;
-use orbweb_primitives::frames::{Lane, SlotEpoch};
-use orbweb_primitives::ids::{Epoch, Incarnation, NodeId};
+use orbweb_primitives::frames::Lane;
+use orbweb_primitives::ids::{Incarnation, NodeId};
 use orbweb_primitives::time::Millis;
 
 /// The progress of this node while it joins.
@@ -125,33 +124,9 @@ impl LearnerNotices {
                 && has_caught_up(learner, slots, cx.node)
             {
                 self.sent_at.insert(learner, cx.now);
-                send_ownerless_promises(learner, slots, cx);
                 cx.send(learner, Lane::Control, Message::CaughtUp);
             }
         }
-    }
-}
-
-/// Tells a joining node of the promises that no live owner announces. Its earlier run may have made them, too. Without
-/// them, it would give an owner that was replaced long ago a majority for a new replica set.
-fn send_ownerless_promises<A: Replicated>(
-    learner: Incarnation,
-    slots: &Slots<A>,
-    cx: &mut Context<'_, A>,
-) {
-    let cluster = &cx.node.cluster;
-    if cluster.memberships.is_none()
-        || cluster.view.contains(learner)
-        || is_disabled(Rule::LearnPromises)
-    {
-        return;
-    }
-
-    let promises = slots.iter().map(|slot| SlotEpoch { slot: slot.id, epoch: slot.promised() });
-    let ownerless: Vec<_> =
-        promises.filter(|it| it.epoch != Epoch::NONE && !cluster.is_live(it.epoch.owner)).collect();
-    for part in ownerless.chunks(SLOTS_PER_MESSAGE) {
-        cx.send(learner, Lane::Control, Message::Fenced(part.to_vec()));
     }
 }
 

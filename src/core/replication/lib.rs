@@ -87,7 +87,7 @@
 //! # Restarts and lost messages
 //!
 //! A restarted node is a new incarnation, and counts for nothing that its predecessor has promised or stored, unless its
-//! disk proves it (`procedures/disk.rs`). So it learns the members' promises before it votes (`learner.rs`).
+//! disk proves it (`procedures/disk.rs`). Otherwise it recalls the members' promises before it votes (`voter.rs`).
 //!
 //! Any message may be lost, so each is retried. But a node sends nothing large again until a probe shows that it is no
 //! longer in transit (`transit.rs`). `timeouts.rs` has all durations.
@@ -133,6 +133,7 @@ mod snapshots;
 mod testing;
 mod timeouts;
 mod transit;
+mod voter;
 
 pub use application::{
     Application, ClaimEvent, ClaimStep, IncomingPart, LostSlot, Merged, NodeEvent, OwnerEvent,

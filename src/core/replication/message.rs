@@ -5,6 +5,7 @@ use orbweb_primitives::frames::{
     SlotDigest, SlotEpoch, SlotRange, SlotTail, TailAck,
 };
 use orbweb_primitives::ids::Slot;
+use orbweb_primitives::membership::PromisedSlots;
 use orbweb_primitives::time::Millis;
 
 /// The maximum number of slots in one message. That keeps it under about 100 KiB.
@@ -47,6 +48,10 @@ pub enum Message<C, S, P, R> {
     Register { number: u64, sets: Vec<Registration> },
     /// The sender has stored these sets, except for the slots that it has promised to other epochs.
     Registered { number: u64, rejected: Vec<SlotEpoch> },
+    /// The sender asks for all promises of a member, before it registers any set.
+    Recall,
+    /// The response. `is_voter`: the sender doesn't lack any promise itself.
+    Recalled { promises: Vec<PromisedSlots>, is_voter: bool },
 
     /// An owner asks for a read lease. Without `slots`, it renews the lease for its last list.
     LeaseRequest { number: u64, slots: Vec<RangeTerm> },

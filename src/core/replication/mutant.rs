@@ -73,8 +73,10 @@ orbweb_primitives::rules! {
     LeaseNeedsRegistration = "lease-needs-registration",
     /// A node that has lost its state doesn't count towards the majority that knows the latest replica set.
     MajorityKnowsSet = "majority-knows-set",
-    /// A joining node learns the promises to dead owners before it counts towards a majority.
-    LearnPromises = "learn-promises",
+    /// A node that is new, or has lost its votes, recalls the members' promises before it registers a set.
+    RecallPromises = "recall-promises",
+    /// It doesn't confirm a replica set that is older than one of those promises.
+    DoubtOutdatedSets = "doubt-outdated-sets",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",
     /// A leaving node stays until the others have a majority without it.

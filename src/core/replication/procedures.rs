@@ -11,6 +11,7 @@ mod logs;
 mod orphans;
 mod promise;
 mod pull;
+mod recall;
 mod recovery;
 mod registration;
 mod report;
@@ -20,9 +21,17 @@ pub use acceptor::{IncomingPrepare, LocalReports, REPORT_PART_BYTES};
 pub use logs::EARLY_DELIVERY_REPLICAS;
 use orbweb_primitives::frames::{RangeTerm, SlotEpoch};
 use orbweb_primitives::ids::{Epoch, Incarnation};
+use orbweb_primitives::membership::PromisedSlots;
 pub use pull::PulledPart;
 pub use recovery::MissingData;
 pub use report::ReplicationReport;
+
+/// Each slot of these promises, with its epoch.
+fn each_promise(promises: &[PromisedSlots]) -> impl Iterator<Item = SlotEpoch> {
+    promises.iter().flat_map(|PromisedSlots { epoch, slots }| {
+        slots.iter().flat_map(|range| range.iter()).map(|slot| SlotEpoch { slot, epoch: *epoch })
+    })
+}
 
 /// Each slot of these ranges, with the epoch that its term means for this owner.
 fn epochs(ranges: &[RangeTerm], owner: Incarnation) -> impl Iterator<Item = SlotEpoch> {

@@ -7,6 +7,7 @@ mod waits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::mutant::{Rule, is_disabled};
 use losses::Announcement;
 pub(crate) use losses::Loss;
 use orbweb_members::state::ClusterState;
@@ -19,7 +20,7 @@ use waits::Age;
 #[derive(Clone, Debug)]
 pub(crate) struct LearnedSet {
     pub(crate) set: Arc<ReplicaSet>,
-    /// Whether this set or an earlier one came directly from the owner that chose it.
+    /// Whether this set or an earlier one came directly from the owner that chose it, and no missed epoch is known.
     pub(crate) is_from_owner: bool,
     /// Set if its replicas may lack committed changes.
     pub(crate) loss: Option<Arc<Loss>>,
@@ -95,6 +96,17 @@ impl ReplicaSetRegistry {
                     is_from_owner || known.as_ref().is_some_and(|it| it.is_from_owner);
                 *known = Some(LearnedSet { set: set.clone(), is_from_owner, loss, wait: None });
             }
+        }
+    }
+
+    /// Records that the owner of an epoch may have registered sets without this node. If the known set is older, this
+    /// node no longer confirms it to a claimant.
+    pub(crate) fn record_missed_epoch(&mut self, slot: Slot, epoch: Epoch) {
+        if let Some(known) = self.get_mut(slot)
+            && known.set.epoch < epoch
+            && !is_disabled(Rule::DoubtOutdatedSets)
+        {
+            known.is_from_owner = false;
         }
     }
 

@@ -10,6 +10,7 @@ use crate::replicated::Replicated;
 use crate::schedule::ClaimSchedule;
 use crate::slots::Slots;
 use crate::snapshots::PendingSnapshots;
+use crate::voter::Voter;
 use orbweb_primitives::time::Millis;
 
 /// The replication protocol of one node. Its other half is the [`Node`] in each [`Context`], which slots can borrow while
@@ -28,6 +29,7 @@ pub struct Replication<A: Replicated> {
     pub(crate) reconcile_pacer: ReconcilePacer,
     pub(crate) orphans: MergedOrphans,
     pub(crate) handovers: Handovers,
+    pub(crate) voter: Voter,
     pub(crate) learner: Learner,
     pub(crate) learner_notices: LearnerNotices,
     /// Whether this node was asked to leave.
@@ -55,6 +57,7 @@ impl<A: Replicated> Replication<A> {
             reconcile_pacer: ReconcilePacer::default(),
             orphans: MergedOrphans::default(),
             handovers: Handovers::default(),
+            voter: Voter::default(),
             learner: Learner::default(),
             learner_notices: LearnerNotices::default(),
             is_leaving: false,

@@ -1,4 +1,6 @@
 //! All timeouts and intervals of the protocol, in milliseconds, and the relations between them that it relies on.
+use std::ops::RangeInclusive;
+
 use orbweb_members::departures::REJOIN_WINDOW_MS;
 
 // Followers.
@@ -81,6 +83,8 @@ pub(crate) const STALL_RECOVERY_MS: u64 = 1_000;
 
 /// The delay before an unacknowledged `Register` is sent again.
 pub(crate) const REGISTER_RETRY_MS: u64 = 250;
+/// The same for a `Recall`. It doubles, because a member may be unreachable or recalling for long.
+pub(crate) const RECALL_RETRY_MS: RangeInclusive<u64> = 100..=1_000;
 /// The interval at which all slots that wait for replicas are reconciled. After a failover there are thousands.
 pub(crate) const RECONCILE_INTERVAL_MS: u64 = 500;
 

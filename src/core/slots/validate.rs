@@ -10,8 +10,8 @@ use orbweb_protocol::ids::{Epoch, Position, Slot};
 use orbweb_protocol::peer::{
     Change, ChangeRange, ClaimResponse, EntrySnapshot, EventWatermark, EventsSnapshot,
     FanoutMessage, ForkEpoch, ForkGap, ForkPosition, ForkStart, ForksSnapshot, MISSED_CHANNELS_MAX,
-    MergedEpoch, MissedChannels, Operation, OperationBody, PeerFrame, Query, RangeTerm,
-    RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
+    MergedEpoch, MissedChannels, Operation, OperationBody, PeerFrame, PromisedSlots, Query,
+    RangeTerm, RecordsPart, Removal, SlotEpoch, SlotSnapshot, SnapshotExtensions, StreamSnapshot,
 };
 use orbweb_protocol::user::{RecordField, Stamp, StampedChange, UserChange};
 use orbweb_streams::removals::REMOVED_POSITIONS_MAX;
@@ -153,6 +153,12 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
         | PeerFrame::ComparePromises { slots: promised }
         | PeerFrame::NodeLeaseGrant { rejected: promised, .. }
         | PeerFrame::Registered { rejected: promised, .. } => check_slot_epochs(promised, slots),
+        PeerFrame::Recalled { promises, .. } => {
+            let ranges = promises.iter().flat_map(|PromisedSlots { epoch, slots }| {
+                slots.iter().map(|range| RangeTerm { slots: *range, term: epoch.term })
+            });
+            check_slot_ranges(&Vec::from_iter(ranges), slots)
+        }
         PeerFrame::Handover { held, .. } => {
             let ends = held.iter().flat_map(|range| [range.first, range.last]);
             ensure(ends.is_sorted() && held.len() <= usize::from(slots), InvalidFrame::Ranges)

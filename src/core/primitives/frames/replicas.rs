@@ -11,6 +11,8 @@ use crate::ids::{Epoch, Incarnation, NodeId};
 pub const PROTOCOL_OF_REPLICA_WAIT: u16 = 8;
 /// The first protocol version that has [`LossTracking`].
 pub const PROTOCOL_OF_LOSSES: u16 = 8;
+/// The first protocol version in which a node can recall the promises of the members.
+pub const PROTOCOL_OF_RECALL: u16 = 8;
 
 /// The nodes that store every change of a slot's registered data that is committed while this set is the latest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -236,3 +236,10 @@ pub(super) fn gaps() -> PeerFrame {
     let change = Change::Gaps { channel: channel(), position: POSITION, gaps, epoch: Some(STREAM) };
     PeerFrame::Replicate { tails: vec![SlotTail { changes: [Arc::new(change)].into(), ..tail() }] }
 }
+
+/// The frames of version 8 with which a node recalls promises.
+pub(super) fn recall() -> Vec<PeerFrame> {
+    let slots = vec![SlotRange { first: Slot(3), last: SLOT }];
+    let promises = vec![PromisedSlots { epoch: EPOCH, slots }];
+    vec![PeerFrame::Recall, PeerFrame::Recalled { promises, is_voter: true }]
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::each_promise;
 use crate::application::Application;
 use crate::disk::{Disk, DiskBatch, InFlightBatch};
 use crate::message::Message;
@@ -54,23 +55,27 @@ impl<A: Application> Replication<A> {
 
     /// All votes of this node. `is_complete`: the disk has every change that this run ever acknowledges.
     pub fn votes(&self, is_complete: bool, now: Millis, node: &Node<A>) -> Votes {
-        let mut promises: BTreeMap<Epoch, Vec<Slot>> = BTreeMap::new();
-        for slot in self.slots.iter().filter(|slot| slot.promised() != Epoch::NONE) {
-            promises.entry(slot.promised()).or_default().push(slot.id);
-        }
-
         let this_run = Predecessor { incarnation: node.me, is_complete };
         let tracks_losses = node.registry.tracks_losses();
         Votes {
             runs: [&node.disk.predecessors[..], &[this_run]].concat(),
-            promises: promises
-                .into_iter()
-                .map(|(epoch, it)| PromisedSlots { epoch, slots: ranges(it) })
-                .collect(),
+            promises: self.promises(),
             replica_sets: self.stored_sets(&node.registry),
             tracks_losses,
             loss_tracking: tracks_losses.then(|| self.stored_losses(&node.registry, now)),
         }
+    }
+
+    /// The highest promise of each slot that has one.
+    pub(super) fn promises(&self) -> Vec<PromisedSlots> {
+        let mut by_epoch: BTreeMap<Epoch, Vec<Slot>> = BTreeMap::new();
+        for slot in self.slots.iter().filter(|slot| slot.promised() != Epoch::NONE) {
+            by_epoch.entry(slot.promised()).or_default().push(slot.id);
+        }
+        by_epoch
+            .into_iter()
+            .map(|(epoch, slots)| PromisedSlots { epoch, slots: ranges(slots) })
+            .collect()
     }
 
     fn stored_sets(&self, registry: &ReplicaSetRegistry) -> Vec<KnownReplicaSet> {
@@ -125,10 +130,8 @@ impl<A: Application> Replication<A> {
             Vec::from_iter(ranges.iter().flat_map(|it| it.iter()).filter(|it| it.0 < count))
         };
 
-        for PromisedSlots { epoch, slots } in &votes.promises {
-            for slot in each(slots) {
-                self.slots[slot].restore_promise(*epoch);
-            }
+        for promise in each_promise(&votes.promises).filter(|it| it.slot.0 < count) {
+            self.slots[promise.slot].restore_promise(promise.epoch);
         }
 
         // Release 0.6 stores only that the cluster tracks losses.

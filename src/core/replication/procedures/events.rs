@@ -21,6 +21,7 @@ impl<A: Application> Replication<A> {
         }
         cx.node.set_cluster(cluster, cx.now);
 
+        self.update_voter(cx);
         self.update_registrations(&before, cx.node);
         self.slots.invalidate_roles();
         self.update_claims(cx);
@@ -86,6 +87,7 @@ impl<A: Application> Replication<A> {
         self.check_leases(cx);
         self.reconcile_pacer.tick(&self.slots, cx.now, cx.node);
         self.send_batches(cx);
+        self.send_recalls(cx);
 
         if self.learner.check_bootstrap(cx.node.me, &cx.node.cluster, cx.now) {
             A::on_node(NodeEvent::CaughtUp, cx);

@@ -168,6 +168,11 @@ impl<A: Application> Replication<A> {
         sets: &[Registration],
         cx: &mut Context<'_, A>,
     ) {
+        // The owner retries.
+        if self.voter.is_recalling() {
+            return;
+        }
+
         let mut rejected = Vec::new();
         for Registration { set, slots, tracks_losses, loss_tracking, waited_ms } in sets {
             let loss = match tracks_losses {
@@ -207,7 +212,8 @@ impl<A: Application> Replication<A> {
         let sets = claimed.iter().flat_map(|range| range.slots.iter()).filter_map(|slot| {
             let known = registry.get(slot)?;
             let waited_ms = registry.wait_to_send(slot, cluster, now);
-            Some((slot, known.set.clone(), (known.is_from_owner, known.loss.as_deref(), waited_ms)))
+            let is_from_owner = known.is_from_owner && !self.voter.is_recalling();
+            Some((slot, known.set.clone(), (is_from_owner, known.loss.as_deref(), waited_ms)))
         });
 
         let known = group_by_set(sets).map(|(set, (is_from_owner, loss, waited_ms), mut slots)| {

@@ -92,6 +92,10 @@ impl Ownership {
             PeerFrame::Registered { number, rejected } => {
                 replication.handle_registered(from, number, &rejected, cx)
             }
+            PeerFrame::Recall => replication.handle_recall(from, cx),
+            PeerFrame::Recalled { promises, is_voter } => {
+                replication.handle_recalled(from, &promises, is_voter, cx)
+            }
             PeerFrame::NodeLeaseRequest { number, slots } => {
                 replication.handle_lease_request(from, number, &slots, cx)
             }

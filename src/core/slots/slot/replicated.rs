@@ -170,6 +170,10 @@ fn to_frame(message: MessageOf<Shared>) -> PeerFrame {
         ReplicationMessage::Registered { number, rejected } => {
             PeerFrame::Registered { number, rejected }
         }
+        ReplicationMessage::Recall => PeerFrame::Recall,
+        ReplicationMessage::Recalled { promises, is_voter } => {
+            PeerFrame::Recalled { promises, is_voter }
+        }
         ReplicationMessage::LeaseRequest { number, slots } => {
             PeerFrame::NodeLeaseRequest { number, slots }
         }

@@ -1,0 +1,58 @@
+//! A node recalls the members' promises before it votes. `voter.rs` says when and why.
+use super::each_promise;
+use crate::application::Application;
+use crate::message::Message;
+use crate::node::Context;
+use crate::replication::Replication;
+use orbweb_primitives::frames::Lane;
+use orbweb_primitives::ids::Incarnation;
+use orbweb_primitives::membership::PromisedSlots;
+
+impl<A: Application> Replication<A> {
+    /// Adapts to a new cluster state.
+    pub(super) fn update_voter(&mut self, cx: &mut Context<'_, A>) {
+        // It leaves the members on purpose, and never returns in this run.
+        if self.is_leaving && self.voter.may_vote() {
+            return;
+        }
+
+        let has_stored_votes = !cx.node.disk.predecessors.is_empty();
+        self.voter.set_cluster(cx.node.me, &cx.node.cluster, has_stored_votes);
+        self.send_recalls(cx);
+    }
+
+    pub(super) fn send_recalls(&mut self, cx: &mut Context<'_, A>) {
+        let due = self.voter.due_requests(cx.node.me, &cx.node.cluster, cx.now);
+        cx.send_all(&due, Lane::Control, Message::Recall);
+    }
+
+    /// Handles `Message::Recall`.
+    pub fn handle_recall(&self, from: Incarnation, cx: &mut Context<'_, A>) {
+        let (promises, is_voter) = (self.promises(), self.voter.may_vote());
+        cx.send(from, Lane::Control, Message::Recalled { promises, is_voter });
+    }
+
+    /// Handles `Message::Recalled`.
+    pub fn handle_recalled(
+        &mut self,
+        from: Incarnation,
+        promises: &[PromisedSlots],
+        is_voter: bool,
+        cx: &mut Context<'_, A>,
+    ) {
+        if !self.voter.is_recalling() {
+            return;
+        }
+        let promises = Vec::from_iter(each_promise(promises));
+        self.handle_fenced(&promises, cx);
+
+        // This node may have a set from a replaced owner, or from its own disk. Together with that owner, it would
+        // convince a claimant that the set is the latest.
+        for promise in promises {
+            cx.node.registry.record_missed_epoch(promise.slot, promise.epoch);
+        }
+
+        cx.node.disk.votes.record_change();
+        self.voter.record_response(from, is_voter, cx.node.me, &cx.node.cluster);
+    }
+}

@@ -1,0 +1,203 @@
+//! Whether this node may vote for replica sets, with an agreed membership.
+//!
+//! Two majorities share a node, so a replaced owner always meets one that has promised its slots to a later epoch. But
+//! that node may have restarted without a disk, or another one may have taken its place. So such a node first *recalls*
+//! the promises, from so many members that each earlier majority includes one of them. Viewstamped Replication recovers
+//! a replica in the same way.
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::backoff::Backoff;
+use crate::mutant::{Rule, is_disabled};
+use crate::timeouts::RECALL_RETRY_MS;
+use orbweb_members::names::{is_majority, sorted};
+use orbweb_members::state::ClusterState;
+use orbweb_primitives::frames::PROTOCOL_OF_RECALL;
+use orbweb_primitives::ids::Incarnation;
+use orbweb_primitives::membership::{NameHash, Names};
+use orbweb_primitives::time::Millis;
+
+/// This node's right to vote.
+#[derive(Debug, Default)]
+pub(crate) struct Voter {
+    /// Set while it may not vote.
+    recall: Option<Recall>,
+    /// Whether it was in all member sets at the last change. `None` until it has known any.
+    was_member: Option<bool>,
+}
+
+/// The responses so far.
+#[derive(Debug, Default)]
+struct Recall {
+    responders: BTreeSet<NameHash>,
+    /// The responders that may vote. The others may lack promises themselves.
+    voters: BTreeSet<NameHash>,
+    retries: BTreeMap<Incarnation, Backoff>,
+}
+
+impl Voter {
+    pub(crate) fn is_recalling(&self) -> bool {
+        self.recall.is_some()
+    }
+
+    /// Whether this node is known to have all promises that its vote stands for.
+    pub(crate) fn may_vote(&self) -> bool {
+        self.was_member.is_some() && !self.is_recalling()
+    }
+
+    /// Starts or ends a recall. `has_stored_votes`: this run has restored those of an earlier one.
+    pub(crate) fn set_cluster(
+        &mut self,
+        me: Incarnation,
+        cluster: &ClusterState,
+        has_stored_votes: bool,
+    ) {
+        let Some((sets, name)) = cluster.memberships.as_ref().zip(name_of(me, cluster)) else {
+            return;
+        };
+        if sets.iter().any(Vec::is_empty) || sets.is_empty() {
+            return;
+        }
+
+        // While a node is no member, majorities form without it. Its own votes then say nothing about theirs.
+        let is_member = sets.iter().all(|set| set.contains(&name));
+        let lacks_promises = match self.was_member.replace(is_member) {
+            None => !is_member || !has_stored_votes,
+            Some(was_member) => was_member && !is_member,
+        };
+        if lacks_promises {
+            self.recall = Some(Recall::default());
+        }
+
+        // Older nodes can't respond.
+        if cluster.protocol_version < PROTOCOL_OF_RECALL || is_disabled(Rule::RecallPromises) {
+            self.recall = None;
+        }
+        self.finish_recall(me, cluster);
+    }
+
+    /// Returns the members that must be asked for their promises now.
+    pub(crate) fn due_requests(
+        &mut self,
+        me: Incarnation,
+        cluster: &ClusterState,
+        now: Millis,
+    ) -> Vec<Incarnation> {
+        let Some(Recall { voters, retries, .. }) = &mut self.recall else { return Vec::new() };
+        retries.retain(|node, _| cluster.is_live(*node));
+
+        let mut due = Vec::new();
+        for (&node, name) in cluster.names.iter().filter(|(node, _)| **node != me) {
+            let name = NameHash::of(name);
+            let is_member = cluster.memberships.iter().flatten().any(|set| set.contains(&name));
+            let retry = retries.entry(node).or_default();
+            if is_member && !voters.contains(&name) && retry.is_due(now) {
+                retry.double(now, RECALL_RETRY_MS);
+                due.push(node);
+            }
+        }
+        due
+    }
+
+    /// Records that this node has adopted the promises of another one.
+    pub(crate) fn record_response(
+        &mut self,
+        from: Incarnation,
+        is_voter: bool,
+        me: Incarnation,
+        cluster: &ClusterState,
+    ) {
+        let Some((recall, name)) = self.recall.as_mut().zip(name_of(from, cluster)) else { return };
+        recall.responders.insert(name);
+        if is_voter {
+            recall.voters.insert(name);
+        }
+        self.finish_recall(me, cluster);
+    }
+
+    fn finish_recall(&mut self, me: Incarnation, cluster: &ClusterState) {
+        let Some((sets, name)) = cluster.memberships.as_ref().zip(name_of(me, cluster)) else {
+            return;
+        };
+        self.recall.take_if(|recall| sets.iter().all(|set| recall.covers(set, name)));
+    }
+}
+
+impl Recall {
+    /// Whether this node, `me`, has each promise that a majority of a set has made, or that any member still has.
+    fn covers(&self, set: &Names, me: NameHash) -> bool {
+        let unknown = sorted(set.iter().copied().filter(|name| !self.voters.contains(name)));
+        let have_all_responded =
+            set.iter().all(|name| *name == me || self.responders.contains(name));
+        !is_majority(&unknown, set) || have_all_responded
+    }
+}
+
+fn name_of(node: Incarnation, cluster: &ClusterState) -> Option<NameHash> {
+    cluster.names.get(&node).map(NameHash::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: Incarnation = Incarnation(1);
+
+    /// All of the nodes 1 to 5 are live, and these are the members.
+    fn cluster(members: &[u128]) -> ClusterState {
+        let name = |node: u128| format!("n{node}").parse().unwrap();
+        let set = sorted(members.iter().map(|node| NameHash::of(&name(*node))));
+        ClusterState {
+            live: (1..=5).map(Incarnation).collect(),
+            names: (1..=5).map(|node| (Incarnation(node), name(node))).collect(),
+            memberships: Some([set].into()),
+            protocol_version: PROTOCOL_OF_RECALL,
+            ..ClusterState::default()
+        }
+    }
+
+    /// Whether a node without a disk may vote after the responses of voters, and of nodes that are recalling, too.
+    fn may_vote(members: &[u128], voters: &[u128], recalling: &[u128]) -> bool {
+        let (mut voter, cluster) = (Voter::default(), cluster(members));
+        voter.set_cluster(ME, &cluster, false);
+        for node in voters.iter().chain(recalling) {
+            voter.record_response(Incarnation(*node), voters.contains(node), ME, &cluster);
+        }
+        voter.may_vote()
+    }
+
+    #[test]
+    fn a_restarted_node_needs_a_voter_of_each_majority_that_it_may_have_been_in() {
+        assert!(may_vote(&[1], &[], &[]));
+        assert!(!may_vote(&[1, 2, 3], &[2], &[]));
+        assert!(may_vote(&[1, 2, 3, 4, 5], &[2, 3, 4], &[]));
+        assert!(!may_vote(&[1, 2, 3, 4, 5], &[2, 3], &[4]), "1, 4 and 5 were a majority");
+        assert!(may_vote(&[1, 2, 3, 4, 5], &[], &[2, 3, 4, 5]), "the cluster is new");
+    }
+
+    #[test]
+    fn a_new_node_needs_a_majority() {
+        assert!(!may_vote(&[2, 3, 4], &[2], &[]));
+        assert!(may_vote(&[2, 3, 4], &[2, 3], &[]));
+    }
+
+    #[test]
+    fn stored_votes_count_only_while_the_node_has_stayed_a_member() {
+        let mut voter = Voter::default();
+        voter.set_cluster(ME, &cluster(&[1, 2, 3]), true);
+        assert!(voter.may_vote());
+
+        let replaced = cluster(&[2, 3, 4]);
+        voter.set_cluster(ME, &replaced, true);
+        assert_eq!(voter.due_requests(ME, &replaced, Millis(0)), [2, 3, 4].map(Incarnation));
+        assert_eq!(voter.due_requests(ME, &replaced, Millis(1)), []);
+    }
+
+    #[test]
+    fn no_node_waits_for_an_older_one() {
+        let mut voter = Voter::default();
+        let mixed =
+            ClusterState { protocol_version: PROTOCOL_OF_RECALL - 1, ..cluster(&[1, 2, 3]) };
+        voter.set_cluster(ME, &mixed, false);
+        assert!(voter.may_vote());
+    }
+}
