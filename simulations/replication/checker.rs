@@ -119,29 +119,29 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks that all that clients have seen is on the owner of its slot, and on enough other nodes.
+    /// Checks that all that clients have seen is on the owner of its slot, and on enough other nodes. These needn't be
+    /// the same for all items: a substitute has those that a follower has missed.
     pub(crate) fn check_replicas(&self, hosts: &[&Host], config: &Config) -> Result<()> {
         for (&slot, seen) in &self.seen {
-            let is_complete = |host: &Host| {
-                let stored = BTreeSet::from_iter(
-                    host.replication.slots.data(slot).into_iter().flat_map(|it| it.numbers()),
-                );
-                seen.items
-                    .keys()
-                    .chain(seen.values.keys())
-                    .find(|number| !stored.contains(number))
-                    .copied()
+            let stored_on = |host: &Host| {
+                let data = host.replication.slots.data(slot);
+                BTreeSet::from_iter(data.into_iter().flat_map(|it| it.numbers()))
             };
+            let replicas = Vec::from_iter(hosts.iter().map(|host| (host, stored_on(host))));
 
-            for owner in hosts.iter().filter(|host| host.replication.slots.owns(slot)) {
-                let lost = is_complete(owner);
-                ensure!(lost.is_none(), "I1: the owner of {slot:?} has lost {lost:?}");
+            for number in seen.items.keys().chain(seen.values.keys()) {
+                let (holders, others): (Vec<_>, Vec<_>) =
+                    replicas.iter().partition(|(_, stored)| stored.contains(number));
+                ensure!(
+                    others.iter().all(|(host, _)| !host.replication.slots.owns(slot)),
+                    "I1: the owner of {slot:?} has lost {number}"
+                );
+                ensure!(
+                    holders.len() >= config.copies.into(),
+                    "I4: {slot:?} counts as repaired with {} replicas of {number}",
+                    holders.len()
+                );
             }
-            let replicas = hosts.iter().filter(|host| is_complete(host).is_none()).count();
-            ensure!(
-                replicas >= config.copies.into(),
-                "I4: {slot:?} counts as repaired with {replicas} replicas"
-            );
         }
         Ok(())
     }
