@@ -4,7 +4,7 @@
 //! that are *present*, in the view or leaving it, need a majority of each. A member of such a view proposes that view
 //! as the next set. The set is committed when all present nodes have it, and a majority of each set has it on disk.
 //! Earlier sets then no longer count, however many nodes still remember them.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Count, Durability, MemberSet, Membership, NAMES_MAX, Names, Observation, Peer, Quorum,
@@ -174,7 +174,13 @@ fn merge(peers: &[Peer<'_>], own: &Membership, excluded: &Names) -> Membership {
     // Every proposal since the last commit counts: another side may have committed any of them.
     let current: BTreeSet<&MemberSet> =
         remembered().flat_map(|it| &it.sets).filter(|set| set.version >= committed).collect();
-    Membership { committed, sets: without(current, excluded).collect(), removed: removed.clone() }
+
+    // Nodes with different views answer each other's proposals for as long as that lasts. Only the last version of
+    // equal sets is kept: it counts for longer than the others, which would soon exceed `SETS_MAX`.
+    let versions: BTreeMap<Names, u64> =
+        without(current, excluded).map(|set| (set.names, set.version)).collect();
+    let sets = versions.into_iter().map(|(names, version)| MemberSet { version, names }).collect();
+    Membership { committed, sets, removed: removed.clone() }
 }
 
 /// Whether `latest` may replace all other sets.

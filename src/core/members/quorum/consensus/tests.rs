@@ -53,13 +53,18 @@ impl Nodes {
 
     /// Each node observes its own side, and writes its disk. Returns the names of the nodes that may serve.
     fn observe(&mut self, sides: &[&str]) -> String {
+        self.observe_views(&Vec::from_iter(sides.iter().map(|side| (*side, *side))))
+    }
+
+    /// The same for sides that overlap. Each pair has some nodes, and the side that they see.
+    fn observe_views(&mut self, views: &[(&str, &str)]) -> String {
         let gossip: BTreeMap<char, (NodeId, QuorumState)> = self
             .quorums
             .iter()
             .map(|(name, quorum)| (*name, (id(*name), quorum.state())))
             .collect();
         let mut serving = String::new();
-        for side in sides {
+        for (observers, side) in views {
             let up = side.chars().filter(|name| !self.leaving.contains(*name));
             let view = View::new(up.map(|name| Member { id: id(name), weight: 1 }));
             let peer = |name| Peer {
@@ -68,7 +73,7 @@ impl Nodes {
                 state: &gossip[&name].1,
             };
             let live: Vec<_> = side.chars().map(peer).collect();
-            for name in side.chars() {
+            for name in observers.chars() {
                 let observation = Observation {
                     copies: 2,
                     has_seeds: false,
@@ -154,6 +159,20 @@ fn only_the_majority_serves_and_all_do_when_the_partition_heals() {
     }
     assert_eq!(nodes.observe_for(60_000, &["ab", "cd", "e"]), "");
     assert_eq!(nodes.observe(&["abcde"]), "abcde");
+}
+
+#[test]
+fn nodes_serve_however_long_their_views_have_differed() {
+    let mut nodes = Nodes::new("abcde");
+    nodes.observe(&["abcde"]);
+
+    // Each node proposes its own view, to let e go.
+    nodes.leaving = "e".into();
+    for _ in 0..SETS_MAX {
+        nodes.observe_views(&[("a", "abce"), ("d", "bcde"), ("bce", "abcde")]);
+    }
+    assert_eq!(nodes.observe_for(500, &["abcde"]), "abcde");
+    assert_eq!(nodes.sets('a'), ["abcd"]);
 }
 
 #[test]
