@@ -328,6 +328,34 @@ fn a_node_that_has_joined_again_gives_a_replaced_owner_no_majority() {
 }
 
 #[test]
+fn a_restarted_node_confirms_no_set_that_it_has_got_from_a_replaced_owner() {
+    let (mut mesh, [owner, follower, substitute, fourth, fifth]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[owner, substitute], 6_000);
+    assert_eq!(is_granted(mesh.request(follower, unlock())), Ok(true));
+
+    // The new owner restarts. It gets the first owner's set before it knows any member, and then recalls the promises.
+    let restarted = restart(&mut mesh, follower);
+    let (side, all) =
+        ([owner, substitute, restarted], [owner, substitute, restarted, fourth, fifth]);
+    mesh.partitioned = side.into();
+    let joining = mesh.cluster_state(&[owner, substitute], &[restarted]);
+    mesh.set_cluster_state(&[owner], &ClusterState { serving: Serving::No, ..joining });
+    mesh.run(500);
+    mesh.partitioned.clear();
+    mesh.drop_if = |frame| !matches!(frame, PeerFrame::Recall | PeerFrame::Recalled { .. });
+    mesh.set_view_on(&[restarted], &all, &[]);
+    mesh.run(100);
+
+    // The first owner's side claims the slot, but those that know of its successor don't respond.
+    mesh.drop_if = |_| false;
+    mesh.partitioned = side.into();
+    mesh.set_view_on(&side, &all, &[]);
+    mesh.run(3_000);
+    let reply = reply_within(&mut mesh, owner, unlock(), 4_000);
+    assert_ne!(reply.map(is_granted), Some(Ok(true)), "the lock is released twice");
+}
+
+#[test]
 fn an_owner_in_the_majority_replaces_an_unresponsive_follower_before_the_view_changes() {
     let (mut mesh, [owner, follower, ..]) = five_nodes_with_lock();
     mesh.partitioned = vec![follower];
