@@ -93,6 +93,8 @@ orbweb_primitives::rules! {
     UnknownSetWaits = "unknown-set-waits",
     /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
     RevokeSnapshot = "revoke-snapshot",
+    /// A follower that has dropped data repeats its revocation until it pulls a new snapshot.
+    RepeatRevocations = "repeat-revocations",
     /// A side with less than half of the members never resumes without missing replicas.
     ResumeNeedsHalf = "resume-needs-half",
     /// Another side does so only after it has waited for them.

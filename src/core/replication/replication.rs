@@ -38,6 +38,8 @@ pub struct Replication<A: Replicated> {
     pub(crate) announced_at: Millis,
     /// When it last sent the commit indexes that no change has carried.
     pub(crate) commits_sent_at: Millis,
+    /// When it last repeated the revocations of its snapshots.
+    pub(crate) revoked_at: Millis,
     /// When it last handled an event, to detect stalls.
     pub(crate) last_event_at: Option<Millis>,
 }
@@ -63,6 +65,7 @@ impl<A: Replicated> Replication<A> {
             is_leaving: false,
             announced_at: Millis(0),
             commits_sent_at: Millis(0),
+            revoked_at: Millis(0),
             last_event_at: None,
         }
     }

@@ -21,7 +21,7 @@ pub(crate) const RETRANSMIT_MS_MAX: u64 = 2_000;
 pub(crate) const PROMOTE_SUBSTITUTE_MS: u64 = 3_000;
 /// How often the commit index is sent to followers, if no later change carries it.
 pub(crate) const COMMIT_INTERVAL_MS: u64 = 100;
-/// How often followers that still need a snapshot are asked again to pull it.
+/// How often followers that still need a snapshot are asked again to pull it, and revoke the last one again.
 pub(crate) const SNAPSHOT_RETRY_MS: u64 = 1_000;
 /// That interval grows by this time for each slot that waits for a snapshot, unless the snapshot is urgent. Otherwise
 /// the requests for thousands of slots would fill a narrow link.

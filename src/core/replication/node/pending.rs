@@ -20,6 +20,8 @@ pub(crate) struct PendingWork {
     pub(crate) needs_snapshot: BTreeSet<Slot>,
     /// Slots whose snapshots block requests, so that their followers are asked at once.
     pub(crate) urgent_snapshots: BTreeSet<Slot>,
+    /// Followed slots of which this node has dropped data.
+    pub(crate) dropped: BTreeSet<Slot>,
     /// Slots whose replica sets must be reconciled after this event.
     pub(crate) to_reconcile: BTreeSet<Slot>,
     /// Slots whose registered data waits for replicas. They are reconciled when a follower responds, and periodically.

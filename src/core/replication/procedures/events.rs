@@ -81,6 +81,7 @@ impl<A: Application> Replication<A> {
 
         self.check_logs(cx);
         self.learner_notices.tick(&self.slots, cx);
+        self.repeat_revocations(cx);
         self.continue_catch_ups(cx);
         self.pull_snapshots(cx);
 

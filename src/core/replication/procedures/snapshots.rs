@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::application::{Application, ReplicaEvent};
 use crate::log::Log;
 use crate::message::{Message, SLOTS_PER_MESSAGE};
+use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
 use crate::replicated::Replicated;
 use crate::replication::Replication;
+use crate::slot::FollowerState;
 use crate::snapshots::PendingSnapshot;
+use crate::timeouts::SNAPSHOT_RETRY_MS;
 use orbweb_primitives::frames::{FollowAck, FollowRequest, Lane};
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
 
@@ -110,6 +113,26 @@ impl<A: Application> Replication<A> {
             self.snapshots.insert(slot, pending);
         }
         None
+    }
+
+    /// Revokes the snapshots of dropped replicas again, until their owners ask for new ones. If the first revocation
+    /// was lost, an idle slot would otherwise count as replicated until its next change.
+    pub(super) fn repeat_revocations(&mut self, cx: &mut Context<'_, A>) {
+        if cx.now.since(self.revoked_at) < SNAPSHOT_RETRY_MS {
+            return;
+        }
+        self.revoked_at = cx.now;
+
+        let mut dropped = std::mem::take(&mut cx.node.pending.dropped);
+        dropped.retain(|&slot| self.slots[slot].follower().is_some_and(FollowerState::has_dropped));
+        for &slot in &dropped {
+            // No owner asks any other node, which would repeat this forever.
+            let is_needed = cx.node.cluster.is_designated_replica(cx.node.me, slot);
+            if is_needed && !is_disabled(Rule::RepeatRevocations) {
+                self.slots[slot].revoke_snapshot(cx.node);
+            }
+        }
+        cx.node.pending.dropped = dropped;
     }
 
     /// Pulls the pending snapshots, a few at a time.

@@ -70,6 +70,10 @@ impl FollowerState {
         self.is_pulling
     }
 
+    pub(crate) fn has_dropped(&self) -> bool {
+        self.has_dropped
+    }
+
     /// Skips to the changes after a later index. A snapshot must bring those in between.
     pub(crate) fn restart(&mut self, from: u64) {
         debug_assert!(from > self.from, "{self:?} goes back to {from}");
@@ -123,9 +127,15 @@ impl<A: Replicated> SlotState<A> {
     pub fn report_dropped_data(&mut self, node: &mut Node<A>) {
         if let Role::Follower(role) = &mut self.role {
             role.0.has_dropped = true;
-            let from = role.0.from;
-            node.replies.ack(self.promised.owner, self.empty_ack(from));
+            node.pending.dropped.insert(self.id);
+            self.revoke_snapshot(node);
         }
+    }
+
+    /// Tells the owner that this follower has dropped data.
+    pub(crate) fn revoke_snapshot(&self, node: &mut Node<A>) {
+        let follower = self.follower().expect("only a follower has a snapshot");
+        node.replies.ack(self.promised.owner, self.empty_ack(follower.from));
     }
 
     /// An acknowledgement of no change after `from`. It revokes the last snapshot if the replica isn't complete.

@@ -52,18 +52,24 @@ fn a_follower_that_cannot_append_a_publication_gets_the_missing_ones() {
     assert_eq!(mesh.history_len(third), Ok(3));
 }
 
-#[test]
-fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
-    let mut mesh = Mesh::new();
-    let (all @ [owner, follower, third], slot) = (mesh.roles(), alice().slot(SLOTS));
+fn has_lock(mesh: &Mesh, node: Incarnation) -> bool {
+    let data = mesh.machines[&node].ownership().slot_data(alice().slot(SLOTS));
+    data.is_some_and(|it| it.values.value(&key(), Millis(0)).is_some())
+}
+
+fn counted_followers(mesh: &Mesh, owner: Incarnation) -> usize {
+    mesh.machines[&owner].ownership().current_replicas(alice().slot(SLOTS)).count()
+}
+
+/// Makes the follower drop a lock, although the owner counts on it. Meanwhile, these frames are dropped.
+fn drop_the_replica(mesh: &mut Mesh, drop_if: fn(&PeerFrame) -> bool) {
+    let ([owner, follower, third], slot) = (mesh.roles(), alice().slot(SLOTS));
     assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
-    let data = |mesh: &Mesh| mesh.machines[&follower].ownership().slot_data(slot).cloned();
-    let has_lock =
-        |mesh: &Mesh| data(mesh).is_some_and(|it| it.values.value(&key(), Millis(0)).is_some());
+
     // Only the follower has a view without itself, and an outdated response says that no node needs its replica.
-    mesh.drop_if =
-        |frame| matches!(frame, PeerFrame::OrphanReport { .. } | PeerFrame::Pulled { .. });
+    mesh.drop_if = drop_if;
     mesh.set_view_on(&[follower], &[owner, third], &[]);
+
     // It also knows a replica set that doesn't name it.
     let epoch = mesh.machines[&owner].ownership().promised(slot);
     let replicas = view(&[owner, third]).members().iter().map(|it| it.id.clone()).collect();
@@ -77,17 +83,43 @@ fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
         waited_ms: None,
     }];
     mesh.inject_frame(follower, owner, PeerFrame::Register { number: 50, sets });
-    let digest = data(&mesh).expect("a replica").digest();
+    let digest = mesh.machines[&follower].ownership().slot_data(slot).expect("a replica").digest();
     let slots = vec![AckedOrphan { slot, digest, is_full_replica: false }];
     mesh.inject_frame(follower, owner, PeerFrame::OrphanAck { slots });
+
     let deadline = mesh.now + 2 * orbweb_values::table::STALE_VALUES_MS;
-    while has_lock(&mesh) && mesh.now < deadline {
+    while has_lock(mesh, follower) && mesh.now < deadline {
         mesh.run(20);
     }
-    assert!(!has_lock(&mesh));
-    assert_eq!(mesh.machines[&owner].ownership().current_replicas(slot).count(), 0);
+    assert!(!has_lock(mesh, follower));
+}
+
+#[test]
+fn a_follower_that_drops_its_replica_reports_that_before_the_next_change() {
+    let mut mesh = Mesh::new();
+    let all @ [owner, follower, _] = mesh.roles();
+    drop_the_replica(&mut mesh, |frame| {
+        matches!(frame, PeerFrame::OrphanReport { .. } | PeerFrame::Pulled { .. })
+    });
+    assert_eq!(counted_followers(&mesh, owner), 0);
+
     mesh.set_view(&all);
     mesh.deliver_dropped();
     mesh.run(2_000);
-    assert!(has_lock(&mesh));
+    assert!(has_lock(&mesh, follower));
+}
+
+#[test]
+fn an_idle_slot_is_replicated_again_although_the_report_of_a_drop_was_lost() {
+    let mut mesh = Mesh::new();
+    let all @ [owner, follower, _] = mesh.roles();
+    drop_the_replica(&mut mesh, |frame| {
+        matches!(frame, PeerFrame::OrphanReport { .. } | PeerFrame::Replicated { .. })
+    });
+    assert_eq!(counted_followers(&mesh, owner), 1, "the owner can't know yet");
+
+    mesh.drop_if = |_| false;
+    mesh.set_view(&all);
+    mesh.run(2_000);
+    assert!(has_lock(&mesh, follower));
 }
