@@ -12,7 +12,7 @@ use orbweb_replication::{
 
 use crate::list::List;
 use crate::register::{Content, Register, Version};
-use crate::requests::{Request, Response, Server};
+use crate::requests::{Operation, Request, Response, Server};
 
 /// The snapshot of a large slot has this many parts. Each takes as long on a link as a full one.
 const LARGE_PARTS: usize = 6;
@@ -61,7 +61,15 @@ pub(crate) struct Output {
     pub(crate) responses: Vec<Response>,
     /// The items and values that it has stored in memory.
     pub(crate) stored: Vec<u64>,
+    pub(crate) won: Vec<Slot>,
     pub(crate) has_caught_up: bool,
+}
+
+impl Output {
+    /// The writes of the register that are acknowledged.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = Request> {
+        self.responses.iter().map(|it| it.request).filter(|it| it.operation == Operation::Write)
+    }
 }
 
 impl Data {

@@ -48,6 +48,16 @@ impl Gossip {
         }
     }
 
+    pub(crate) fn knows_no_peer(&self) -> bool {
+        self.peers.is_empty()
+    }
+
+    /// The last heartbeats of the peers that count as alive.
+    pub(crate) fn live_peers(&self, now: Millis) -> impl Iterator<Item = &Heartbeat> {
+        let live = self.peers.values().filter(move |(_, at)| now.since(*at) < self.timeout_ms);
+        live.map(|(heartbeat, _)| heartbeat)
+    }
+
     /// The other nodes that the disk should remember.
     pub(crate) fn known_names(&self) -> BTreeSet<NodeName> {
         let (_, verdict) = &self.last;

@@ -30,7 +30,7 @@ const SYNC_INTERVAL_MS: u64 = 1_000;
 #[derive(Clone, Default)]
 pub(crate) struct DiskImage {
     pub(crate) data: BTreeMap<Slot, Data>,
-    votes: Votes,
+    pub(crate) votes: Votes,
     membership: Membership,
     known_names: BTreeSet<NodeName>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Host {
     pub(crate) node: Node<Server>,
     pub(crate) gossip: Gossip,
     pub(crate) paused_until: Millis,
-    started_at: Millis,
+    pub(crate) started_at: Millis,
     /// The batch that is being synced: its number, and what the disk has afterwards.
     batch: Option<(u64, DiskImage)>,
     batch_started_at: Millis,

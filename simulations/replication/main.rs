@@ -4,7 +4,7 @@
 //! - [`list`] and [`register`] are the data. [`data`] describes them to the protocol, [`application`] handles its events,
 //!   and [`requests`] serves clients.
 //! - [`host`] is one node, with its [`gossip`]. [`world`] connects the nodes through a [`network`], as [`config`] says.
-//! - [`faults`] disturbs them, and [`checker`] checks what clients get.
+//! - [`faults`] disturbs them, [`checker`] checks what clients get, and [`votes`] what nodes confirm to each other.
 #![expect(clippy::print_stdout, reason = "the report of a run goes to the terminal")]
 
 mod application;
@@ -22,6 +22,7 @@ mod network;
 mod parallel;
 mod register;
 mod requests;
+mod votes;
 mod world;
 
 use std::num::NonZero;

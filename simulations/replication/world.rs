@@ -21,6 +21,7 @@ use crate::gossip::Heartbeat;
 use crate::host::{DiskImage, Host, dispatch};
 use crate::network::Network;
 use crate::requests::{Operation, Request, Server};
+use crate::votes::{Ballot, VoteChecker};
 
 const TICK_MS: u64 = 50;
 const FAULTS_MS: u64 = 40_000;
@@ -43,6 +44,7 @@ pub(crate) enum NodeEvent {
     Heartbeat(Heartbeat),
     Message(Incarnation, Box<MessageOf<Server>>),
     Synced,
+    Request(Slot, Operation),
 }
 
 pub(crate) struct World {
@@ -62,6 +64,7 @@ pub(crate) struct World {
     /// Numbers the events, the runs of nodes, and the requests.
     counter: u64,
     checker: Checker,
+    votes: VoteChecker,
     has_faults: bool,
     /// The requests that must get a response.
     awaited: BTreeSet<u64>,
@@ -87,6 +90,7 @@ impl World {
             events: BTreeMap::new(),
             counter: 0,
             checker: Checker::default(),
+            votes: VoteChecker::default(),
             has_faults: false,
             awaited: BTreeSet::new(),
             appended_at: Vec::new(),
@@ -275,10 +279,15 @@ impl World {
                 self.finish_tick(node, run)
             }
             NodeEvent::Heartbeat(heartbeat) => {
-                host.gossip.receive(heartbeat, now);
+                self.receive_heartbeat(node, heartbeat);
                 Ok(())
             }
+            NodeEvent::Request(slot, operation) => self.request(node, slot, operation),
             NodeEvent::Message(from, message) => {
+                if let Message::Register { number, sets } = &*message {
+                    self.votes
+                        .record_request(Ballot { voter: run, owner: from, number: *number }, sets);
+                }
                 let out =
                     host.step(now, |replication, cx| dispatch(replication, from, *message, cx));
                 self.finish_event(node, out)
@@ -322,6 +331,22 @@ impl World {
         if self.has_faults { self.run_clients(node) } else { Ok(()) }
     }
 
+    /// Real gossip tells a new node about all members at once. With faults, it discovers them one by one, which is
+    /// harder: it may join before it has copied a large slot, and that slot then waits for the copy.
+    fn receive_heartbeat(&mut self, node: usize, heartbeat: Heartbeat) {
+        let is_first = self.hosts[node].as_ref().is_some_and(|it| it.gossip.knows_no_peer());
+        let sender = self.hosts[index_of(heartbeat.id.incarnation)].as_ref();
+        let introducer = sender.filter(|_| is_first && self.config.scenario == Scenario::Moves);
+        let members = introducer.into_iter().flat_map(|it| it.gossip.live_peers(self.now));
+        let others =
+            Vec::from_iter(members.filter(|it| index_of(it.id.incarnation) != node).cloned());
+
+        let gossip = &mut self.hosts[node].as_mut().expect("it has got a heartbeat").gossip;
+        for heartbeat in others.into_iter().chain([heartbeat]) {
+            gossip.receive(heartbeat, self.now);
+        }
+    }
+
     /// Each node has clients for all slots, so an owner that was replaced gets requests, too.
     fn run_clients(&mut self, node: usize) -> Result<()> {
         for slot in (0..self.config.slots).map(Slot) {
@@ -353,7 +378,7 @@ impl World {
         let host = self.hosts[node].as_ref().expect("it has just run");
         let me = host.node.me;
         if self.config.disks != Disks::Synced {
-            self.checker.record_stored(node, out.stored);
+            self.checker.record_stored(node, out.stored.iter().copied());
         }
 
         self.checker.check_promises(host, self.now)?;
@@ -368,6 +393,9 @@ impl World {
             }
         }
 
+        self.check_votes(node, &out)?;
+        self.race_with_former_owners(node, &out);
+
         for (to, lane, message) in out.messages {
             self.send(me, to, lane, message);
         }
@@ -376,6 +404,44 @@ impl World {
             self.schedule(self.now + sync_ms, Event::Node(me, NodeEvent::Synced));
         }
         Ok(())
+    }
+
+    fn check_votes(&mut self, node: usize, out: &Output) -> Result<()> {
+        let host = self.hosts[node].as_ref().expect("it has just run");
+        if !self.config.needs_majority {
+            return Ok(());
+        }
+
+        for Request { slot, .. } in out.writes() {
+            self.votes.record_write(slot, host.replication.slots.promised(slot), self.now);
+        }
+        for (owner, _, message) in &out.messages {
+            let Message::Registered { number, rejected } = message else { continue };
+            let ballot = Ballot { voter: host.node.me, owner: *owner, number: *number };
+            if self.config.disks != Disks::None {
+                self.votes.check_stored(ballot, rejected, &self.disks[node].votes)?;
+            } else if host.node.cluster.view.contains(host.node.me) {
+                self.votes.check_recalled(ballot, rejected, host.started_at)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Clients write as soon as a slot is won, and then read at once from each other node that still believes to own it.
+    fn race_with_former_owners(&mut self, node: usize, out: &Output) {
+        let me = self.hosts[node].as_ref().expect("it has just run").node.me;
+        let mut requests = Vec::from_iter(out.won.iter().map(|slot| (me, *slot, Operation::Write)));
+        for Request { slot, .. } in out.writes() {
+            let owners = self.hosts.iter().flatten().filter(|it| it.replication.slots.owns(slot));
+            let former = owners.map(|it| it.node.me).filter(|owner| *owner != me);
+            requests.extend(former.map(|owner| (owner, slot, Operation::ReadRegister)));
+        }
+
+        if self.has_faults {
+            for (run, slot, operation) in requests {
+                self.schedule(self.now + 1, Event::Node(run, NodeEvent::Request(slot, operation)));
+            }
+        }
     }
 
     fn send(&mut self, from: Incarnation, to: Incarnation, lane: Lane, message: MessageOf<Server>) {
