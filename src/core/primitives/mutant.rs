@@ -1,5 +1,5 @@
 //! Mutation testing: protocol rules that a test build can disable. A simulation or a test must then fail. Only builds
-//! with `--cfg mutants` can disable a rule; in all others [`is_disabled`] is `false` at compile time. In such a build,
+//! with `--cfg mutants` can disable a rule; in all others `is_disabled` is `false` at compile time. In such a build,
 //! the environment variable `ORBWEB_WITHOUT` names the disabled rule.
 //!
 //! To add a rule, list it in `mutant.rs` of the crate that enforces it, and call that module's `is_disabled` there.

@@ -85,7 +85,7 @@ pub enum OwnerEvent<'a, A: Replicated> {
     TakeOver,
     /// The registered set has the data that this owner took over, so all of that is committed.
     SetReady,
-    /// Append a change with [`CommitRule::RegisteredSet`] that changes nothing.
+    /// Append a change with [`CommitRule::RegisteredSet`](crate::CommitRule::RegisteredSet) that changes nothing.
     Confirm,
     /// Changes were committed while the set wasn't confirmed. Their results wait for `OwnedSlot::confirm_set`.
     Confirming,

@@ -13,8 +13,8 @@ use crate::snapshots::PendingSnapshots;
 use crate::voter::Voter;
 use orbweb_primitives::time::Millis;
 
-/// The replication protocol of one node. Its other half is the [`Node`] in each [`Context`], which slots can borrow while
-/// they are borrowed from here.
+/// The replication protocol of one node. Its other half is the [`Node`](crate::Node) in each
+/// [`Context`](crate::Context), which slots can borrow while they are borrowed from here.
 #[derive(Debug)]
 pub struct Replication<A: Replicated> {
     /// The application reads and modifies the slots, but only the protocol changes a promise or a role.
