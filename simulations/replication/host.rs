@@ -319,8 +319,8 @@ pub(crate) fn dispatch(
             replication.handle_registered(from, number, &rejected, cx)
         }
         Message::Recall => replication.handle_recall(from, cx),
-        Message::Recalled { promises, is_voter } => {
-            replication.handle_recalled(from, &promises, is_voter, cx)
+        Message::Recalled { promises, is_voter, replica_sets } => {
+            replication.handle_recalled(from, &promises, &replica_sets, is_voter, cx)
         }
         Message::LeaseRequest { number, slots } => {
             replication.handle_lease_request(from, number, &slots, cx)

@@ -492,12 +492,14 @@ pub enum PeerFrame {
     // Version 8.
     /// Asks a member for all of its promises, before the sender registers any replica set (control lane).
     Recall,
-    /// The response to `Recall` (control lane).
+    /// The response to `Recall` (data lane).
     Recalled {
         /// The highest promise of each slot that has one.
         promises: Vec<PromisedSlots>,
         /// Whether the sender has finished its own recall, or needs none.
         is_voter: bool,
+        /// The latest replica sets that it knows.
+        replica_sets: Vec<KnownReplicaSet>,
     },
 }
 

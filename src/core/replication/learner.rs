@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::message::Message;
 use crate::node::{Context, Node};
+use crate::registrations::Registrations;
 use crate::replicated::Replicated;
 use crate::slots::Slots;
 use crate::timeouts::{
@@ -106,8 +107,13 @@ pub(crate) struct LearnerNotices {
 }
 
 impl LearnerNotices {
-    /// Notifies joining nodes once they have all the snapshots that they will need from this owner.
-    pub(crate) fn tick<A: Replicated>(&mut self, slots: &Slots<A>, cx: &mut Context<'_, A>) {
+    /// Notifies joining nodes once they have all the snapshots and replica sets that they will need from this owner.
+    pub(crate) fn tick<A: Replicated>(
+        &mut self,
+        slots: &Slots<A>,
+        registrations: &Registrations,
+        cx: &mut Context<'_, A>,
+    ) {
         if cx.now.since(self.checked_at) < LEARNER_CHECK_MS {
             return;
         }
@@ -121,6 +127,7 @@ impl LearnerNotices {
         for learner in cluster.joining.iter().map(|member| member.id.incarnation) {
             if learner != cx.node.me
                 && !self.sent_at.contains_key(&learner)
+                && knows_sets(learner, registrations, cx.node)
                 && has_caught_up(learner, slots, cx.node)
             {
                 self.sent_at.insert(learner, cx.now);
@@ -128,6 +135,17 @@ impl LearnerNotices {
             }
         }
     }
+}
+
+/// Whether a learner has got the replica sets from this node, if it needs them. Its claim needs a majority that has, and
+/// ends this node's attempts to send them. Without them, its slots would wait for every missing member.
+fn knows_sets<A: Replicated>(
+    learner: Incarnation,
+    registrations: &Registrations,
+    node: &Node<A>,
+) -> bool {
+    let needs_sets = node.cluster.memberships.is_some() && node.registry.has_batches();
+    !needs_sets || registrations.last_registered_by(learner) > 0
 }
 
 /// Whether a learner is a full replica of all slots of this node that it will own or follow.

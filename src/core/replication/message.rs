@@ -1,8 +1,8 @@
 //! The messages that the protocol sends. The application encodes them in its own frames, and passes those that arrive
 //! to the `handle_*` method of `Replication` that has the same name.
 use orbweb_primitives::frames::{
-    AckedOrphan, ClaimResponse, FollowAck, FollowRequest, Lane, RangeTerm, Registration,
-    SlotDigest, SlotEpoch, SlotRange, SlotTail, TailAck,
+    AckedOrphan, ClaimResponse, FollowAck, FollowRequest, KnownReplicaSet, Lane, RangeTerm,
+    Registration, SlotDigest, SlotEpoch, SlotRange, SlotTail, TailAck,
 };
 use orbweb_primitives::ids::Slot;
 use orbweb_primitives::membership::PromisedSlots;
@@ -48,10 +48,10 @@ pub enum Message<C, S, P, R> {
     Register { number: u64, sets: Vec<Registration> },
     /// The sender has stored these sets, except for the slots that it has promised to other epochs.
     Registered { number: u64, rejected: Vec<SlotEpoch> },
-    /// The sender asks for all promises of a member, before it registers any set.
+    /// The sender asks for all promises and replica sets of a member, before it registers any set.
     Recall,
     /// The response. `is_voter`: the sender doesn't lack any promise itself.
-    Recalled { promises: Vec<PromisedSlots>, is_voter: bool },
+    Recalled { promises: Vec<PromisedSlots>, is_voter: bool, replica_sets: Vec<KnownReplicaSet> },
 
     /// An owner asks for a read lease. Without `slots`, it renews the lease for its last list.
     LeaseRequest { number: u64, slots: Vec<RangeTerm> },

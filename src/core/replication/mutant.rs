@@ -75,8 +75,8 @@ orbweb_primitives::rules! {
     MajorityKnowsSet = "majority-knows-set",
     /// A node that is new, or has lost its votes, recalls the members' promises before it registers a set.
     RecallPromises = "recall-promises",
-    /// It doesn't confirm a replica set that is older than one of those promises.
-    DoubtOutdatedSets = "doubt-outdated-sets",
+    /// It then confirms no outdated replica set: it adopts the members' sets, and without a disk doubts older ones.
+    RecallSets = "recall-sets",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",
     /// A leaving node stays until the others have a majority without it.

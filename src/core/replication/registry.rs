@@ -7,11 +7,10 @@ mod waits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::mutant::{Rule, is_disabled};
 use losses::Announcement;
 pub(crate) use losses::Loss;
 use orbweb_members::state::ClusterState;
-use orbweb_primitives::frames::ReplicaSet;
+use orbweb_primitives::frames::{KnownReplicaSet, ReplicaSet};
 use orbweb_primitives::ids::{Epoch, NodeId, Slot};
 use orbweb_primitives::time::Millis;
 use waits::Age;
@@ -99,13 +98,22 @@ impl ReplicaSetRegistry {
         }
     }
 
+    /// Stores a set that another node knows, unless a later one is known here.
+    pub(crate) fn learn_from_peer(&mut self, known: &KnownReplicaSet, now: Millis) {
+        let loss = match known.tracks_losses {
+            true => self.learn_loss(&known.set, known.loss_tracking.as_ref(), now),
+            false => None,
+        };
+        for slot in known.slots.iter().flat_map(|range| range.iter()) {
+            self.learn(slot, &known.set, loss.clone(), false);
+            self.learn_wait(slot, &known.set, known.waited_ms, now);
+        }
+    }
+
     /// Records that the owner of an epoch may have registered sets without this node. If the known set is older, this
     /// node no longer confirms it to a claimant.
     pub(crate) fn record_missed_epoch(&mut self, slot: Slot, epoch: Epoch) {
-        if let Some(known) = self.get_mut(slot)
-            && known.set.epoch < epoch
-            && !is_disabled(Rule::DoubtOutdatedSets)
-        {
+        if let Some(known) = self.get_mut(slot).filter(|known| known.set.epoch < epoch) {
             known.is_from_owner = false;
         }
     }

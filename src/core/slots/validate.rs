@@ -153,7 +153,8 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
         | PeerFrame::ComparePromises { slots: promised }
         | PeerFrame::NodeLeaseGrant { rejected: promised, .. }
         | PeerFrame::Registered { rejected: promised, .. } => check_slot_epochs(promised, slots),
-        PeerFrame::Recalled { promises, .. } => {
+        PeerFrame::Recalled { promises, replica_sets, .. } => {
+            values::check_known_sets(replica_sets, slots)?;
             let ranges = promises.iter().flat_map(|PromisedSlots { epoch, slots }| {
                 slots.iter().map(|range| RangeTerm { slots: *range, term: epoch.term })
             });

@@ -241,5 +241,5 @@ pub(super) fn gaps() -> PeerFrame {
 pub(super) fn recall() -> Vec<PeerFrame> {
     let slots = vec![SlotRange { first: Slot(3), last: SLOT }];
     let promises = vec![PromisedSlots { epoch: EPOCH, slots }];
-    vec![PeerFrame::Recall, PeerFrame::Recalled { promises, is_voter: true }]
+    vec![PeerFrame::Recall, PeerFrame::Recalled { promises, is_voter: true, replica_sets: vec![] }]
 }

@@ -80,14 +80,8 @@ impl Evidence {
             let leased_until = self.lease_deadlines.entry(known.set.epoch.owner).or_default();
             *leased_until = (now + u64::from(known.lease_remaining_ms)).max(*leased_until);
 
-            let loss = match known.tracks_losses {
-                true => registry.learn_loss(&known.set, known.loss_tracking.as_ref(), now),
-                false => None,
-            };
+            registry.learn_from_peer(known, now);
             for slot in known.slots.iter().flat_map(|range| range.iter()) {
-                registry.learn(slot, &known.set, loss.clone(), false);
-                registry.learn_wait(slot, &known.set, known.waited_ms, now);
-
                 let informed = self.informed.entry(slot).or_default();
                 if known.is_from_owner && !informed.contains(&from) {
                     informed.push(from);

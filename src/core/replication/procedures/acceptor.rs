@@ -76,7 +76,8 @@ impl<A: Application> Replication<A> {
         last.failed = cx.node.departures.recent_failures(cx.now);
         if prepare.live_hash.is_some() {
             last.omissions = Some(ClaimOmissions { same_live_nodes, is_unaffected });
-            last.replica_sets = self.known_sets(prepare.ranges, cx.now, cx.node);
+            let claimed = prepare.ranges.iter().flat_map(|range| range.slots.iter());
+            last.replica_sets = self.known_sets(claimed, cx.now, cx.node);
         }
         if !last.replica_sets.is_empty() {
             last.predecessors.clone_from(&cx.node.disk.predecessors);

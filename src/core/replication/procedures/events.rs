@@ -80,7 +80,7 @@ impl<A: Application> Replication<A> {
         self.claim_due_slots(cx);
 
         self.check_logs(cx);
-        self.learner_notices.tick(&self.slots, cx);
+        self.learner_notices.tick(&self.slots, &self.registrations, cx);
         self.repeat_revocations(cx);
         self.continue_catch_ups(cx);
         self.pull_snapshots(cx);
@@ -119,7 +119,9 @@ impl<A: Application> Replication<A> {
     }
 
     fn check_caught_up(&mut self, cx: &mut Context<'_, A>) {
-        if self.learner.check_caught_up(cx.node.me, &cx.node.cluster) {
+        // A node that is recalling confirms no replica set, not even to its own claim. The owners repeat their notices.
+        if !self.voter.is_recalling() && self.learner.check_caught_up(cx.node.me, &cx.node.cluster)
+        {
             A::on_node(NodeEvent::CaughtUp, cx);
         }
     }

@@ -2,9 +2,10 @@
 use super::each_promise;
 use crate::application::Application;
 use crate::message::Message;
-use crate::node::Context;
+use crate::mutant::{Rule, is_disabled};
+use crate::node::{Context, Node};
 use crate::replication::Replication;
-use orbweb_primitives::frames::Lane;
+use orbweb_primitives::frames::{KnownReplicaSet, Lane, SlotEpoch};
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::membership::PromisedSlots;
 
@@ -29,7 +30,8 @@ impl<A: Application> Replication<A> {
     /// Handles `Message::Recall`.
     pub fn handle_recall(&self, from: Incarnation, cx: &mut Context<'_, A>) {
         let (promises, is_voter) = (self.promises(), self.voter.may_vote());
-        cx.send(from, Lane::Control, Message::Recalled { promises, is_voter });
+        let replica_sets = self.known_sets(self.slots.iter().map(|it| it.id), cx.now, cx.node);
+        cx.send(from, Lane::Data, Message::Recalled { promises, is_voter, replica_sets });
     }
 
     /// Handles `Message::Recalled`.
@@ -37,6 +39,7 @@ impl<A: Application> Replication<A> {
         &mut self,
         from: Incarnation,
         promises: &[PromisedSlots],
+        replica_sets: &[KnownReplicaSet],
         is_voter: bool,
         cx: &mut Context<'_, A>,
     ) {
@@ -45,14 +48,32 @@ impl<A: Application> Replication<A> {
         }
         let promises = Vec::from_iter(each_promise(promises));
         self.handle_fenced(&promises, cx);
-
-        // This node may have a set from a replaced owner, or from its own disk. Together with that owner, it would
-        // convince a claimant that the set is the latest.
-        for promise in promises {
-            cx.node.registry.record_missed_epoch(promise.slot, promise.epoch);
+        if !is_disabled(Rule::RecallSets) {
+            update_sets(replica_sets, &promises, cx);
         }
 
         cx.node.disk.votes.record_change();
         self.voter.record_response(from, is_voter, cx.node.me, &cx.node.cluster);
+    }
+}
+
+/// This node may have a set from a replaced owner, or from its own disk. Together with that owner, it would convince a
+/// claimant that the set is the latest.
+fn update_sets<A: Application>(
+    sets: &[KnownReplicaSet],
+    promises: &[SlotEpoch],
+    cx: &mut Context<'_, A>,
+) {
+    let Node { registry, disk, .. } = &mut *cx.node;
+
+    // An earlier run may have acknowledged a set that no responder had got yet. Only a disk would still have that.
+    if disk.predecessors.is_empty() {
+        for promise in promises {
+            registry.record_missed_epoch(promise.slot, promise.epoch);
+        }
+    }
+
+    for known in sets {
+        registry.learn_from_peer(known, cx.now);
     }
 }

@@ -11,7 +11,7 @@ use crate::node::{Context, Node};
 use crate::replication::Replication;
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::frames::{
-    KnownReplicaSet, Lane, RangeTerm, Registration, ReplicaSet, SlotEpoch, ranges,
+    KnownReplicaSet, Lane, Registration, ReplicaSet, SlotEpoch, ranges,
 };
 use orbweb_primitives::ids::{Incarnation, Slot};
 use orbweb_primitives::time::Millis;
@@ -197,10 +197,10 @@ impl<A: Application> Replication<A> {
         cx.node.disk.votes.send::<A>(owner, Vote::Registered { number, rejected }, cx.out);
     }
 
-    /// The sets that this node knows for the slots of a claim.
+    /// The sets that this node knows for these slots.
     pub(super) fn known_sets(
         &self,
-        claimed: &[RangeTerm],
+        slots: impl Iterator<Item = Slot>,
         now: Millis,
         node: &Node<A>,
     ) -> Vec<KnownReplicaSet> {
@@ -209,7 +209,7 @@ impl<A: Application> Replication<A> {
             return Vec::new();
         }
 
-        let sets = claimed.iter().flat_map(|range| range.slots.iter()).filter_map(|slot| {
+        let sets = slots.filter_map(|slot| {
             let known = registry.get(slot)?;
             let waited_ms = registry.wait_to_send(slot, cluster, now);
             let is_from_owner = known.is_from_owner && !self.voter.is_recalling();

@@ -93,8 +93,8 @@ impl Ownership {
                 replication.handle_registered(from, number, &rejected, cx)
             }
             PeerFrame::Recall => replication.handle_recall(from, cx),
-            PeerFrame::Recalled { promises, is_voter } => {
-                replication.handle_recalled(from, &promises, is_voter, cx)
+            PeerFrame::Recalled { promises, is_voter, replica_sets } => {
+                replication.handle_recalled(from, &promises, &replica_sets, is_voter, cx)
             }
             PeerFrame::NodeLeaseRequest { number, slots } => {
                 replication.handle_lease_request(from, number, &slots, cx)

@@ -171,8 +171,8 @@ fn to_frame(message: MessageOf<Shared>) -> PeerFrame {
             PeerFrame::Registered { number, rejected }
         }
         ReplicationMessage::Recall => PeerFrame::Recall,
-        ReplicationMessage::Recalled { promises, is_voter } => {
-            PeerFrame::Recalled { promises, is_voter }
+        ReplicationMessage::Recalled { promises, is_voter, replica_sets } => {
+            PeerFrame::Recalled { promises, is_voter, replica_sets }
         }
         ReplicationMessage::LeaseRequest { number, slots } => {
             PeerFrame::NodeLeaseRequest { number, slots }
