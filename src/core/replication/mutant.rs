@@ -41,6 +41,8 @@ orbweb_primitives::rules! {
     TargetedOwnerAnnouncement = "targeted-owner-announcement",
     /// A response to a claim lists the live nodes unless the claimant sees the same ones.
     ListLiveNodes = "list-live-nodes",
+    /// The pull of a claim replaces the queued ones of earlier claims.
+    SupersedePulls = "supersede-pulls",
     /// An epoch includes the incarnation that claimed it.
     IncarnationInEpoch = "incarnation-in-epoch",
     /// A claimant doesn't count a node as missing while snapshots arrive from it.

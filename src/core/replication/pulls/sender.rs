@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{CANCEL_PULL, NO_CLAIM, PartId, PullId, has_expired, rank_of};
 use crate::message::{ForSlot, Measured, Message};
+use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
 use crate::replicated::{NextPart, Recipient, Replicated};
 use crate::slots::Slots;
@@ -96,8 +97,26 @@ impl<A: Replicated> ServedPulls<A> {
         if id.claim != NO_CLAIM && new.fits_one_part(slots, cx.now) {
             new.lane = Lane::Data;
         }
+        self.drop_superseded(&new);
         self.open.insert(key, new);
         self.send_parts(to, slots, cx);
+    }
+
+    /// Drops the queued pulls of earlier claims of the same node and slots. A claimant that loses again and again would
+    /// otherwise wait for a copy for each of its attempts.
+    fn drop_superseded(&mut self, new: &ServedPull<A>) {
+        if is_disabled(Rule::SupersedePulls) {
+            return;
+        }
+
+        let (node, slots) = (new.to.node, BTreeSet::from_iter(&new.all_slots));
+        let is_superseded = |_: &_, old: &mut ServedPull<A>| {
+            let is_earlier_claim = old.id.claim != NO_CLAIM && old.id.claim < new.id.claim;
+            is_earlier_claim
+                && old.sent == 0
+                && old.all_slots.iter().all(|slot| slots.contains(slot))
+        };
+        self.open.extract_if((node, 0)..=(node, u64::MAX), is_superseded).for_each(drop);
     }
 
     /// Records the acknowledgement of a part, and sends more.
