@@ -77,6 +77,8 @@ orbweb_primitives::rules! {
     MajorityKnowsSet = "majority-knows-set",
     /// A node that is new, or has lost its votes, recalls the members' promises before it registers a set.
     RecallPromises = "recall-promises",
+    /// A new node does so again when it has become a member.
+    RecallAsMember = "recall-as-member",
     /// It then confirms no outdated replica set: it adopts the members' sets, and without a disk doubts older ones.
     RecallSets = "recall-sets",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.

@@ -4,6 +4,8 @@
 //! that node may have restarted without a disk, or another one may have taken its place. So such a node first *recalls*
 //! the promises, from so many members that each earlier majority includes one of them. Viewstamped Replication recovers
 //! a replica in the same way.
+//!
+//! A new node recalls again when it has become a member, because the earlier members could form majorities until then.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backoff::Backoff;
@@ -23,6 +25,10 @@ pub(crate) struct Voter {
     recall: Option<Recall>,
     /// Whether it was in all member sets at the last change. `None` until it has known any.
     was_member: Option<bool>,
+    /// The last member sets that didn't include it.
+    former_sets: Vec<Names>,
+    /// Whether it has restored the votes of an earlier run.
+    has_stored_votes: bool,
 }
 
 /// The responses so far.
@@ -62,10 +68,15 @@ impl Voter {
         let is_member = sets.iter().all(|set| set.contains(&name));
         let lacks_promises = match self.was_member.replace(is_member) {
             None => !is_member || !has_stored_votes,
-            Some(was_member) => was_member && !is_member,
+            Some(false) if is_disabled(Rule::RecallAsMember) => false,
+            Some(was_member) => was_member != is_member,
         };
         if lacks_promises {
             self.recall = Some(Recall::default());
+        }
+        self.has_stored_votes = has_stored_votes;
+        if !is_member {
+            self.former_sets = sets.iter().filter(|set| !set.contains(&name)).cloned().collect();
         }
 
         // Older nodes can't respond.
@@ -118,7 +129,16 @@ impl Voter {
         let Some((sets, name)) = cluster.memberships.as_ref().zip(name_of(me, cluster)) else {
             return;
         };
-        self.recall.take_if(|recall| sets.iter().all(|set| recall.covers(set, name)));
+
+        // Unless it may have lost votes of its own, it lacks only what the sets without it have promised. The other
+        // sets may have a member that is away.
+        let former = &self.former_sets;
+        let lacks_only_former =
+            !former.is_empty() && (self.has_stored_votes || self.was_member == Some(true));
+        self.recall.take_if(|recall| {
+            let covers = |set| recall.covers(set, name);
+            sets.iter().all(covers) || lacks_only_former && former.iter().all(covers)
+        });
     }
 }
 
@@ -181,6 +201,28 @@ mod tests {
     }
 
     #[test]
+    fn a_node_recalls_again_when_it_has_become_a_member() {
+        let respond = |voter: &mut Voter, node, members: &[u128]| {
+            voter.record_response(Incarnation(node), true, ME, &cluster(members));
+            voter.may_vote()
+        };
+        let new_member = |former: &[u128], members: &[u128]| {
+            let mut voter = Voter::default();
+            voter.set_cluster(ME, &cluster(former), false);
+            assert!(former.iter().any(|node| respond(&mut voter, *node, former)));
+            voter.set_cluster(ME, &cluster(members), false);
+            voter
+        };
+
+        let mut voter = new_member(&[2, 3, 4], &[1, 2, 3]);
+        assert!(!respond(&mut voter, 2, &[1, 2, 3]), "3 and 4 may have made promises since");
+        assert!(respond(&mut voter, 3, &[1, 2, 3]));
+
+        let mut voter = new_member(&[2], &[1, 2, 3]);
+        assert!(respond(&mut voter, 2, &[1, 2, 3]), "3 was in no majority");
+    }
+
+    #[test]
     fn stored_votes_count_only_while_the_node_has_stayed_a_member() {
         let mut voter = Voter::default();
         voter.set_cluster(ME, &cluster(&[1, 2, 3]), true);
@@ -190,6 +232,20 @@ mod tests {
         voter.set_cluster(ME, &replaced, true);
         assert_eq!(voter.due_requests(ME, &replaced, Millis(0)), [2, 3, 4].map(Incarnation));
         assert_eq!(voter.due_requests(ME, &replaced, Millis(1)), []);
+    }
+
+    #[test]
+    fn a_node_with_stored_votes_recalls_only_from_the_sets_without_it() {
+        let sets = [cluster(&[1, 2, 3]), cluster(&[3])].map(|it| it.memberships.unwrap());
+        let memberships = Some(sets.into_iter().flatten().collect());
+        let joint = ClusterState { memberships, ..cluster(&[]) };
+
+        for has_stored_votes in [true, false] {
+            let mut voter = Voter::default();
+            voter.set_cluster(ME, &joint, has_stored_votes);
+            voter.record_response(Incarnation(3), true, ME, &joint);
+            assert_eq!(voter.may_vote(), has_stored_votes);
+        }
     }
 
     #[test]
