@@ -331,7 +331,7 @@ impl World {
         if self.has_faults { self.run_clients(node) } else { Ok(()) }
     }
 
-    /// Real gossip tells a new node about all members at once. With faults, it discovers them one by one, which is
+    /// With real gossip, a new node learns all members at once. With faults, it discovers them one by one, which is
     /// harder: it may join before it has copied a large slot, and that slot then waits for the copy.
     fn receive_heartbeat(&mut self, node: usize, heartbeat: Heartbeat) {
         let is_first = self.hosts[node].as_ref().is_some_and(|it| it.gossip.knows_no_peer());

@@ -18,7 +18,7 @@ const VACATED_MAX: usize = 64;
 /// How long the address of a member is dialed, unless a quorum counts it.
 pub const DIAL_TTL_MS: u64 = 3_600_000;
 
-/// What the absence of a member means for the cluster.
+/// The effect of a member's absence on the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Absence {
     /// It was `up`, and disappeared without a drain. The status reports it.

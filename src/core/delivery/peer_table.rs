@@ -16,7 +16,7 @@ mod tests;
 
 /// The state that a user of the table keeps for one node.
 pub trait Peer {
-    /// What the channel carries.
+    /// The messages on the channel.
     type Message: ChannelMessage;
     /// A time of the user's clock.
     type Time: Copy + Sub<Output = Duration>;

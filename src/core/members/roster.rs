@@ -38,7 +38,7 @@ pub struct Timeouts {
     pub gone: Duration,
 }
 
-/// What membership reports at one moment.
+/// The report of membership at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct Observation<'a> {
     /// The runs that it lists.

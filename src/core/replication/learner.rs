@@ -137,8 +137,8 @@ impl LearnerNotices {
     }
 }
 
-/// Whether a learner has got the replica sets from this node, if it needs them. Its claim needs a majority that has, and
-/// ends this node's attempts to send them. Without them, its slots would wait for every missing member.
+/// Whether a learner has got the replica sets from this node, if it needs them. Its claim needs a majority that
+/// knows them, and this node sends none after it has lost a slot. That slot would then wait for every missing member.
 fn knows_sets<A: Replicated>(
     learner: Incarnation,
     registrations: &Registrations,

@@ -130,8 +130,8 @@ impl Voter {
             return;
         };
 
-        // Unless it may have lost votes of its own, it lacks only what the sets without it have promised. The other
-        // sets may have a member that is away.
+        // A node that has kept its votes lacks only the promises that were made without it. So it need not cover the
+        // sets that include it, which may be impossible while another member is away.
         let former = &self.former_sets;
         let lacks_only_former =
             !former.is_empty() && (self.has_stored_votes || self.was_member == Some(true));

@@ -126,7 +126,7 @@ impl<A: Application> Replication<A> {
         let mut dropped = std::mem::take(&mut cx.node.pending.dropped);
         dropped.retain(|&slot| self.slots[slot].follower().is_some_and(FollowerState::has_dropped));
         for &slot in &dropped {
-            // No owner asks any other node, which would repeat this forever.
+            // An owner sends snapshots only to designated replicas, so any other node would repeat this forever.
             let is_needed = cx.node.cluster.is_designated_replica(cx.node.me, slot);
             if is_needed && !is_disabled(Rule::RepeatRevocations) {
                 self.slots[slot].revoke_snapshot(cx.node);

@@ -132,7 +132,7 @@ impl<A: Replicated> SlotState<A> {
         }
     }
 
-    /// Tells the owner that this follower has dropped data.
+    /// Notifies the owner that this follower has dropped data.
     pub(crate) fn revoke_snapshot(&self, node: &mut Node<A>) {
         let follower = self.follower().expect("only a follower has a snapshot");
         node.replies.ack(self.promised.owner, self.empty_ack(follower.from));
