@@ -105,6 +105,8 @@ pub struct Mesh {
     pub scripts: Vec<(Incarnation, ScriptJob)>,
     /// Nodes that may exit.
     pub drained: Vec<Incarnation>,
+    /// The joining nodes that have reported that they may enter the view.
+    pub caught_up: BTreeSet<Incarnation>,
     /// Nodes to which owners sent publications.
     pub delivery_targets: Vec<Incarnation>,
     /// Nodes that were notified of a new owner.
@@ -150,6 +152,7 @@ impl Mesh {
             webhook_batches: vec![],
             scripts: vec![],
             drained: vec![],
+            caught_up: BTreeSet::new(),
             delivery_targets: vec![],
             announced_to: vec![],
             copies: config.settings.copies,
@@ -251,6 +254,7 @@ impl Mesh {
             Action::DispatchWebhooks(batch) => self.webhook_batches.push((node, batch)),
             Action::RunScript(job) => self.scripts.push((node, job)),
             Action::Drained => self.drained.push(node),
+            Action::CaughtUp => drop(self.caught_up.insert(node)),
             _ => {}
         }
     }

@@ -45,6 +45,13 @@ impl Voter {
         self.recall.is_some()
     }
 
+    /// Whether a live member has yet to respond to the recall. The others may never: if all nodes have restarted under
+    /// new names, the members change only after they have joined.
+    pub(crate) fn awaits_response(&self, me: Incarnation, cluster: &ClusterState) -> bool {
+        let Some(Recall { responders, .. }) = &self.recall else { return false };
+        other_live_members(me, cluster).any(|(_, name)| !responders.contains(&name))
+    }
+
     /// Whether this node is known to have all promises that its vote stands for.
     pub(crate) fn may_vote(&self) -> bool {
         self.was_member.is_some() && !self.is_recalling()
@@ -97,11 +104,9 @@ impl Voter {
         retries.retain(|node, _| cluster.is_live(*node));
 
         let mut due = Vec::new();
-        for (&node, name) in cluster.names.iter().filter(|(node, _)| **node != me) {
-            let name = NameHash::of(name);
-            let is_member = cluster.memberships.iter().flatten().any(|set| set.contains(&name));
+        for (node, name) in other_live_members(me, cluster) {
             let retry = retries.entry(node).or_default();
-            if is_member && !voters.contains(&name) && retry.is_due(now) {
+            if !voters.contains(&name) && retry.is_due(now) {
                 retry.double(now, RECALL_RETRY_MS);
                 due.push(node);
             }
@@ -150,6 +155,16 @@ impl Recall {
             set.iter().all(|name| *name == me || self.responders.contains(name));
         !is_majority(&unknown, set) || have_all_responded
     }
+}
+
+fn other_live_members(
+    me: Incarnation,
+    cluster: &ClusterState,
+) -> impl Iterator<Item = (Incarnation, NameHash)> {
+    let is_member =
+        |name: &NameHash| cluster.memberships.iter().flatten().any(|set| set.contains(name));
+    let live = cluster.names.iter().map(|(node, name)| (*node, NameHash::of(name)));
+    live.filter(move |(node, name)| *node != me && is_member(name))
 }
 
 fn name_of(node: Incarnation, cluster: &ClusterState) -> Option<NameHash> {
@@ -246,6 +261,16 @@ mod tests {
             voter.record_response(Incarnation(3), true, ME, &joint);
             assert_eq!(voter.may_vote(), has_stored_votes);
         }
+    }
+
+    #[test]
+    fn a_node_awaits_no_response_of_a_member_that_is_not_live() {
+        let (mut voter, cluster) = (Voter::default(), cluster(&[2, 6, 7]));
+        voter.set_cluster(ME, &cluster, true);
+        assert!(voter.awaits_response(ME, &cluster));
+
+        voter.record_response(Incarnation(2), true, ME, &cluster);
+        assert!(!voter.awaits_response(ME, &cluster) && !voter.may_vote());
     }
 
     #[test]

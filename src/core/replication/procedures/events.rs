@@ -120,8 +120,8 @@ impl<A: Application> Replication<A> {
 
     fn check_caught_up(&mut self, cx: &mut Context<'_, A>) {
         // A node that is recalling confirms no replica set, not even to its own claim. The owners repeat their notices.
-        if !self.voter.is_recalling() && self.learner.check_caught_up(cx.node.me, &cx.node.cluster)
-        {
+        let Node { me, cluster, .. } = &*cx.node;
+        if !self.voter.awaits_response(*me, cluster) && self.learner.check_caught_up(*me, cluster) {
             A::on_node(NodeEvent::CaughtUp, cx);
         }
     }

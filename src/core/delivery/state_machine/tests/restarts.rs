@@ -177,6 +177,21 @@ fn a_leaving_node_stays_until_the_others_have_a_majority_without_it() {
     assert_eq!(cluster.mesh.drained, [leaving]);
 }
 
+/// The members change only when all of them are in the view.
+#[test]
+fn nodes_that_all_have_new_names_join_the_first_of_them() {
+    let nodes @ [first, second, third] = [1, 2, 3].map(Incarnation);
+    let mut mesh =
+        Mesh::start(&nodes, MeshConfig { settings: SETTINGS, options: OPTIONS, tick_ms: 20 });
+    mesh.stable_membership = Some([7, 8, 9].map(Incarnation).into());
+
+    let state =
+        ClusterState { serving: Serving::No, ..mesh.cluster_state(&[first], &[second, third]) };
+    mesh.set_cluster_state(&nodes, &state);
+    mesh.run(1_000);
+    assert_eq!(mesh.caught_up, [second, third].into());
+}
+
 /// The last node takes one write and crashes. The node that it had replicated to starts first.
 #[test]
 fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another() {
