@@ -40,8 +40,9 @@ pub struct StateMachine {
     drained: bool,
     /// Counts publications while channel statistics are being collected.
     publication_counter: Option<Box<PublicationCounter>>,
-    /// `out` and `loopback` are empty between events. They are kept to reuse their allocations.
-    out: Output,
+    /// `out` and `loopback` are empty between events. They are kept to reuse their allocations. Each event takes `out`
+    /// and puts it back, which for a box moves one word.
+    out: Option<Box<Output>>,
     /// Frames from this node to itself.
     loopback: VecDeque<PeerFrame>,
 }
@@ -70,7 +71,7 @@ impl StateMachine {
             leaving: false,
             drained: false,
             publication_counter: None,
-            out: Output::default(),
+            out: None,
             loopback: VecDeque::new(),
         }
     }
@@ -80,7 +81,7 @@ impl StateMachine {
         if self.ownership.is_closed() {
             return;
         }
-        let (slots, mut out) = (self.slots, std::mem::take(&mut self.out));
+        let (slots, mut out) = (self.slots, self.out.take().unwrap_or_default());
         let is_tick = matches!(event, Event::Tick);
         let may_advance = Fanout::may_advance(&event);
         match event {
@@ -167,7 +168,7 @@ impl StateMachine {
         }
         out.frames.shrink_to(FRAME_BUFFER_CAPACITY);
         self.loopback.shrink_to(FRAME_BUFFER_CAPACITY);
-        self.out = out;
+        self.out = Some(out);
         if self.ownership.needs_disk_write() {
             actions.push(Action::SyncJournal);
         }
@@ -182,10 +183,10 @@ impl StateMachine {
         if self.ownership.is_closed() {
             return;
         }
-        let mut out = std::mem::take(&mut self.out);
+        let mut out = self.out.take().unwrap_or_default();
         self.handle_request(request, now, &mut out, actions);
         self.flush(&mut out, now, actions);
-        self.out = out;
+        self.out = Some(out);
     }
 
     /// Call this before [`Event::ScriptFinished`]. If that event could take long, returns the work that another thread must
@@ -293,13 +294,19 @@ impl StateMachine {
             if !out.claim_events.is_empty() {
                 actions.extend(out.claim_events.drain(..).map(Action::LogClaim));
             }
-            actions.extend(out.webhook_batches.drain(..).map(Action::DispatchWebhooks));
+            if !out.webhook_batches.is_empty() {
+                actions.extend(out.webhook_batches.drain(..).map(Action::DispatchWebhooks));
+            }
             if !out.scripts.is_empty() {
                 actions.extend(out.scripts.drain(..).map(Action::RunScript));
             }
             if !out.expired_keys.is_empty() {
                 actions.push(Action::KeysExpired(std::mem::take(&mut out.expired_keys)));
             }
+            if out.frames.is_empty() && self.loopback.is_empty() {
+                return;
+            }
+
             for mut outgoing in out.frames.drain(..) {
                 let len = outgoing.to.len();
                 outgoing.to.retain(|node| *node != self.me);
@@ -378,6 +385,7 @@ impl StateMachine {
     }
 
     /// Whether a channel search or the catch-up of a replica is in progress. [`Event::Continue`] and ticks advance them.
+    #[inline]
     pub fn has_background_work(&self) -> bool {
         (!self.router.searches.is_empty() || self.ownership.has_catch_ups())
             && !self.ownership.is_closed()

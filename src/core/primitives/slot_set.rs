@@ -21,6 +21,7 @@ pub struct SlotSet {
 
 impl SlotSet {
     /// Adds a slot. The bitmap grows up to the highest slot that was ever added.
+    #[inline]
     pub fn insert(&mut self, slot: Slot) {
         let word = slot.index() / WORD_BITS;
         if word >= self.words.len() {
@@ -59,6 +60,7 @@ impl SlotSet {
     }
 
     /// Whether the set is empty.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.index.iter().all(|bits| *bits == 0)
     }

@@ -143,6 +143,7 @@ impl Ownership {
     }
 
     /// Whether changes that have waited for snapshots are yet to be applied.
+    #[inline]
     pub fn has_catch_ups(&self) -> bool {
         self.replication.has_catch_ups()
     }

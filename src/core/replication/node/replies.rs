@@ -50,10 +50,10 @@ impl PendingReplies {
 
         // `Fenced` goes first. Otherwise an owner would count the acknowledgements as coming from a node that still
         // accepts its epoch.
-        for (owner, slots) in std::mem::take(&mut self.fenced) {
+        while let Some((owner, slots)) = self.fenced.pop_first() {
             A::send(out, &[owner], Lane::Control, Message::Fenced(slots));
         }
-        for (owner, acks) in std::mem::take(&mut self.acks) {
+        while let Some((owner, acks)) = self.acks.pop_first() {
             if !acks.is_empty() {
                 A::send(out, &[owner], Lane::Control, Message::Replicated(acks));
             }

@@ -87,6 +87,7 @@ impl Application for Shared {
                 }
             }
             NodeEvent::CaughtUp => cx.out.caught_up = true,
+            NodeEvent::Flushing if cx.node.app.redirects.is_empty() => {}
             NodeEvent::Flushing => {
                 for (requester, frame) in std::mem::take(&mut cx.node.app.redirects) {
                     cx.out.send(requester, Lane::Data, frame);

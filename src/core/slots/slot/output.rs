@@ -37,13 +37,13 @@ pub struct Output {
 impl Output {
     /// Sends a frame to one node.
     pub fn send(&mut self, to: Incarnation, lane: Lane, frame: PeerFrame) {
-        self.frames.push(OutgoingFrame { to: [to].into_iter().collect(), lane, frame });
+        self.frames.push(OutgoingFrame { to: RequesterNodes::from_slice(&[to]), lane, frame });
     }
 
     /// Sends a frame to several nodes. Does nothing if there are none.
     pub fn send_all(&mut self, to: &[Incarnation], lane: Lane, frame: PeerFrame) {
         if !to.is_empty() {
-            self.frames.push(OutgoingFrame { to: to.iter().copied().collect(), lane, frame });
+            self.frames.push(OutgoingFrame { to: RequesterNodes::from_slice(to), lane, frame });
         }
     }
 }
