@@ -19,10 +19,13 @@
 //!     │                    │                        │
 //!     │                    └── promises a higher ───┘
 //!     ▼                        epoch: Idle again
-//!   Follower, when an owner sends it changes
+//!   Follower, when an owner sends it changes. It claims as from Idle.
 //! ```
 //!
 //! A node rejects everything from a lower epoch, and tells the sender so. That *fences* a former owner.
+//!
+//! With `partition = "majority"`, the cluster has an *agreed membership*: all nodes count a majority of the same members.
+//! Otherwise each side of a partition may go on alone.
 //!
 //! # Becoming the owner
 //!
@@ -80,9 +83,11 @@
 //! # Moving a slot
 //!
 //! A slot moves after its copy. A joining node follows the owners before it enters the view (`learner.rs`). A leaving
-//! owner keeps serving until its successor is a full replica (`handovers.rs`). No node drops a replica because the ring has
-//! changed: it reports the replica to the owner, until that and its followers have all of it (`procedures/orphans.rs`).
-//! The same report reunites the data of a partition's sides.
+//! owner keeps serving until its successor is a full replica: that is the *handover* of its role (`handovers.rs`).
+//!
+//! No node drops a replica because the ring has changed. It reports the replica to the owner, until that and its followers
+//! have all of it: that is the *handoff* of its data (`procedures/orphans.rs`). The same report reunites the data of a
+//! partition's sides.
 //!
 //! # Restarts and lost messages
 //!
@@ -90,7 +95,7 @@
 //! disk proves it (`procedures/disk.rs`). Otherwise it recalls the members' promises before it votes (`voter.rs`).
 //!
 //! Any message may be lost, so each is retried. But a node sends nothing large again until a probe shows that it is no
-//! longer in transit (`transit.rs`). `timeouts.rs` has all durations.
+//! longer in transit (`transit.rs`). `timeouts.rs` has all timeouts and intervals.
 //!
 //! # The files
 //!
