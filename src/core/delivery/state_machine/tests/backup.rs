@@ -127,7 +127,7 @@ fn a_backup_gets_the_values_of_one_moment_or_learns_that_they_have_changed() {
         mesh.request(node, set(name, 1));
     }
     assert!(!before.values_changed && mesh.page(node, from.clone(), false) == before);
-    mesh.run(70_000);
+    mesh.idle(70_000);
     assert!(mesh.page(node, from, false).values_changed);
 }
 

@@ -242,7 +242,7 @@ fn a_revocation_reaches_connections_and_survives_owner_changes_until_it_expires(
     assert_eq!(mesh.connect_and_get_revoked(requester, 2), [revoked()]);
     mesh.disconnect(requester, 2);
     // The record's other data expires with the session, whose TTL is much shorter.
-    mesh.run(3 * SESSIONS.ttl_ms);
+    mesh.idle(3 * SESSIONS.ttl_ms);
     assert_eq!(mesh.connect_and_get_revoked(follower, 3), [revoked()]);
     mesh.now += HOUR_MS;
     mesh.run(10_000);

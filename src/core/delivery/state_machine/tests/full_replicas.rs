@@ -89,7 +89,7 @@ fn drop_the_replica(mesh: &mut Mesh, drop_if: fn(&PeerFrame) -> bool) {
 
     let deadline = mesh.now + 2 * orbweb_values::table::STALE_VALUES_MS;
     while has_lock(mesh, follower) && mesh.now < deadline {
-        mesh.run(20);
+        mesh.idle(200);
     }
     assert!(!has_lock(mesh, follower));
 }

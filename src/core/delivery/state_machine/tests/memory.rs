@@ -142,7 +142,7 @@ fn presence_counts_toward_the_memory_limit() {
 fn nodes_accept_writes_again_once_enough_data_has_expired() {
     let (mut mesh, accepted) = Mesh::full();
     assert_eq!(mesh.fill(accepted), Err(ErrorCode::NoMemory));
-    mesh.run(OPTIONS.history_ttl_ms + 2_000);
+    mesh.idle(OPTIONS.history_ttl_ms + 2_000);
     assert_eq!(mesh.fill(accepted), Ok(()));
 }
 
@@ -237,7 +237,7 @@ fn a_follower_that_never_learns_of_a_commit_frees_the_payload_when_it_expires() 
         mesh.request(owner, RequestKind::Operation(OperationBody::Publish { message, key: None }));
     assert!(matches!(reply, Reply::Published { .. }), "{reply:?}");
     assert!(payload.strong_count() > 0);
-    mesh.run(OPTIONS.history_ttl_ms + 10_000);
+    mesh.idle(OPTIONS.history_ttl_ms + 10_000);
     assert_eq!(payload.strong_count(), 0);
 }
 

@@ -396,7 +396,7 @@ fn lock_survives_on_substitute(misses_set: bool) {
     if !misses_set {
         mesh.release_replicas(substitute);
     }
-    mesh.run(2 * RECORD_TTL_MIN_MS);
+    mesh.idle(2 * RECORD_TTL_MIN_MS);
     mesh.drop_if = |_| false;
     run_without(&mut mesh, &[owner, follower], 6_000);
     assert_eq!(lock_holder(mesh.request(substitute, read())), Some("b".into()));
@@ -473,7 +473,7 @@ fn nodes_forget_the_operations_of_a_requester_that_is_gone() {
         slot_data.map(|slot_data| slot_data.expect("values").applied().last(requester) > 0)
     };
     mesh.kill(requester);
-    mesh.run(70_000);
+    mesh.idle(70_000);
     assert_eq!(remembered(&mesh), [true; 2], "it may be cut off, and retry its requests");
     mesh.run(10_000);
     assert_eq!(remembered(&mesh), [false; 2]);

@@ -116,7 +116,7 @@ fn the_start_of_a_subscription_stays_until_it_ends() {
     };
     assert_eq!(subscribe(&mut mesh, first), Some(first));
     mesh.kill(owner);
-    mesh.run(60_000);
+    mesh.idle(60_000);
     assert_eq!(subscribe(&mut mesh, second), Some(first));
     change(&mut mesh, requester, UserChange::Unsubscribe(news()));
     assert_eq!(subscribe(&mut mesh, second), Some(second));
