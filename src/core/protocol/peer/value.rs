@@ -208,6 +208,21 @@ impl ValuesSnapshot {
         self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).chain(deltas).sum()
     }
 
+    /// Makes it this much older: it then sets the same deadlines when it is applied that much later. A TTL may reach 0.
+    pub fn age(&mut self, ms: u64) {
+        let values = self.values.iter_mut().filter_map(|it| it.value.as_mut()?.ttl_ms.as_mut());
+        let deltas = self.deltas.iter_mut().filter_map(|delta| match delta {
+            ValueDelta::Update { ttl_ms, .. }
+            | ValueDelta::Patch { ttl_ms, .. }
+            | ValueDelta::Members { ttl_ms, .. } => ttl_ms.as_mut(),
+            ValueDelta::Remove { .. } | ValueDelta::FlushSpace { .. } => None,
+        });
+
+        for ttl_ms in values.chain(deltas) {
+            *ttl_ms = ttl_ms.saturating_sub(ms);
+        }
+    }
+
     /// The number of keys and members that it writes, but at least 1.
     pub fn entry_count(&self) -> usize {
         let count = |delta: &ValueDelta| match delta {

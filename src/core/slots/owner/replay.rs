@@ -373,7 +373,8 @@ impl RecoveredState {
         self.slots.entry(slot).or_insert_with(|| ReplayedSlot::new(is_intact))
     }
 
-    fn now(&self) -> Millis {
+    /// The time of the last record, on the clock of the recovered data.
+    pub fn now(&self) -> Millis {
         TIME_ORIGIN + self.cluster_time_ms
     }
 

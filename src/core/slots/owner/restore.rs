@@ -132,10 +132,8 @@ impl DiskState<'_> {
 
 /// Shortens the TTLs of a part's values. Those that reach 0 stay until their owner logs their removal.
 fn age_values(mut part: SlotSnapshot, ms: u64) -> SlotSnapshot {
-    let table = part.extensions.as_mut().and_then(|extensions| extensions.values.as_mut());
-    let entries = table.into_iter().flat_map(|table| &mut table.values);
-    for ttl_ms in entries.filter_map(|entry| entry.value.as_mut()?.ttl_ms.as_mut()) {
-        *ttl_ms = ttl_ms.saturating_sub(ms);
+    if let Some(table) = part.extensions.as_mut().and_then(|it| it.values.as_mut()) {
+        table.age(ms);
     }
     part
 }

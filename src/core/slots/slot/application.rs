@@ -110,7 +110,7 @@ impl Application for Shared {
         cx: &mut SlotContext<'_>,
     ) -> bool {
         let mut slot = FollowedSlot::borrowed(slot);
-        slot.apply_buffered(None, cx.node);
+        slot.apply_buffered(None, cx);
         !slot.data().is_some_and(|data| data.values.is_catching_up())
     }
 

@@ -201,7 +201,7 @@ impl FollowedSlot<'_> {
                 }
                 _ => 0,
             };
-            self.apply_buffered(Some(changes.iter().map(entry_count).sum()), cx.node);
+            self.apply_buffered(Some(changes.iter().map(entry_count).sum()), cx);
 
             let bytes_max = self.buffered_bytes_max(&cx.node.app.memory.usage);
             update(self.replica, &mut cx.node.app.memory.usage, |data| {

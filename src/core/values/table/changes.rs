@@ -158,8 +158,12 @@ impl ValueTable {
     }
 
     /// Applies the buffered changes that continue the table, until they have written this many keys and members. Passes
-    /// each to `applied`.
-    pub fn apply_buffered(&mut self, mut entries: usize, mut applied: impl FnMut(TableChange)) {
+    /// each to `applied`, with the time at which it has arrived.
+    pub fn apply_buffered(
+        &mut self,
+        mut entries: usize,
+        mut applied: impl FnMut(TableChange, Millis),
+    ) {
         let Some(mut buffered) = self.buffered.take() else { return };
         while let Some((change, at)) = buffered.front() {
             let is_applied = entries > 0 && self.try_apply(change, *at);
@@ -167,11 +171,11 @@ impl ValueTable {
                 self.buffered = Some(buffered);
                 return;
             }
-            if let Some((change, _)) = buffered.pop().filter(|_| is_applied) {
+            if let Some((change, at)) = buffered.pop().filter(|_| is_applied) {
                 if let TableChange::Values(values, ..) = &change {
                     entries = entries.saturating_sub(values.entry_count());
                 }
-                applied(change);
+                applied(change, at);
             }
         }
     }

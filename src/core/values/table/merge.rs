@@ -64,7 +64,7 @@ impl ValueTable {
 
     /// Applies buffered changes with about this many entries. Only a follower applies the others in later steps.
     fn continue_after_merge(&mut self, entries: usize, now: Millis) {
-        self.apply_buffered(entries, drop);
+        self.apply_buffered(entries, |_, _| {});
         self.touched_at = now;
     }
 

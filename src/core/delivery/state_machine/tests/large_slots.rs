@@ -400,3 +400,31 @@ fn the_disk_has_the_writes_that_are_made_during_a_compaction() {
     }
     assert!(batches.len() > 4 && batches.iter().all(|bytes| *bytes < 1 << 20), "{batches:?}");
 }
+
+/// The follower gets only the changes that it has missed. They have the TTLs that their owner has set.
+#[test]
+fn a_change_that_a_replica_gets_late_expires_on_its_disk_in_time() {
+    let mut mesh = Mesh::new();
+    let (nodes @ [owner, follower, spare], mut disks) = (mesh.roles(), Disks::attach(&mut mesh));
+    mesh.fill_slot(owner, SIZES[0]);
+    disks.sync(&mut mesh);
+
+    mesh.partitioned = vec![follower];
+    mesh.set_view_on(&[owner, spare], &[owner, spare], &[]);
+    let lock = ValueStep::new(key("lock"), ValueEdit::Set("a".into(), Ttl::Ms(60_000)));
+    mesh.request(owner, run([lock]));
+    let expires_at = mesh.now + 60_000;
+    mesh.idle(10_000);
+
+    mesh.partitioned.clear();
+    mesh.set_view(&nodes);
+    for _ in 0..20 {
+        mesh.run(100);
+        disks.sync(&mut mesh);
+    }
+
+    let on_disk = disks.read(follower);
+    let entries = on_disk.slot_data().flat_map(|(_, it)| it.values.snapshot_entries(on_disk.now()));
+    let ttl_ms = entries.filter_map(|entry| entry.value?.ttl_ms).max().expect("the lock");
+    assert!((mesh.now + ttl_ms).abs_diff(expires_at) <= 100, "{ttl_ms} ms are left");
+}

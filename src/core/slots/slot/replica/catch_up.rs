@@ -7,7 +7,7 @@ use super::{AnySlot, update};
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::follower::FollowedSlot;
 use crate::slot::journal::Journal;
-use crate::slot::node_state::NodeState;
+use crate::slot::node_state::{NodeState, SlotContext};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
     Change, KnownTable, RecentChange, SlotSnapshot, TableChange, TablePart,
@@ -76,13 +76,18 @@ impl AnySlot<'_> {
                 (TablePart::Changes(changes), _) => {
                     for RecentChange { change, age_ms } in changes {
                         if data.values.try_apply(&change, now - age_ms) {
-                            node.app.journal.append_late_change(slot, change, &mut node.disk);
+                            node.app.journal.append_late_change(
+                                slot,
+                                change,
+                                age_ms,
+                                &mut node.disk,
+                            );
                         }
                     }
                     CatchUp::Continues
                 }
                 (TablePart::Omitted(version), Some(epoch)) => {
-                    data.values.apply_buffered(0, drop);
+                    data.values.apply_buffered(0, |_, _| {});
                     match data.values.includes(KnownTable { epoch, version }, owner != node.me) {
                         true => CatchUp::Complete,
                         false => CatchUp::Incomplete,
@@ -101,14 +106,19 @@ impl AnySlot<'_> {
 
 impl FollowedSlot<'_> {
     /// Applies a follower's buffered changes with about this many keys and members; `None` = those of one step.
-    pub(in crate::slot) fn apply_buffered(&mut self, entries: Option<usize>, node: &mut NodeState) {
+    pub(in crate::slot) fn apply_buffered(
+        &mut self,
+        entries: Option<usize>,
+        cx: &mut SlotContext<'_>,
+    ) {
+        let (now, node) = (cx.now, &mut *cx.node);
         let committed = self.follower.committed();
         let (slot, epoch) = (self.id, self.epoch);
         update(self.replica, &mut node.app.memory.usage, |data| {
             let Some(table) = data.values.existing_mut() else { return };
             let entries = entries.unwrap_or(table.step_entries());
-            table.apply_buffered(entries, |change| {
-                node.app.journal.append_late_change(slot, change, &mut node.disk)
+            table.apply_buffered(entries, |change, at| {
+                node.app.journal.append_late_change(slot, change, now.since(at), &mut node.disk)
             });
             let index = table.last_index(epoch);
             if (1..=committed).contains(&index) {
@@ -120,7 +130,14 @@ impl FollowedSlot<'_> {
 
 impl Journal {
     /// A replay applies changes only in the order of the disk. So one that had to wait for others is appended again.
-    fn append_late_change(&mut self, slot: Slot, change: TableChange, disk: &mut Disk) {
+    /// Its TTLs then count from the time of that record, and must not include the `age_ms` that have passed.
+    fn append_late_change(
+        &mut self,
+        slot: Slot,
+        change: TableChange,
+        age_ms: u64,
+        disk: &mut Disk,
+    ) {
         if !self.enabled || is_disabled(Rule::JournalLateChanges) {
             return;
         }
@@ -129,10 +146,11 @@ impl Journal {
             TableChange::TakeOver(epoch, base) => {
                 (Stamp { epoch, index: 1 }, Change::TakeOverValues { epoch, base })
             }
-            TableChange::Values(change, lowest_pending, link) => (
-                Stamp { epoch: change.epoch, index: link.index },
-                Change::Values { change, lowest_pending, link: Some(link) },
-            ),
+            TableChange::Values(mut change, lowest_pending, link) => {
+                Arc::make_mut(&mut change).age(age_ms);
+                let stamp = Stamp { epoch: change.epoch, index: link.index };
+                (stamp, Change::Values { change, lowest_pending, link: Some(link) })
+            }
         };
         self.append_change(slot, stamp, 0, &Arc::new(change), disk);
     }
