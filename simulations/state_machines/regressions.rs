@@ -32,6 +32,10 @@ const SEEDS: &[u64] = &[
     3_176_878_639,
     // An owner leaves just after a split brain, and its successor's follower has a small table that has diverged.
     2_452_968_767,
+    // A replica catches up with changes that are seconds old, and then loses power.
+    632,
+    // Two isolated nodes find each other at the moment when all others pause.
+    829,
 ];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 8;

@@ -221,7 +221,8 @@ impl World {
         let sees_up_to_date = self.sees_any_of(node, &observation.up_to_date);
         // The owner may begin to serve a moment before the requester does.
         let side_serves = self.nodes_on_side_of(node).any(|it| self.serves(it));
-        let is_weak = side_serves && self.may_miss_values(node, observation);
+        let is_weak = side_serves && self.may_miss_values(node, observation)
+            || committed && self.has_paused_side(slot);
         let is_current =
             |node: &&Node| node.paused.is_none() && !self.is_former_replica(node, slot);
         let current = (committed && sees_up_to_date).then(|| {
@@ -240,6 +241,17 @@ impl World {
         if let Some(current) = current {
             observation.up_to_date = current;
         }
+    }
+
+    /// Whether a paused node owns a slot in an epoch that no running node knows. With `partition = "serve"`, the paused
+    /// nodes are then a side of their own, which serves reads until its lease expires.
+    fn has_paused_side(&self, slot: Slot) -> bool {
+        let (paused, running): (Vec<&Node>, Vec<&Node>) =
+            self.nodes.values().partition(|node| node.paused.is_some());
+        let known = running.iter().map(|node| node.machine.ownership().promised(slot)).max();
+
+        let mut paused = paused.iter().map(|node| node.machine.ownership());
+        !self.config.majority && paused.any(|it| it.owns(slot) && Some(it.promised(slot)) > known)
     }
 
     /// Whether a slot has moved away from a node, and its side has committed values since. A designated replica that
