@@ -23,8 +23,11 @@ const PIPELINE: usize = 128;
 const ROUNDS: usize = 30;
 /// The time on the nodes' clock between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// During a round, the nodes' clock advances by 1 ms after this much real time, in case QUIC waits for a timer.
-const REAL_TIME_PER_MS: Duration = Duration::from_millis(100);
+/// During a round, the nodes' clock advances by one step after this much real time, in case QUIC waits for a timer.
+const REAL_TIME_PER_STEP: Duration = Duration::from_millis(100);
+/// This many steps are 1 ms each. Then the clock runs at its real speed: on a busy machine, the nodes may have stalled
+/// while they started, and wait for seconds before they serve.
+const SHORT_STEPS: usize = 10;
 /// Longer than anything here takes, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -90,11 +93,12 @@ impl TwoNodes {
         self.runtime.block_on(async {
             // While a blocking task runs, tokio doesn't advance a paused clock by itself.
             let mut client = spawn_blocking(client);
+            let mut short_steps = std::iter::repeat_n(Duration::from_millis(1), SHORT_STEPS);
             loop {
                 tokio::select! {
                     result = &mut client => return result?,
-                    _ = spawn_blocking(|| std::thread::sleep(REAL_TIME_PER_MS)) => {
-                        advance(Duration::from_millis(1)).await;
+                    _ = spawn_blocking(|| std::thread::sleep(REAL_TIME_PER_STEP)) => {
+                        advance(short_steps.next().unwrap_or(REAL_TIME_PER_STEP)).await;
                     }
                 }
             }
