@@ -115,15 +115,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_scenario_passes_and_majority_repeats_exactly() {
+    fn each_scenario_passes_and_repeats_exactly() {
         for scenario in Scenario::value_variants() {
             let run = || World::new(*scenario, 1, false).run().expect("no invariant is violated");
             let responses = run();
             assert!(responses > 100, "{scenario:?} has only {responses} responses");
-
-            if matches!(scenario, Scenario::Majority) {
-                assert_eq!(run(), responses);
-            }
+            assert_eq!(run(), responses, "{scenario:?}");
         }
     }
 }
