@@ -19,7 +19,7 @@
 //!     │                    │                        │
 //!     │                    └── promises a higher ───┘
 //!     ▼                        epoch: Idle again
-//!   Follower, when an owner sends it changes. It claims as from Idle.
+//!   Follower, when an owner sends it changes. A follower may claim, too.
 //! ```
 //!
 //! A node rejects everything from a lower epoch, and tells the sender so. That *fences* a former owner.

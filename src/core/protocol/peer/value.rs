@@ -208,7 +208,7 @@ impl ValuesSnapshot {
         self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).chain(deltas).sum()
     }
 
-    /// Makes it this much older: it then sets the same deadlines when it is applied that much later. A TTL may reach 0.
+    /// Subtracts `ms` from the TTLs of its keys, down to 0. If it is applied `ms` late, they then expire on time.
     pub fn age(&mut self, ms: u64) {
         let values = self.values.iter_mut().filter_map(|it| it.value.as_mut()?.ttl_ms.as_mut());
         let deltas = self.deltas.iter_mut().filter_map(|delta| match delta {
