@@ -37,6 +37,9 @@ const SEEDS: &[u64] = &[
     // Two isolated nodes find each other at the moment when all others pause.
     829,
 ];
+/// A plan and its seed, in which two sides begin to serve at the same moment.
+const SUDDEN_SPLIT_BRAIN: (&str, u64) =
+    ("3 serve disks: kill a 15s nobody; isolate bc 1s inside; isolate ac 6s both", 16_864);
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 8;
 
@@ -50,6 +53,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             .with_context(|| format!("--scenario values --seed {seed}"))?;
     }
     plans::regressions::check(PLAN_SEEDS)?;
+    plans::regressions::check_plan(SUDDEN_SPLIT_BRAIN.0, SUDDEN_SPLIT_BRAIN.1)?;
     scaling::check_frames_per_publication()?;
 
     println!("all regressions passed, and each scenario is deterministic");

@@ -72,13 +72,10 @@ impl World {
         for slot in (0..self.config.slots).map(Slot) {
             let mut observation = self.observer.slots.remove(&slot).unwrap_or_default();
             observation.replicas.extend(self.replicas_of(slot));
-            let owners = self.nodes.values().filter(|node| node.machine.ownership().owns(slot));
-            let owners: Vec<&Node> =
-                owners.filter(|owner| self.is_latest_owner(owner, slot)).collect();
-            let serving = owners.iter().filter(|owner| self.serves(owner)).count();
+            let owners: Vec<&Node> = self.latest_owners(slot).collect();
             let may_be_stale =
                 owners.iter().any(|owner| self.serves_stale_values(owner, &observation));
-            if may_be_stale || serving > 1 && !self.config.majority {
+            if may_be_stale || self.has_split_brain(slot) {
                 observation.weak_since.get_or_insert(self.now);
             }
             for owner in owners {
@@ -104,6 +101,17 @@ impl World {
         nodes
             .filter(move |node| node.machine.ownership().slot_data(slot).is_some())
             .map(|it| it.number)
+    }
+
+    /// Whether two sides serve a slot. Only `partition = "serve"` allows that.
+    fn has_split_brain(&self, slot: Slot) -> bool {
+        let serving = self.latest_owners(slot).filter(|owner| self.serves(owner));
+        !self.config.majority && serving.count() > 1
+    }
+
+    fn latest_owners(&self, slot: Slot) -> impl Iterator<Item = &Node> {
+        let owners = self.nodes.values().filter(move |node| node.machine.ownership().owns(slot));
+        owners.filter(move |owner| self.is_latest_owner(owner, slot))
     }
 
     /// Whether an owner is running, and no node on its side has promised the slot to a later owner.
@@ -222,7 +230,8 @@ impl World {
         // The owner may begin to serve a moment before the requester does.
         let side_serves = self.nodes_on_side_of(node).any(|it| self.serves(it));
         let is_weak = side_serves && self.may_miss_values(node, observation)
-            || committed && self.has_paused_side(slot);
+            || committed && self.has_paused_side(slot)
+            || self.has_split_brain(slot);
         let is_current =
             |node: &&Node| node.paused.is_none() && !self.is_former_replica(node, slot);
         let current = (committed && sees_up_to_date).then(|| {

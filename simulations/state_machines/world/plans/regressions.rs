@@ -76,12 +76,17 @@ const REGRESSIONS: &[(&str, &str)] = &[
 pub(crate) fn check(seeds: u64) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for (name, text) in REGRESSIONS {
-        let plan = text.parse()?;
-        let mut runs = (0..seeds).map(|seed| (seed, super::run(&plan, seed, Default::default())));
-        if let Some((seed, anomalies)) = runs.find(|(_, anomalies)| !anomalies.is_empty()) {
-            failures.push(format!("{name}: --plan '{text}' --seed {seed}: {anomalies:?}"));
+        if let Err(error) = (0..seeds).try_for_each(|seed| check_plan(text, seed)) {
+            failures.push(format!("{name}: {error}"));
         }
     }
     anyhow::ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+/// Runs a plan with one seed.
+pub(crate) fn check_plan(text: &str, seed: u64) -> anyhow::Result<()> {
+    let anomalies = super::run(&text.parse()?, seed, Default::default());
+    anyhow::ensure!(anomalies.is_empty(), "--plan '{text}' --seed {seed}: {anomalies:?}");
     Ok(())
 }
