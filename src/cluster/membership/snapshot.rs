@@ -144,9 +144,9 @@ impl Snapshot {
     /// the links know them. A member may have left one before this node joined.
     pub fn members_to_save(&self, reported: &[MemberAddress]) -> Members {
         let live = || self.members.iter().map(|member| (&member.id.name, member.address));
-        let recent =
-            self.absent.iter().filter(|(_, absent)| absent.is_recent).map(|(name, _)| name);
-        let last_known: BTreeSet<_> = live().map(|(name, _)| name).chain(recent).collect();
+        let awaited = self.absent.iter().filter(|(name, absent)| self.is_awaited(name, absent));
+        let last_known: BTreeSet<_> =
+            live().map(|(name, _)| name).chain(awaited.map(|(name, _)| name)).collect();
 
         let expected = self
             .absent
@@ -184,6 +184,15 @@ impl Snapshot {
             identity: self.identity,
             addresses,
         }
+    }
+
+    /// Whether an absent member may have stopped together with this node. The next start then waits for it, and counts it.
+    /// Members that were replaced, or have left while this node stays, could outnumber the running ones.
+    fn is_awaited(&self, name: &NodeName, absent: &AbsentMember) -> bool {
+        let is_leaving = self.me().is_some_and(|me| me.metadata.state == MemberState::Leaving);
+        let has_left_with_me = is_leaving && absent.kind == Absence::Gone;
+
+        absent.is_recent && (self.quorum.counts(name) || has_left_with_me)
     }
 
     /// The nodes with which this one links when it dials.

@@ -341,6 +341,51 @@ fn a_seed_that_a_member_left_before_this_node_joined_is_stored() {
     assert_eq!(reported.map(|member| stored.contains(&member)), [true, false]);
 }
 
+impl Fixture {
+    /// The nodes that this one would wait for if it lost power now.
+    fn last_known(&mut self) -> Vec<String> {
+        let stored = self.observe_after(TICK_MS).members_to_save(&[]);
+        stored.last_known.iter().map(ToString::to_string).collect()
+    }
+}
+
+#[test]
+fn a_restart_waits_for_a_member_that_has_just_failed_unless_it_was_replaced() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    fixture.observations.pop();
+    fixture.linked.pop();
+    fixture.run_for(1_000);
+    assert_eq!(fixture.last_known(), ["a", "b", "c"]);
+
+    let mut new = observation("d", 4);
+    fixture.linked.push(new.member.id.clone());
+    let links = Vec::from_iter(["a", "b", "d"].map(|name| NameHash::of(&name.parse().unwrap())));
+    for peer in [&mut fixture.observations[0], &mut new] {
+        let member = Arc::make_mut(&mut peer.member);
+        member.metadata.links.clone_from(&links);
+        member.metadata.links.sort();
+    }
+    fixture.observations.push(new);
+    fixture.run_for(1_000);
+    assert_eq!(fixture.last_known(), ["a", "b", "d"]);
+}
+
+#[test]
+fn a_restart_waits_for_a_member_that_has_just_left_only_if_this_node_was_leaving_too() {
+    let mut fixture = fixture();
+    fixture.run_for(1_000);
+    Arc::make_mut(&mut fixture.observations[1].member).metadata.state = MemberState::Leaving;
+    fixture.run_for(500);
+    fixture.observations.pop();
+    fixture.linked.pop();
+    fixture.run_for(1_000);
+    assert_eq!(fixture.last_known(), ["a", "b"]);
+
+    fixture.state = MemberState::Leaving;
+    assert_eq!(fixture.last_known(), ["a", "b", "c"]);
+}
+
 #[test]
 fn a_node_that_is_alone_stores_no_address() {
     let mut fixture = fixture();
