@@ -5,8 +5,8 @@
 //! The lease must be valid when a read *arrives*, not when it is served. So a read that has waited for a confirmation is
 //! served however long the round trip took: no other node had taken over when the read began.
 //!
-//! Writes need no lease, because they are replicated before they are acknowledged. The exception is a stall: after it,
-//! the next owner may have applied the waiting writes already.
+//! Writes need no lease, because they are replicated before they are acknowledged. The exception is an *outage*: a stall,
+//! or a time in which the node may not serve. After it, the next owner may have applied the waiting writes already.
 mod grants;
 mod node_lease;
 
@@ -45,7 +45,7 @@ pub(crate) struct Lease {
     confirmed_at: Option<Millis>,
     /// The wait for the responses to the pending request.
     request: Backoff,
-    /// When a stall of this process was detected, if no node has confirmed the ownership since. One confirmation is
+    /// When an outage of this node ended, if no node has confirmed the ownership since. One confirmation is
     /// enough, even if the process stalls again in the meantime.
     suspect_since: Option<Millis>,
     /// The number of the first request for a node lease that has listed the slot. All later lists have it, too.
@@ -69,12 +69,12 @@ impl Lease {
         self.confirmed_at
     }
 
-    /// Whether this process has stalled, and no node has confirmed the ownership since.
+    /// Whether this node had an outage, and no node has confirmed the ownership since.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspect_since.is_some()
     }
 
-    /// Records that a lease was obtained after the stall.
+    /// Records that a lease was obtained after the outage.
     pub(crate) fn clear_suspicion(&mut self) {
         self.suspect_since = None;
     }

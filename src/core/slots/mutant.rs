@@ -86,7 +86,7 @@ ChannelsOvertakeValues = "channels-overtake-values",
     StoreReceipts = "store-receipts",
     /// The time in which all nodes were down counts towards a value's TTL.
     TtlRunsThroughOutage = "ttl-runs-through-outage",
-    /// After a stall, an owner relays publications without history only once its ownership is confirmed.
+    /// After an outage, an owner relays publications without history only once its ownership is confirmed.
     RelayAfterLease = "relay-after-lease",
     /// A node whose subscriptions the owner doesn't know gets all publications without history.
     RelayToUnreported = "relay-to-unreported",

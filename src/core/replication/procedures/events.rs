@@ -21,6 +21,11 @@ impl<A: Application> Replication<A> {
         }
         cx.node.set_cluster(cluster, cx.now);
 
+        // While this node couldn't serve, others may have taken its slots, as during a stall.
+        if !before.serving.is_allowed() && cx.node.cluster.serving.is_allowed() {
+            self.invalidate_leases(cx.now);
+        }
+
         self.update_voter(cx);
         self.update_registrations(&before, cx.node);
         self.slots.invalidate_roles();

@@ -21,11 +21,16 @@ impl<A: Application> Replication<A> {
         if self.has_stalled(now) {
             node.stalled_at = Some(now);
             self.grants.invalidate();
-            for slot in self.slots.all_owned() {
-                slot.owner.lease.invalidate(now);
-            }
+            self.invalidate_leases(now);
         }
         self.last_event_at = Some(now);
+    }
+
+    /// Makes each owned slot confirm its ownership before the next write.
+    pub(super) fn invalidate_leases(&mut self, now: Millis) {
+        for slot in self.slots.all_owned() {
+            slot.owner.lease.invalidate(now);
+        }
     }
 
     /// Whether this process has handled no event for so long that its leases are invalid.

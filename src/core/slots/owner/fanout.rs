@@ -148,7 +148,7 @@ impl Ownership {
             return FanoutRoute::Obsolete;
         };
 
-        // An owner that was replaced during a stall doesn't know the subscriptions that began meanwhile.
+        // An owner that was replaced during an outage doesn't know the subscriptions that began meanwhile.
         let is_confirmed = owner.accepts_writes(slot, &mut self.node.context(now, out))
             || is_disabled(Rule::RelayAfterLease);
         if !is_confirmed || self.node.cluster.required_replicas() == 0 {

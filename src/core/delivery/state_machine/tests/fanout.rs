@@ -147,6 +147,29 @@ fn an_owner_that_was_replaced_during_a_stall_reaches_new_subscribers() {
 }
 
 #[test]
+fn an_owner_that_was_replaced_while_it_was_cut_off_reaches_new_subscribers() {
+    let (mut mesh, [owner, successor, third]) = cluster();
+    mesh.partitioned = vec![owner];
+    let alone = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[owner], &[]) };
+    mesh.set_cluster_state(&[owner], &alone);
+    mesh.set_view(&[successor, third]);
+    mesh.run(2_000);
+    subscribe(&mut mesh, third);
+
+    mesh.partitioned.clear();
+    let number = mesh.start_request(owner, news(), publication("1"));
+
+    // The owner may serve again before it learns of its successor's epoch.
+    mesh.drop_if = |_| true;
+    mesh.set_view_on(&[owner], &[owner, successor, third], &[]);
+    mesh.deliver_dropped();
+
+    settle(&mut mesh);
+    assert_eq!(mesh.replies.remove(&number), Some(ACKNOWLEDGED));
+    assert_eq!(received(&mesh, third), ["1"]);
+}
+
+#[test]
 fn a_new_subscriber_gets_no_copy_of_an_earlier_publication() {
     let (mut mesh, [owner, successor, third]) = cluster();
     mesh.lose_if = Box::new(move |sent| sent.from == owner && sent.to == successor);
