@@ -145,6 +145,11 @@ impl World {
         for _ in 0..REJOIN_WINDOW_MS / TICK_MS {
             self.advance()?;
         }
+        // That wait begins when its claim ends, and a late acceptor may end it just after the repair.
+        let deadline = self.now + REJOIN_WINDOW_MS;
+        while self.now < deadline && self.awaits_missing_nodes() {
+            self.advance()?;
+        }
         self.await_repair()?;
 
         for slot in (0..self.config.slots).map(Slot) {
@@ -165,6 +170,11 @@ impl World {
         }
         ensure!(self.awaited.is_empty(), "I30: the requests {:?} get no response", self.awaited);
         Ok(())
+    }
+
+    fn awaits_missing_nodes(&self) -> bool {
+        let slots = self.hosts.iter().flatten().flat_map(|host| host.replication.slots.iter());
+        slots.filter_map(|slot| slot.owner()).any(|owner| owner.may_miss_data(self.now))
     }
 
     fn check_availability(&self) -> Result<()> {
