@@ -3,6 +3,7 @@ use super::handover::cluster_state_event;
 use super::slow_links::{SlowLinks, large_publication};
 use super::transit::set_large_value;
 use super::*;
+use orbweb_protocol::peer::SlotPositions;
 
 /// Four nodes, in the order of the preference list of alice's slot.
 pub(super) fn four_nodes(mesh: &mut Mesh) -> [Incarnation; 4] {
@@ -85,6 +86,39 @@ fn a_claimant_serves_other_slots_while_it_pulls_a_large_one() {
         links.mesh.machines[&claimant].status().counters.replication.slots_won_incomplete,
         0
     );
+}
+
+#[test]
+fn a_node_that_claims_again_and_again_waits_for_no_copies_of_its_earlier_claims() {
+    const CLAIMS: u64 = 40;
+    let mut mesh = Mesh::new();
+    let [owner, _, claimant] = mesh.roles();
+    for _ in 0..5 {
+        mesh.request(owner, large_publication(200_000));
+    }
+    let claim_of = |frame: &PeerFrame| match frame {
+        PeerFrame::Pulled { claim, .. } => Some(*claim),
+        _ => None,
+    };
+
+    let mut frames = Vec::new();
+    for claim in 1..=CLAIMS {
+        let slots = vec![SlotPositions { slot: alice().slot(SLOTS), streams: vec![], table: None }];
+        let pull = PeerFrame::Pull { claim, pull: 100 + claim, slots };
+        frames.extend(mesh.inject_frame(owner, claimant, pull));
+    }
+    let started: BTreeSet<u64> = frames.iter().filter_map(claim_of).collect();
+
+    let mut served = BTreeSet::new();
+    while !frames.is_empty() {
+        for frame in std::mem::take(&mut frames) {
+            let PeerFrame::Pulled { claim, pull, number, .. } = frame else { continue };
+            let ack = PeerFrame::PulledAck { pull, number };
+            served.insert(claim);
+            frames.extend(mesh.inject_frame(owner, claimant, ack));
+        }
+    }
+    assert_eq!(&served - &started, [CLAIMS].into());
 }
 
 #[test]
