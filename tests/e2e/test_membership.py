@@ -107,15 +107,20 @@ async def test_two_flapping_nodes_of_three_serve_as_soon_as_they_run():
 
 
 @pytest.mark.timing
-async def test_a_flapping_node_reenters_as_soon_as_the_quorum_needs_it():
+async def test_a_flapping_node_counts_as_soon_as_the_quorum_needs_it():
     async with cluster(5, args=("--set", "partition=majority")) as c:
+        keys = [await c.key(node) for node in (c[3], c[4])]
         await flap(c, c[2])
         # The delay begins when the others hear from it again.
         await c[2].publish_until_acknowledged("chat:1", "resumed")
         c[3].kill()
         c[4].kill()
         with time_limit(4):
-            await c.settled()
+            # Only a majority can take over the slots of the killed nodes.
+            for node in (c[2], c[1], c[0]):
+                for key in keys:
+                    await node.publish_until_acknowledged(key, "after")
+        await c.settled()
 
 
 ONE_COPY = "copies = 1\n"
