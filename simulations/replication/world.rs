@@ -145,7 +145,7 @@ impl World {
         for _ in 0..REJOIN_WINDOW_MS / TICK_MS {
             self.advance()?;
         }
-        // That wait begins when its claim ends, and a late acceptor may end it just after the repair.
+        // That time counts from the end of its claim, which a late acceptor may delay until after the repair.
         let deadline = self.now + REJOIN_WINDOW_MS;
         while self.now < deadline && self.awaits_missing_nodes() {
             self.advance()?;
