@@ -36,6 +36,8 @@ const SEEDS: &[u64] = &[
     632,
     // Two isolated nodes find each other at the moment when all others pause.
     829,
+    // A learner hears of commits before it has the table. It claims the slot, and pulls from a replaced owner first.
+    3_660_230_093,
 ];
 /// A plan and its seed, in which two sides begin to serve at the same moment.
 const SUDDEN_SPLIT_BRAIN: (&str, u64) =

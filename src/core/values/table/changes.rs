@@ -222,10 +222,14 @@ impl ValueTable {
         }
     }
 
-    /// Marks the changes up to a stamp as committed, if the table has them.
+    /// Marks the changes up to a stamp as committed, if the table has them. A merge passes the mark on, and one from a
+    /// later epoch would cover the changes that a replaced owner never committed.
     pub fn commit(&mut self, stamp: Stamp) {
-        let is_applied = |last| stamp.epoch == self.epoch && stamp.index <= last;
-        if self.history.as_ref().is_none_or(|history| is_applied(history.last(stamp.epoch))) {
+        let is_applied = match self.history {
+            Some(_) => self.has_applied(stamp),
+            None => stamp.epoch <= self.epoch,
+        };
+        if is_applied {
             self.committed = self.committed.max(stamp);
         }
     }

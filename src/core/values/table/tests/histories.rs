@@ -78,6 +78,20 @@ fn uncommitted_changes_of_a_replaced_owner_are_discarded() {
 }
 
 #[test]
+fn commits_that_an_empty_table_has_heard_of_do_not_count_for_an_earlier_epoch() {
+    let (mut isolated, mut later) = (initial_table(), taken_over(&initial_table(), 2));
+    write(&mut isolated, &[(3, true)], false);
+    write(&mut later, &[(4, true)], true);
+
+    // A follower without a snapshot claims the slot, and pulls from the replaced owner first.
+    let mut claimant = ValueTable::default();
+    claimant.commit(later.committed());
+    merge(&mut claimant, &isolated);
+
+    assert_eq!(keys_after_merging(&claimant, &later), [1, 2, 4]);
+}
+
+#[test]
 fn if_both_sides_of_a_partition_served_each_key_keeps_its_later_change() {
     let (mut one, mut other) = (initial_table(), taken_over(&initial_table(), 2));
     write(&mut one, &[(1, false), (3, true), (4, true)], true);
