@@ -281,13 +281,20 @@ impl<A: Application> Replication<A> {
         let claim = self.claims.get_mut(number).expect("only an open claim is finished");
 
         // If all acceptors have responded after all, none of them has data that this node lacks.
-        let missing = is_complete.then(|| claim.missing_data_window(now, node));
-        for &slot in claim.slots() {
-            if let Some(owned) = self.slots.owned(slot)
-                && let Some(missing) = missing
-                && !claim.undecided().contains(&slot)
-            {
-                owned.owner.set_missing(missing);
+        if is_complete {
+            let missing = claim.missing_data_window(now, node);
+            for &slot in claim.slots() {
+                // The slot may have been lost, or won again by a later claim.
+                let Some(owned) = self.slots.owned(slot) else { continue };
+                if Some(owned.owner.won_at()) != claim.won_at() {
+                    continue;
+                }
+
+                // An undecided slot gets here on each tick, and its wait must end.
+                match claim.undecided().contains(&slot) {
+                    true => owned.owner.shorten_missing(missing),
+                    false => owned.owner.set_missing(missing),
+                }
             }
         }
         claim.release_decided();

@@ -87,6 +87,15 @@ impl<A: Replicated> OwnerState<A> {
         self.missing = missing;
     }
 
+    /// Like [`Self::set_missing`], but later failures don't prolong a wait.
+    pub(crate) fn shorten_missing(&mut self, known: MissingDataWindow) {
+        let MissingDataWindow { incomplete_until, committed_missing_until } = self.missing;
+        self.missing = MissingDataWindow {
+            incomplete_until: incomplete_until.min(known.incomplete_until),
+            committed_missing_until: committed_missing_until.min(known.committed_missing_until),
+        };
+    }
+
     /// Whether the log has capacity for one more change.
     pub fn accepts_changes(&self) -> bool {
         self.log().is_none_or(Log::has_capacity)

@@ -98,6 +98,22 @@ fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
     assert_eq!(missing_values(&mesh), MissingValues::default());
 }
 
+#[test]
+fn without_an_agreed_membership_a_late_response_to_a_claim_ends_the_wait_for_values() {
+    let (mut mesh, [owner, follower, third, fourth, slow]) = five_nodes_with_lock();
+    mesh.stable_membership = None;
+    mesh.partitioned = [owner, slow].into();
+    mesh.set_view(&[follower, third, fourth, slow]);
+    mesh.run(1_500);
+    assert!(mesh.machines[&follower].ownership().owns(key().slot(SLOTS)));
+    assert!(missing_values(&mesh).waiting > 0);
+
+    mesh.partitioned = [owner].into();
+    mesh.run(2_000);
+    assert_eq!(missing_values(&mesh).waiting, 0);
+    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
+}
+
 /// A seed is absent if it is not in the view.
 #[test]
 fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
