@@ -47,6 +47,36 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
 }
 
 #[test]
+fn a_requester_on_a_fork_gets_nothing_twice_although_a_frame_of_its_catch_up_is_lost() {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, other, requester] = mesh.roles();
+    mesh.connect(requester, 1);
+    mesh.publish(owner, "seen");
+
+    // The requester is paused while the stream forks and is merged.
+    let paused = mesh.machines.remove(&requester).expect("a node");
+    mesh.partitioned = vec![owner];
+    mesh.set_view_on(&[other], &[other], &[]);
+    mesh.run(1_000);
+    mesh.publish(other, "first");
+    mesh.publish(other, "lost");
+    mesh.partitioned.clear();
+    mesh.set_view(&[owner, other]);
+    mesh.run(2_000);
+    mesh.publish(other, "last");
+
+    mesh.lose_if = Box::new(
+        |sent| matches!(&sent.frame, PeerFrame::Deliver { publication, .. } if publication.message.data == "lost"),
+    );
+    mesh.machines.insert(requester, paused);
+    mesh.set_view(&[owner, other, requester]);
+    mesh.run(8_000);
+
+    let delivered = Vec::from_iter(mesh.take_publications().into_iter().map(|(_, text)| text));
+    assert_eq!(delivered, ["seen", "first", "lost", "last"]);
+}
+
+#[test]
 fn two_sides_that_claim_the_same_term_give_their_publications_different_positions() {
     let mut mesh = Mesh::with_copies(1);
     let [owner, one, other] = mesh.roles();

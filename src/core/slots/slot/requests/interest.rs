@@ -140,6 +140,7 @@ impl OwnedSlot<'_> {
                 .is_none_or(|stream| stream.lags_behind(position) || !stream.knows_epoch(position));
             let resume = self.data().and_then(|it| it.resume(channel, position, CATCH_UP_LEN_MAX));
             let last_committed = stream.map_or(position, Stream::committed);
+            let is_on_fork = stream.is_some_and(|stream| !stream.is_on_branch(position));
             if is_behind {
                 // Another node may have the publications that this requester has seen. If not, the response to its
                 // query gives up the position.
@@ -147,8 +148,10 @@ impl OwnedSlot<'_> {
                 continue;
             }
             match resume.unwrap_or(Resume::UnknownEpoch) {
-                // The requester has already seen the rest, under other positions. Only a response can carry its new
-                // position, so it must send a query.
+                // The requester has seen some publications under other positions, and only its position on the fork says
+                // which. If the frames stopped halfway, it would get them again. A response arrives whole or not at all.
+                Resume::Recovered(_) if is_on_fork => must_query = true,
+                // No publication leads to the last position. Only a response can carry that, so it must send a query.
                 Resume::Recovered(publications)
                     if publications.last().map_or(position, Publication::position)
                         != last_committed =>
