@@ -14,6 +14,8 @@ use crate::whole_nodes::Cluster;
 /// Together they have 21 MB, and a node has 16 MiB for values.
 const KEYS: usize = 210;
 const VALUE_BYTES: usize = 100_000;
+/// A node compares its memory with the limit on each tick. On unlimited links, all keys could arrive between two ticks.
+const LINK_BYTES_PER_MS: u64 = 60_000;
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (one, other) = cluster.random_pair();
@@ -33,6 +35,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
         .await?;
     }
 
+    cluster.narrow_links(LINK_BYTES_PER_MS);
     one.change_layout(Layout::default()).await?;
     timeout(3 * CONVERSION_TIMEOUT, wait_until_full(&one))
         .await
