@@ -251,11 +251,22 @@ impl World {
         Ok(())
     }
 
+    /// Whether a client's subscribe is pending on a paused node. A second one could come after the queued response, and
+    /// recover the same publications. A gateway lets both commands share one reply.
+    fn awaits_paused_node(&self, client: ClientId, node: Incarnation) -> bool {
+        let is_paused = self.nodes.get(&node).is_some_and(|it| it.paused.is_some());
+        let is_its_subscribe = |request: &PendingRequest| match request {
+            PendingRequest::Subscribe { client: sender } => *sender == client,
+            _ => false,
+        };
+        is_paused && self.clients.pending.values().any(is_its_subscribe)
+    }
+
     pub(super) fn subscribe(&mut self, client: ClientId) -> anyhow::Result<()> {
         let Some(subscriber) = self.clients.channels.subscribers.get(&client) else {
             return Ok(());
         };
-        if subscriber.subscribed {
+        if subscriber.subscribed || self.awaits_paused_node(client, subscriber.node) {
             return Ok(());
         }
         // Choose a reachable node, as SDKs do.
