@@ -188,7 +188,7 @@ impl Frames {
             0xf1 => (filled(0xffff), rest, 2),
             0xf2 => (filled(MESSAGE_BYTES_MAX), rest, 8),
             0xf3 => (filled(MESSAGE_BYTES_MAX + 1), rest, 8),
-            0xf4 => (filled(MESSAGE_BYTES_MAX / 2), rest, 2),
+            0xf4 => (filled(MESSAGE_BYTES_MAX / 2), rest, 8),
             0xf5 => (filled(5), rest, 2),
             0xf6 => (filled(300), rest, 8),
             size => {
