@@ -92,6 +92,7 @@ impl StateMachine {
                 tracing::debug!(target: "orbweb::delivery::core", ?from, %invalid, "frame.invalid");
             }
             Event::Frames { from, frames } => {
+                self.ownership.record_frames(from, now);
                 for frame in frames {
                     if let Err(invalid) = check(&frame, self.slots) {
                         tracing::debug!(target: "orbweb::delivery::core", ?from, %invalid, "frame.invalid");

@@ -55,7 +55,9 @@ struct Departure {
     at: Millis,
     /// Whether it was still in the view, which means that it left without announcing it.
     was_member: bool,
-    /// When it first reported a position that is unknown here, if it has since its departure.
+    /// When its last frame arrived, if one has since its departure.
+    heard_at: Option<Millis>,
+    /// When a position that is unknown here first came from it after that.
     first_reported_at: Option<Millis>,
 }
 
@@ -63,7 +65,16 @@ impl Departures {
     /// Records that a node has departed.
     pub fn record_departure(&mut self, node: Incarnation, cluster: &ClusterState, now: Millis) {
         let was_member = cluster.view.contains(node);
-        self.observed.insert(node, Departure { at: now, was_member, first_reported_at: None });
+        let departure = Departure { at: now, was_member, heard_at: None, first_reported_at: None };
+        self.observed.insert(node, departure);
+    }
+
+    /// Records that frames of a node have arrived. After a partition, they may arrive before its gossip.
+    #[inline]
+    pub fn record_frames(&mut self, from: Incarnation, now: Millis) {
+        if let Some(departure) = self.observed.get_mut(&from) {
+            departure.heard_at = Some(now);
+        }
     }
 
     /// Records that these nodes have appeared, for the first time or again. Discards old departures, and those of nodes
@@ -154,15 +165,17 @@ impl Departures {
         now < self.rejoined_until
     }
 
-    /// Call this when a node reports a position that is unknown here. Returns whether the node may come from another
-    /// side of a partition that continued independently: this node saw it become unreachable, and receives messages
-    /// from it again, but doesn't list it as live yet.
+    /// Call this when a node has reported or assigned a position that is unknown here. Returns whether the node may come
+    /// from another side of a partition that continued independently: this node saw it become unreachable, and receives
+    /// messages from it again, but doesn't list it as live yet.
     pub fn may_have_diverged(&mut self, node: Incarnation, now: Millis) -> bool {
-        let departure = self.observed.get_mut(&node);
-        let first_reported_at =
-            departure.map(|departure| *departure.first_reported_at.get_or_insert(now));
-        first_reported_at
-            .is_some_and(|first_reported_at| now.since(first_reported_at) < REJOIN_WINDOW_MS)
+        let Some(departure) = self.observed.get_mut(&node) else { return false };
+        let is_recent = |at: Millis| now.since(at) < REJOIN_WINDOW_MS;
+
+        if departure.heard_at.is_some_and(is_recent) {
+            departure.first_reported_at.get_or_insert(now);
+        }
+        departure.first_reported_at.is_some_and(is_recent)
     }
 
     /// The members that failed so recently that a claimant must take them into account. A node that left gracefully had

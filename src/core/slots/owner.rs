@@ -137,6 +137,12 @@ impl Ownership {
         self.replication.detect_stall(now, &mut self.node);
     }
 
+    /// Records that frames of a node have arrived. Call this before handling them.
+    #[inline]
+    pub fn record_frames(&mut self, from: Incarnation, now: Millis) {
+        self.node.departures.record_frames(from, now);
+    }
+
     /// Handles a new link to a node. Frames on the old link are lost.
     pub fn handle_reconnect(&mut self, node: Incarnation, now: Millis, out: &mut Output) {
         self.replication.handle_reconnect(node, &mut self.node.context(now, out));

@@ -47,16 +47,17 @@ impl OwnedSlot<'_> {
     }
 
     /// Whether another node may know a position that a requester sent and that this owner doesn't know. That is also
-    /// possible if the requester was unreachable and sends frames again, but isn't in the cluster state yet: it may come
-    /// from a side of a partition that kept serving on its own.
+    /// possible if the requester, or the owner that has assigned the position, was unreachable and sends frames again,
+    /// but isn't in the cluster state yet: it may come from a side of a partition that kept serving on its own.
     pub(crate) fn peers_or_sender_may_be_ahead(
         &self,
         requester: Incarnation,
+        position: Option<Position>,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let sender_may_be_ahead = cx.node.departures.may_have_diverged(requester, cx.now);
-        sender_may_be_ahead && !is_disabled(Rule::NoGapWhileIncomplete)
-            || self.peers_may_be_ahead(cx)
+        let mut sources = position.map(|it| it.epoch.epoch.owner).into_iter().chain([requester]);
+        let is_returning = sources.any(|node| cx.node.departures.may_have_diverged(node, cx.now));
+        is_returning && !is_disabled(Rule::NoGapWhileIncomplete) || self.peers_may_be_ahead(cx)
     }
 
     /// Serves a request, or makes it wait: behind earlier requests of its sender, or until another node has confirmed

@@ -112,6 +112,35 @@ fn resume(mesh: &mut Mesh, node: Incarnation, recover: Recover) -> Subscribed {
     }
 }
 
+#[test]
+fn a_position_is_not_given_up_while_its_owner_returns_from_a_partition() {
+    for is_listed_again in [true, false] {
+        let mut mesh = Mesh::with_copies(1);
+        let [owner, other, requester] = mesh.roles();
+        mesh.publish(owner, "1");
+        let position = resume(&mut mesh, requester, Recover::No).position.expect("a position");
+        mesh.disconnect(requester, 1);
+        mesh.partitioned = vec![owner];
+        mesh.set_view(&[other, requester]);
+        mesh.run(8_000);
+
+        // A frame of the owner arrives before its gossip.
+        for node in [other, requester] {
+            mesh.inject_frame(node, owner, PeerFrame::Digest { slots: vec![] });
+        }
+        let recover = Recover::From(position);
+        let subscribe = RequestKind::Subscribe { client: ClientId(1), info: None, recover };
+        assert_eq!(mesh.request(requester, subscribe), Reply::Failed(ErrorCode::Internal));
+
+        if is_listed_again {
+            mesh.partitioned.clear();
+            mesh.set_view(&[owner, other, requester]);
+        }
+        mesh.run(6_000);
+        assert_eq!(resume(&mut mesh, requester, recover).recovered, is_listed_again);
+    }
+}
+
 fn check_no_repeats(absence: Absence) {
     let mut mesh = Mesh::with_copies(1);
     let [owner, other, requester] = mesh.roles();

@@ -144,7 +144,7 @@ impl OwnedSlot<'_> {
             if is_behind {
                 // Another node may have the publications that this requester has seen. If not, the response to its
                 // query gives up the position.
-                must_query |= !self.peers_or_sender_may_be_ahead(requester, cx);
+                must_query |= !self.peers_or_sender_may_be_ahead(requester, Some(position), cx);
                 continue;
             }
             match resume.unwrap_or(Resume::UnknownEpoch) {

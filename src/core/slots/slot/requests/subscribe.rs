@@ -64,7 +64,8 @@ impl OwnedSlot<'_> {
             Subscriber::CatchingUp => CATCH_UP_LEN_MAX,
         };
         let (resume, may_be_elsewhere) = resume(self.data(), channel, recover, limit);
-        if may_be_elsewhere && self.peers_or_sender_may_be_ahead(requester, cx) {
+        if may_be_elsewhere && self.peers_or_sender_may_be_ahead(requester, recover.position(), cx)
+        {
             return ErrorCode::Internal.into();
         }
         if matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch)
