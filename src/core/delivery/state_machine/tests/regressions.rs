@@ -198,6 +198,46 @@ fn a_frame_that_names_its_receiver_as_the_sender_is_dropped() {
 }
 
 /// The payloads in the history of alice's inbox.
+/// Stalls the node of the only subscriber of an empty stream, for so long that the stream becomes idle.
+fn stall_subscriber(role: usize) -> (Mesh, Incarnation, StateMachine) {
+    let mut mesh =
+        Mesh::with_settings(SETTINGS, ChannelOptions { history_ttl_ms: 2_000, ..OPTIONS });
+    let node = mesh.roles()[role];
+    mesh.connect(node, 1);
+
+    let stalled = mesh.machines.remove(&node).expect("a node");
+    let others: Vec<Incarnation> = mesh.machines.keys().copied().collect();
+    mesh.set_view(&others);
+    mesh.run(6_000);
+    (mesh, node, stalled)
+}
+
+#[test]
+fn an_empty_stream_is_kept_for_the_subscriber_of_a_stalled_node() {
+    for role in 0..3 {
+        let (mut mesh, node, stalled) = stall_subscriber(role);
+        mesh.machines.insert(node, stalled);
+        mesh.set_view(&mesh.machines.keys().copied().collect::<Vec<_>>());
+        mesh.run(1_000);
+
+        mesh.publish(node, "1");
+        assert_eq!(mesh.take_publications(), [(node, "1".to_owned())], "role {role}");
+        mesh.run(20_000);
+        assert_eq!(mesh.gaps, [], "role {role}");
+    }
+}
+
+#[test]
+fn an_empty_stream_is_deleted_if_the_node_of_its_subscriber_does_not_return() {
+    let (mut mesh, ..) = stall_subscriber(2);
+    mesh.run(6_000);
+
+    for machine in mesh.machines.values() {
+        let data = machine.ownership().slot_data(alice().slot(SLOTS));
+        assert!(data.and_then(|it| it.stream(&alice())).is_none());
+    }
+}
+
 fn history_data(mesh: &mut Mesh, node: Incarnation) -> Vec<Bytes> {
     let history = HistoryQuery { limit: 10, since: None, reverse: false, bytes: u32::MAX };
     let read = into_response(mesh.request(node, RequestKind::Read(Query::History(history))));

@@ -6,6 +6,7 @@ use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{Log, NodeState, SlotContext};
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::values::{KEYS_PER_CHANGE, OwnedValues, needs_tombstones};
+use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_protocol::peer::{Change, PurgedKey};
 use orbweb_protocol::time::{Millis, REQUEST_TIMEOUT_MS_MAX};
 use orbweb_streams::idempotency::IDEMPOTENCY_TTL_MS;
@@ -86,6 +87,11 @@ impl AnySlot<'_> {
             cx.node.app.journal.mark_for_rewrite(self.0.id);
             self.0.report_dropped_data(cx.node);
         }
+
+        // The subscribers of a node that has just failed or returned are unknown here, but may still be connected.
+        let may_miss_subscribers =
+            has_recent_rejoin || cx.node.departures.has_recent_failures(cx.now);
+        let idle_since = if may_miss_subscribers { cx.now - DEPARTURE_TTL_MS } else { cx.now };
         for (channel, position) in idle {
             // The stream proves that an idempotency key belongs to a publication. Without the stream, a retry would be
             // appended again.
@@ -97,10 +103,15 @@ impl AnySlot<'_> {
                 update(&mut self.0.replica, &mut cx.node.app.memory.usage, |data| {
                     data.touch_stream(&channel, cx.now)
                 });
-            } else {
+            } else if self
+                .data()
+                .and_then(|it| it.stream(&channel))
+                .is_some_and(|it| it.is_idle(idle_since))
+            {
                 self.delete(Change::DeleteStream { channel, position }, cx);
             }
         }
+
         for (user, up_to) in tombstones.into_iter().filter(|_| !keeps_tombstones) {
             self.delete(Change::PurgeUserTombstones { user, up_to }, cx);
         }
