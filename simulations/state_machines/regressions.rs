@@ -38,6 +38,8 @@ const SEEDS: &[u64] = &[
     829,
     // A learner hears of commits before it has the table. It claims the slot, and pulls from a replaced owner first.
     3_660_230_093,
+    // Two of four nodes restart, and are cut off when they have got the replica sets of only one other owner.
+    4_238_349_365,
 ];
 /// A plan and its seed, in which two sides begin to serve at the same moment.
 const SUDDEN_SPLIT_BRAIN: (&str, u64) =

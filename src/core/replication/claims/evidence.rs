@@ -154,7 +154,7 @@ impl Evidence {
         };
         let loss = self.loss(slot, has_latest, registry, now);
 
-        let mut missing = self.replicas_with_missing_data(set, has_latest, cluster);
+        let mut missing = self.replicas_with_missing_data(set, has_latest, registry, cluster);
         if situation.is_forced || !are_still_missing(&mut missing, cluster) {
             missing.clear();
         }
@@ -174,7 +174,10 @@ impl Evidence {
             let is_new = match cluster.memberships {
                 Some(_) => cluster.absent.is_empty() && cluster.is_unanimous(is_responder),
                 None if cluster.is_minority && registry.is_active() => false,
-                None => !cluster.may_miss_all_replicas(),
+                None => {
+                    !cluster.may_miss_all_replicas()
+                        && self.missing_owners(registry, cluster).next().is_none()
+                }
             };
             return is_new || is_disabled(Rule::UnknownSetWaits);
         };
@@ -262,13 +265,16 @@ impl Evidence {
         &self,
         set: Option<&ReplicaSet>,
         has_latest: bool,
+        registry: &ReplicaSetRegistry,
         cluster: &ClusterState,
     ) -> Vec<NodeId> {
         let Some(set) = set else {
             // All nodes have restarted, so any of the unreachable ones may be the replicas.
             let names = cluster.absent.iter().filter(|_| cluster.may_miss_all_replicas());
-            let names = names.filter_map(|name| name.parse().ok()).take(MISSING_MAX);
-            return names.map(|name| NodeId { name, incarnation: Incarnation(0) }).collect();
+            let names = names.filter_map(|name| name.parse().ok());
+            let unseen = names.map(|name| NodeId { name, incarnation: Incarnation(0) });
+            let owners = self.missing_owners(registry, cluster).take_while(|_| !has_latest);
+            return unseen.chain(owners.cloned()).take(MISSING_MAX).collect();
         };
 
         let newly_missing = self.missing(set, cluster).take_while(|_| !has_latest);
@@ -285,6 +291,17 @@ impl Evidence {
         cluster: &'a ClusterState,
     ) -> impl Iterator<Item = &'a NodeId> {
         set.replicas.iter().filter(|replica| !self.has_responded(replica, cluster))
+    }
+
+    /// The nodes that have chosen a set for any slot, and have not responded. They may know a set that the responders
+    /// lost in a restart, and didn't get again before a partition.
+    pub(crate) fn missing_owners<'a>(
+        &'a self,
+        registry: &'a ReplicaSetRegistry,
+        cluster: &'a ClusterState,
+    ) -> impl Iterator<Item = &'a NodeId> {
+        let owners = registry.owners().iter().filter(|_| !is_disabled(Rule::WaitForOwners));
+        owners.filter(|owner| !self.has_responded(owner, cluster))
     }
 
     /// Whether a replica has responded, or a later incarnation of its node.

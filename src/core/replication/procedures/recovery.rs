@@ -111,6 +111,11 @@ impl<A: Application> Replication<A> {
                     set.into_iter().flat_map(|it| claim.evidence().missing(it, cluster)).peekable();
                 has_unknown_replicas |= missing.peek().is_none();
                 nodes.extend(missing.map(|it| it.name.as_str()));
+
+                if set.is_none() && cluster.memberships.is_none() {
+                    let owners = claim.evidence().missing_owners(registry, cluster);
+                    nodes.extend(owners.map(|it| it.name.as_str()));
+                }
             }
         }
 

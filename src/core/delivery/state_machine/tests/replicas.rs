@@ -127,6 +127,26 @@ fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
     assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
 }
 
+/// With `partition = "serve"`. The third node is their only contact, and tells them only the sets of its own slots.
+#[test]
+fn restarted_nodes_that_got_only_some_replica_sets_take_no_other_slot_for_new() {
+    let (mut mesh, [owner, follower, third, rest @ ..]) = five_nodes_without_values();
+    mesh.stable_membership = None;
+    heal(&mut mesh);
+    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+    mesh.run(1_000);
+
+    let rest = rest.map(|node| restart(&mut mesh, node));
+    mesh.partitioned = vec![owner, follower];
+    mesh.set_view(&mesh.machines.keys().copied().collect::<Vec<_>>());
+    mesh.run(1_000);
+
+    run_without(&mut mesh, &[owner, follower, third], 20_000);
+    assert_eq!(is_granted(mesh.request(rest[0], lock("b"))), Err(ErrorCode::NoReplica));
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
+}
+
 #[test]
 fn no_slot_waits_in_a_cluster_that_never_had_values() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_without_values();
