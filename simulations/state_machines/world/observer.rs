@@ -161,6 +161,13 @@ impl World {
         {
             return None;
         }
+
+        // The report also counts a former follower, which keeps its replica while its successor copies the slot.
+        let has_slot = |node| node == me || ownership.current_replicas(slot).any(|it| it == node);
+        if ownership.slot_data(slot).is_some() && !cluster.designated_replicas(slot).all(has_slot) {
+            return None;
+        }
+
         let replicas = cluster.designated_replicas(slot);
         replicas.map(|node| self.can_reach(me, node).then(|| self.nodes[&node].number)).collect()
     }
