@@ -57,8 +57,8 @@ orbweb_primitives::rules! {
     WaitForLatestData = "wait-for-latest-data",
     /// An owner serves inherited registered data only once its replicas have it under its epoch.
     TakeOverFirst = "take-over-first",
-    /// A slot whose replica set no responder knows isn't new while a node is missing that has chosen other sets.
-    WaitForOwners = "wait-for-owners",
+    /// A slot whose replica set no responder knows isn't new if all its replicas may be missing or have restarted.
+    RestartedMissSets = "restarted-miss-sets",
     /// An owner relies on a replica set only once a majority has registered it.
     RegisterFirst = "register-first",
     /// A change of registered data is committed only when all registered replicas have stored it.

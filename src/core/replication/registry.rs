@@ -15,8 +15,8 @@ use orbweb_primitives::ids::{Epoch, NodeId, Slot};
 use orbweb_primitives::time::Millis;
 use waits::Age;
 
-/// The maximum number of owners that a node remembers. A node that has seen more knows the sets of all slots.
-const OWNERS_MAX: usize = 256;
+/// The maximum number of replicas that a node remembers. A node that has seen more knows the sets of all slots.
+const REPLICAS_MAX: usize = 256;
 
 /// A replica set as this node has learned it.
 #[derive(Clone, Debug)]
@@ -35,8 +35,8 @@ pub(crate) struct LearnedSet {
 pub(crate) struct ReplicaSetRegistry {
     /// Indexed by slot.
     sets: Vec<Option<LearnedSet>>,
-    /// The runs that have chosen these sets, or earlier ones.
-    owners: Vec<NodeId>,
+    /// The runs that these sets name, or that earlier ones did.
+    replicas: Vec<NodeId>,
     /// Whether this node chooses replicas for the slots that it owns.
     is_active: bool,
     /// If the cluster tracks losses: until when.
@@ -72,15 +72,17 @@ impl ReplicaSetRegistry {
         self.is_active
     }
 
-    /// The nodes that are known to have chosen a set. Each of them has got the sets of the other owners, too.
-    pub(crate) fn owners(&self) -> &[NodeId] {
-        &self.owners
+    /// The runs that are known to have been a replica of any slot.
+    pub(crate) fn replicas(&self) -> &[NodeId] {
+        &self.replicas
     }
 
-    fn record_owner(&mut self, set: &ReplicaSet) {
-        let is_owner = |node: &&NodeId| node.incarnation == set.epoch.owner;
-        if self.owners.len() < OWNERS_MAX && !self.owners.iter().any(|node| is_owner(&node)) {
-            self.owners.extend(set.replicas.iter().find(is_owner).cloned());
+    fn record_replicas(&mut self, set: &ReplicaSet) {
+        for replica in &set.replicas {
+            let is_known = self.replicas.iter().any(|it| it.incarnation == replica.incarnation);
+            if !is_known && self.replicas.len() < REPLICAS_MAX {
+                self.replicas.push(replica.clone());
+            }
         }
     }
 
@@ -98,7 +100,7 @@ impl ReplicaSetRegistry {
         is_from_owner: bool,
     ) {
         self.is_active |= !set.replicas.is_empty();
-        self.record_owner(set);
+        self.record_replicas(set);
         self.sets.resize(self.sets.len().max(slot.index() + 1), None);
         match &mut self.sets[slot.index()] {
             Some(known) if !set.supersedes(&known.set) => {

@@ -176,7 +176,7 @@ impl Evidence {
                 None if cluster.is_minority && registry.is_active() => false,
                 None => {
                     !cluster.may_miss_all_replicas()
-                        && self.missing_owners(registry, cluster).next().is_none()
+                        && self.missing_from_unknown_set(registry, cluster).next().is_none()
                 }
             };
             return is_new || is_disabled(Rule::UnknownSetWaits);
@@ -273,8 +273,9 @@ impl Evidence {
             let names = cluster.absent.iter().filter(|_| cluster.may_miss_all_replicas());
             let names = names.filter_map(|name| name.parse().ok());
             let unseen = names.map(|name| NodeId { name, incarnation: Incarnation(0) });
-            let owners = self.missing_owners(registry, cluster).take_while(|_| !has_latest);
-            return unseen.chain(owners.cloned()).take(MISSING_MAX).collect();
+            let known =
+                self.missing_from_unknown_set(registry, cluster).take_while(|_| !has_latest);
+            return unseen.chain(known.cloned()).take(MISSING_MAX).collect();
         };
 
         let newly_missing = self.missing(set, cluster).take_while(|_| !has_latest);
@@ -293,15 +294,18 @@ impl Evidence {
         set.replicas.iter().filter(|replica| !self.has_responded(replica, cluster))
     }
 
-    /// The nodes that have chosen a set for any slot, and have not responded. They may know a set that the responders
-    /// lost in a restart, and didn't get again before a partition.
-    pub(crate) fn missing_owners<'a>(
+    /// The missing nodes that may be replicas of a slot whose set no responder knows. Restarted nodes may have got only
+    /// the sets of some owners before a partition. There are none unless a whole set fits among the runs that are missing
+    /// or have lost their data: an intact replica would know its set.
+    pub(crate) fn missing_from_unknown_set<'a>(
         &'a self,
         registry: &'a ReplicaSetRegistry,
         cluster: &'a ClusterState,
     ) -> impl Iterator<Item = &'a NodeId> {
-        let owners = registry.owners().iter().filter(|_| !is_disabled(Rule::WaitForOwners));
-        owners.filter(|owner| !self.has_responded(owner, cluster))
+        let gone = registry.replicas().iter().filter(|it| !self.has_data_of(it.incarnation));
+        let may_be_whole_set = gone.clone().count() >= cluster.replication_factor()
+            && !is_disabled(Rule::RestartedMissSets);
+        gone.filter(move |replica| may_be_whole_set && !self.has_responded(replica, cluster))
     }
 
     /// Whether a replica has responded, or a later incarnation of its node.

@@ -113,8 +113,8 @@ impl<A: Application> Replication<A> {
                 nodes.extend(missing.map(|it| it.name.as_str()));
 
                 if set.is_none() && cluster.memberships.is_none() {
-                    let owners = claim.evidence().missing_owners(registry, cluster);
-                    nodes.extend(owners.map(|it| it.name.as_str()));
+                    let missing = claim.evidence().missing_from_unknown_set(registry, cluster);
+                    nodes.extend(missing.map(|it| it.name.as_str()));
                 }
             }
         }

@@ -147,6 +147,26 @@ fn restarted_nodes_that_got_only_some_replica_sets_take_no_other_slot_for_new() 
     assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
 }
 
+/// With `partition = "serve"`. Owners need some time to register their first sets.
+#[test]
+fn no_slot_waits_for_one_node_that_dies_just_after_the_first_write() {
+    let mut mesh = Mesh::new();
+    let all: Vec<_> = mesh.machines.keys().copied().collect();
+    let owns = |node: &&Incarnation| mesh.machines[*node].ownership().owns(key().slot(SLOTS));
+    let owner = *all.iter().find(owns).expect("an owner");
+    let other = *all.iter().find(|node| **node != owner).expect("another node");
+    mesh.lose_if =
+        Box::new(move |it| it.from == other && matches!(it.frame, PeerFrame::Register { .. }));
+    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+    mesh.run(1_000);
+
+    mesh.machines.remove(&other);
+    run_without(&mut mesh, &[other], 2_000);
+    for machine in mesh.machines.values() {
+        assert_eq!(machine.status().missing_values, MissingValues::default());
+    }
+}
+
 #[test]
 fn no_slot_waits_in_a_cluster_that_never_had_values() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_without_values();
