@@ -40,6 +40,8 @@ const SEEDS: &[u64] = &[
     3_660_230_093,
     // Two of four nodes restart, and are cut off when they have got the replica sets of only one other owner.
     4_238_349_365,
+    // Three of six nodes complete a claim, and are then split again. The former owner's side goes on alone.
+    1_331_443_781,
     // A leaving follower is still the only other replica when it is cut off with the owner.
     2_272_542_175,
 ];

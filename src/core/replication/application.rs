@@ -138,8 +138,8 @@ pub enum NodeEvent<A: Replicated> {
 pub struct LostSlot<A: Replicated> {
     /// The slot's number.
     pub slot: Slot,
-    /// The node to which it is promised now.
-    pub new_owner: Incarnation,
+    /// The node to which it is promised now. `None` if this node has resigned.
+    pub new_owner: Option<Incarnation>,
     /// The application's state.
     pub app: A::Owner,
     /// These changes may still be committed by the new owner, or never.

@@ -71,7 +71,8 @@
 //!    (`slot/replica_set.rs`). So a change that it has served can't be replaced by an older one.
 //!
 //! Without an agreed membership, "a majority" is one of the node's own view, and the wait of step 3 ends after
-//! [`Node::replica_wait_ms`]. The application then merges what both sides have written.
+//! [`Node::replica_wait_ms`]. The application then merges what both sides have written. An owner whose side stops serving
+//! just after its claim *resigns* (`procedures/promise.rs`), so that its epoch can't displace the side that goes on.
 //!
 //! # Reads
 //!

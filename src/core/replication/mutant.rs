@@ -55,6 +55,8 @@ orbweb_primitives::rules! {
     PersistFirst = "persist-first",
     /// An owner serves no registered data while all replicas of some of it may be missing.
     WaitForLatestData = "wait-for-latest-data",
+    /// Without an agreed membership, an owner that may no longer serve gives up what it has just won without some nodes.
+    ResignIncomplete = "resign-incomplete",
     /// An owner serves inherited registered data only once its replicas have it under its epoch.
     TakeOverFirst = "take-over-first",
     /// A slot whose replica set no responder knows isn't new if all its replicas may be missing or have restarted.

@@ -137,6 +137,14 @@ impl<A: Replicated> SlotState<A> {
         self.role = Role::Idle;
     }
 
+    /// Ends this node's ownership without a promise to another node, and returns the owner's state.
+    pub(crate) fn resign(&mut self) -> (OwnerState<A>, A::Owner) {
+        match std::mem::take(&mut self.role) {
+            Role::Owner(role) => *role,
+            other => unreachable!("{:?} is given up in the role {other:?}", self.id),
+        }
+    }
+
     /// Makes an idle node a follower of the promised owner, starting after the index `from`.
     pub(crate) fn follow(&mut self, from: u64) -> &mut FollowerState {
         if matches!(self.role, Role::Idle) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use crate::log::Log;
 use crate::node::Node;
 use crate::replicated::Replicated;
-use crate::slot::{OwnedSlot, PromiseResult, Reports, SlotState};
+use crate::slot::{OwnedSlot, OwnerState, PromiseResult, Reports, SlotState};
 use orbweb_members::departures::MissingDataWindow;
 use orbweb_primitives::frames::{RangeTerm, SlotRange, ranges, ranges_by_term};
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
@@ -209,6 +209,12 @@ impl<A: Replicated> Slots<A> {
     pub(crate) fn abandon_claim(&mut self, slot: Slot) {
         self.invalidate_roles();
         self[slot].abandon_claim();
+    }
+
+    /// Ends this node's ownership of a slot, without a promise to another node.
+    pub(crate) fn resign(&mut self, slot: Slot) -> (OwnerState<A>, A::Owner) {
+        self.invalidate_roles();
+        self[slot].resign()
     }
 
     /// Invalidates the cached roles, because a role or the placement may have changed.

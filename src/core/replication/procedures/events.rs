@@ -21,9 +21,11 @@ impl<A: Application> Replication<A> {
         }
         cx.node.set_cluster(cluster, cx.now);
 
-        // While this node couldn't serve, others may have taken its slots, as during a stall.
-        if !before.serving.is_allowed() && cx.node.cluster.serving.is_allowed() {
-            self.invalidate_leases(cx.now);
+        match (before.serving.is_allowed(), cx.node.cluster.serving.is_allowed()) {
+            (true, false) => self.resign_incomplete_slots(cx),
+            // While this node couldn't serve, others may have taken its slots, as during a stall.
+            (false, true) => self.invalidate_leases(cx.now),
+            _ => {}
         }
 
         self.update_voter(cx);

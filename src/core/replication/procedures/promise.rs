@@ -1,11 +1,11 @@
-//! Promises a slot to another node, which is the only way for an owner to step down. Also decides where the requests for
-//! a slot go.
+//! How an owner steps down: it promises the slot to another node, or it resigns. Also decides where the requests for a slot
+//! go.
 use crate::application::{Application, LostSlot, NodeEvent, OwnerEvent, Route};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node};
 use crate::replicated::Replicated;
 use crate::replication::Replication;
-use crate::slot::{PromiseResult, Role};
+use crate::slot::{OwnerState, PromiseResult, Role};
 use crate::timeouts::{EARLY_LOSS_MS, RECLAIM_DELAY_MS};
 use orbweb_primitives::frames::SlotEpoch;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
@@ -66,12 +66,8 @@ impl<A: Application> Replication<A> {
 
         match role {
             Role::Owner(role) => {
-                let (owner, app) = *role;
-                self.delay_reclaim(slot, owner.won_at(), new_owner, cx.now, cx.node);
-
-                let uncommitted = owner.log.map(|log| log.into_uncommitted()).unwrap_or_default();
-                cx.node.counters.changes_fenced += uncommitted.len() as u64;
-                A::on_node(NodeEvent::Lost(LostSlot { slot, new_owner, app, uncommitted }), cx);
+                self.delay_reclaim(slot, role.0.won_at(), new_owner, cx.now, cx.node);
+                report_loss(slot, *role, Some(new_owner), cx);
             }
             Role::Claimant(claimant) => {
                 self.claims.remove_slot(claimant.claim, slot);
@@ -100,6 +96,21 @@ impl<A: Application> Replication<A> {
             self.schedule.back_off(slot, RECLAIM_DELAY_MS, now);
         } else if now.since(won_at) < EARLY_LOSS_MS {
             self.schedule.back_off(slot, 0, now);
+        }
+    }
+
+    /// Gives up the slots that this node has just won without some nodes, because it may no longer serve. Without an
+    /// agreed membership, those nodes may go on under a lower epoch. This one would fence them when the partition heals,
+    /// and serve without their commits. A new claim pulls them first.
+    pub(super) fn resign_incomplete_slots(&mut self, cx: &mut Context<'_, A>) {
+        if cx.node.cluster.memberships.is_some() || is_disabled(Rule::ResignIncomplete) {
+            return;
+        }
+
+        let incomplete = self.slots.all_owned().filter(|slot| slot.owner.is_incomplete(cx.now));
+        for slot in incomplete.map(|slot| slot.id).collect::<Vec<_>>() {
+            let role = self.slots.resign(slot);
+            report_loss(slot, role, None, cx);
         }
     }
 
@@ -152,6 +163,18 @@ impl<A: Application> Replication<A> {
             route => A::on_node(NodeEvent::Rerouted(slot, route), cx),
         }
     }
+}
+
+/// Hands the remains of an owner's role to the application.
+fn report_loss<A: Application>(
+    slot: Slot,
+    (owner, app): (OwnerState<A>, A::Owner),
+    new_owner: Option<Incarnation>,
+    cx: &mut Context<'_, A>,
+) {
+    let uncommitted = owner.log.map(|log| log.into_uncommitted()).unwrap_or_default();
+    cx.node.counters.changes_fenced += uncommitted.len() as u64;
+    A::on_node(NodeEvent::Lost(LostSlot { slot, new_owner, app, uncommitted }), cx);
 }
 
 /// Whether this node must tell the owner of the `previous` epoch that it is over. That owner may learn it from no other

@@ -1,5 +1,4 @@
-//! The owner's state for a slot. All of it is part of the role, so it is dropped as soon as the slot is promised to
-//! another node.
+//! The owner's state for a slot. All of it is part of the role, so it is dropped as soon as the owner steps down.
 use super::replica::Replica;
 use super::replica_set::ReplicaSetState;
 use crate::lease::Lease;

@@ -26,15 +26,15 @@ pub(super) fn redirect_waiters(
             }
         }
         for DeferredResponse { to, number, .. } in waiters.responses {
-            redirects.push((to, PeerFrame::NotOwner { number, owner: Some(owner) }));
+            redirects.push((to, PeerFrame::NotOwner { number, owner }));
         }
         for OperationId { requester, number } in waiters.operations {
-            let outcome = Outcome::NotOwner(Some(owner));
+            let outcome = Outcome::NotOwner(owner);
             redirects.push((requester, PeerFrame::Result { slot, number, outcome }));
         }
         for query in waiters.queries {
             if let PeerFrame::Query { number, .. } = query.frame {
-                redirects.push((query.from, PeerFrame::NotOwner { number, owner: Some(owner) }));
+                redirects.push((query.from, PeerFrame::NotOwner { number, owner }));
             }
         }
     }

@@ -167,6 +167,36 @@ fn no_slot_waits_for_one_node_that_dies_just_after_the_first_write() {
     }
 }
 
+/// With `partition = "serve"`. The follower's epoch is the highest, although only the owner's side has acknowledged writes.
+#[test]
+fn a_slot_that_was_won_just_before_an_outage_is_not_served_without_the_other_side() {
+    let (mut mesh, [owner, follower, third, fourth, fifth]) = five_nodes_without_values();
+    mesh.stable_membership = None;
+    heal(&mut mesh);
+    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+
+    mesh.partitioned = vec![follower, fifth];
+    mesh.set_view(&[follower, fifth]);
+    assert!(mesh.machines[&follower].ownership().owns(key().slot(SLOTS)));
+    for node in [follower, fifth] {
+        let alone = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[node], &[]) };
+        mesh.set_cluster_state(&[node], &alone);
+    }
+
+    mesh.set_view(&[owner, third, fourth]);
+    mesh.run(6_000);
+    mesh.request(owner, unlock());
+    assert_eq!(is_granted(mesh.request(owner, lock("b"))), Ok(true));
+
+    // The follower rediscovers a node of the other side before that rediscovers it.
+    mesh.partitioned = vec![owner];
+    mesh.set_view_on(&[fifth, follower], &[follower, fourth, fifth], &[]);
+    let reply = reply_within(&mut mesh, follower, read(), 3_000);
+    assert_eq!(reply, Some(Reply::Failed(ErrorCode::NoReplica)));
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(follower, read())), Some("b".into()));
+}
+
 #[test]
 fn no_slot_waits_in_a_cluster_that_never_had_values() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_without_values();
