@@ -83,6 +83,15 @@ impl BranchState {
     fn has_merged(&self, position: Position) -> bool {
         covers(&self.merged, position)
     }
+
+    /// Drops a follower's gaps for publications that the owner has merged without a gap: it pulled them before they
+    /// were dropped here. With a loss marker that the owner lacks, the gaps may stand for repeats instead, and stay.
+    pub(super) fn drop_filled_gaps(&mut self, owner: &Self) {
+        let owner_lacks = |key: &Position| !owner.gaps.contains_key(key);
+        if !self.gaps.keys().any(|key| is_loss_marker(*key) && owner_lacks(key)) {
+            self.gaps.retain(|last, _| !(owner_lacks(last) && owner.has_merged(*last)));
+        }
+    }
 }
 
 /// The publications that a client at a position has seen.

@@ -113,8 +113,12 @@ impl Stream {
     ) -> MergeOutcome {
         let unmerged_forks = self.forks.clone();
         let mut theirs = Forks::from_snapshot(std::mem::take(&mut snapshot.forks));
-        let our_state = self.forks.take_branch_state();
+        let mut our_state = self.forks.take_branch_state();
         let their_state = theirs.take_branch_state();
+        if from_owner {
+            our_state.drop_filled_gaps(&their_state);
+        }
+
         let min_resume_offset = snapshot.gap;
         let last_offset = self.last_offset;
         let our_end = self.position();

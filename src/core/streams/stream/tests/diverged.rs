@@ -204,6 +204,26 @@ fn publications_dropped_by_another_branch_are_reported_as_a_gap() {
     assert_eq!(winner.resume(last_position, READ_LEN_MAX), Resume::Unrecoverable);
 }
 
+#[test]
+fn a_follower_keeps_no_gap_for_publications_that_the_owner_has_merged() {
+    let (mut owner, mut follower) = diverged(10);
+    let saved = owner.position();
+
+    // Their snapshots cross, and the follower drops a publication in between.
+    let crossing = snapshot(&owner, 0);
+    owner.merge(snapshot(&follower, 0), NOW);
+    follower.drop_while(true, |position| position.offset <= 4);
+    follower.merge_from(crossing, true, NOW);
+    assert_eq!(follower.resume(saved, READ_LEN_MAX), Resume::Unrecoverable);
+
+    for number in 4..=5 {
+        publish(&mut owner, 4, number);
+    }
+    follower.merge_from(snapshot(&owner, 0), true, NOW);
+    assert_eq!(numbers(&follower, saved), [4, 5]);
+    assert_eq!(follower, owner);
+}
+
 /// A branch, and a fork that has dropped all but two of its eight publications.
 fn branch_and_trimmed_fork() -> (Stream, Stream) {
     let (ours, mut fork) = diverged(100);
