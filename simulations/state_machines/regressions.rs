@@ -45,9 +45,13 @@ const SEEDS: &[u64] = &[
     // A leaving follower is still the only other replica when it is cut off with the owner.
     2_272_542_175,
 ];
-/// A plan and its seed, in which two sides begin to serve at the same moment.
-const SUDDEN_SPLIT_BRAIN: (&str, u64) =
-    ("3 serve disks: kill a 15s nobody; isolate bc 1s inside; isolate ac 6s both", 16_864);
+/// Plans that have shown a bug with one seed only.
+const SEEDED_PLANS: &[(&str, u64)] = &[
+    // Two sides begin to serve at the same moment.
+    ("3 serve disks: kill a 15s nobody; isolate bc 1s inside; isolate ac 6s both", 16_864),
+    // A node leaves just after it has won a slot, and its successor dies.
+    ("3 serve one-seed: replace a 1s outside; +stop b 1s outside; +kill a 15s late", 13_123),
+];
 /// The number of seeds per plan. The seed decides when nodes detect a fault.
 const PLAN_SEEDS: u64 = 8;
 
@@ -61,7 +65,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
             .with_context(|| format!("--scenario values --seed {seed}"))?;
     }
     plans::regressions::check(PLAN_SEEDS)?;
-    plans::regressions::check_plan(SUDDEN_SPLIT_BRAIN.0, SUDDEN_SPLIT_BRAIN.1)?;
+    for (plan, seed) in SEEDED_PLANS {
+        plans::regressions::check_plan(plan, *seed)?;
+    }
     scaling::check_frames_per_publication()?;
 
     println!("all regressions passed, and each scenario is deterministic");

@@ -102,8 +102,12 @@ impl<A: Application> Replication<A> {
     /// Gives up the slots that this node has just won without some nodes, because it may no longer serve. Without an
     /// agreed membership, those nodes may go on under a lower epoch. This one would fence them when the partition heals,
     /// and serve without their commits. A new claim pulls them first.
+    ///
+    /// A node that has left the view never claims again. It keeps its slots, so that it can hand them over.
     pub(super) fn resign_incomplete_slots(&mut self, cx: &mut Context<'_, A>) {
-        if cx.node.cluster.memberships.is_some() || is_disabled(Rule::ResignIncomplete) {
+        let cluster = &cx.node.cluster;
+        let has_left = !cluster.view.contains(cx.node.me);
+        if cluster.memberships.is_some() || has_left || is_disabled(Rule::ResignIncomplete) {
             return;
         }
 

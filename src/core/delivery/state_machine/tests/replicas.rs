@@ -198,6 +198,20 @@ fn a_slot_that_was_won_just_before_an_outage_is_not_served_without_the_other_sid
 }
 
 #[test]
+fn a_leaving_node_keeps_the_slots_that_it_has_just_won_for_their_handover() {
+    let (mut mesh, [_, follower, _, _, fifth]) = five_nodes_without_values();
+    mesh.stable_membership = None;
+    heal(&mut mesh);
+
+    mesh.partitioned = vec![follower, fifth];
+    mesh.set_view(&[follower, fifth]);
+    let left = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[fifth], &[]) };
+    mesh.set_cluster_state(&[follower], &left);
+
+    assert!(mesh.machines[&follower].ownership().owns(key().slot(SLOTS)));
+}
+
+#[test]
 fn no_slot_waits_in_a_cluster_that_never_had_values() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_without_values();
     mesh.seeds = vec![owner, follower];
