@@ -66,8 +66,9 @@ impl<A: Application> Replication<A> {
 
         match role {
             Role::Owner(role) => {
-                self.delay_reclaim(slot, role.0.won_at(), new_owner, cx.now, cx.node);
-                report_loss(slot, *role, Some(new_owner), cx);
+                let (owner, app) = *role;
+                self.delay_reclaim(slot, owner.won_at(), new_owner, cx.now, cx.node);
+                report_loss(slot, owner, app, Some(new_owner), cx);
             }
             Role::Claimant(claimant) => {
                 self.claims.remove_slot(claimant.claim, slot);
@@ -99,9 +100,9 @@ impl<A: Application> Replication<A> {
         }
     }
 
-    /// Gives up the slots that this node has just won without some nodes, because it may no longer serve. Without an
-    /// agreed membership, those nodes may go on under a lower epoch. This one would fence them when the partition heals,
-    /// and serve without their commits. A new claim pulls them first.
+    /// Called when this node stops serving. Gives up the slots that it has just won while some nodes were missing.
+    /// Without an agreed membership, those nodes may keep writing under a lower epoch. When the partition heals, this node
+    /// would fence them and serve outdated data. Instead it must claim the slots again, which pulls their data first.
     ///
     /// A node that has left the view never claims again. It keeps its slots, so that it can hand them over.
     pub(super) fn resign_incomplete_slots(&mut self, cx: &mut Context<'_, A>) {
@@ -113,8 +114,8 @@ impl<A: Application> Replication<A> {
 
         let incomplete = self.slots.all_owned().filter(|slot| slot.owner.is_incomplete(cx.now));
         for slot in incomplete.map(|slot| slot.id).collect::<Vec<_>>() {
-            let role = self.slots.resign(slot);
-            report_loss(slot, role, None, cx);
+            let (owner, app) = self.slots.resign(slot);
+            report_loss(slot, owner, app, None, cx);
         }
     }
 
@@ -169,10 +170,11 @@ impl<A: Application> Replication<A> {
     }
 }
 
-/// Hands the remains of an owner's role to the application.
+/// Notifies the application that this node no longer owns a slot, and passes it the uncommitted changes.
 fn report_loss<A: Application>(
     slot: Slot,
-    (owner, app): (OwnerState<A>, A::Owner),
+    owner: OwnerState<A>,
+    app: A::Owner,
     new_owner: Option<Incarnation>,
     cx: &mut Context<'_, A>,
 ) {

@@ -84,8 +84,8 @@ impl BranchState {
         covers(&self.merged, position)
     }
 
-    /// Drops a follower's gaps for publications that the owner has merged without a gap: it pulled them before they
-    /// were dropped here. With a loss marker that the owner lacks, the gaps may stand for repeats instead, and stay.
+    /// Drops a follower's gaps for publications that aren't lost: the owner pulled them before the follower dropped them.
+    /// If the follower has a loss marker that the owner lacks, all gaps stay, because they may prevent duplicates.
     pub(super) fn drop_filled_gaps(&mut self, owner: &Self) {
         let owner_lacks = |key: &Position| !owner.gaps.contains_key(key);
         if !self.gaps.keys().any(|key| is_loss_marker(*key) && owner_lacks(key)) {
