@@ -18,6 +18,7 @@ mod leases;
 mod locks;
 mod members;
 mod memory;
+mod missing_replicas;
 mod moves;
 mod operations;
 mod owners;
