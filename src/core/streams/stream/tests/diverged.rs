@@ -224,6 +224,25 @@ fn a_follower_keeps_no_gap_for_publications_that_the_owner_has_merged() {
     assert_eq!(follower, owner);
 }
 
+#[test]
+fn a_follower_keeps_its_gap_for_repeats_that_the_owner_does_not_know_of() {
+    let (mut owner, fork) = diverged(10);
+    owner.merge(snapshot(&fork, 0), NOW);
+    let mut follower = owner.clone();
+    let saved = owner.position();
+
+    // Only the follower knows that a client from the fork may have continued on this branch.
+    follower.add_gaps(&[follower.new_loss_marker(epoch(3))]);
+    follower.skip_repeats(&[fork.position_at(4), fork.position_at(5)]);
+    for number in 4..=5 {
+        publish(&mut owner, 4, number);
+        publish(&mut follower, 4, number);
+    }
+
+    follower.merge_from(snapshot(&owner, 0), true, NOW);
+    assert_eq!(follower.resume(saved, READ_LEN_MAX), Resume::Unrecoverable);
+}
+
 /// A branch, and a fork that has dropped all but two of its eight publications.
 fn branch_and_trimmed_fork() -> (Stream, Stream) {
     let (ours, mut fork) = diverged(100);
