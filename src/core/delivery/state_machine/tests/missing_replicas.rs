@@ -72,7 +72,7 @@ fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
     assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
 }
 
-/// With `partition = "serve"`. The third node is their only contact, and tells them only the sets of its own slots.
+/// With `partition = "serve"`. The restarted nodes reach only one owner, which sends only its own slots' replica sets.
 #[test]
 fn restarted_nodes_that_got_only_some_replica_sets_take_no_other_slot_for_new() {
     let (mut mesh, [owner, follower, third, rest @ ..]) = five_nodes_without_values();
