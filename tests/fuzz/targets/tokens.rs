@@ -1,25 +1,40 @@
 //! Fuzzes connection tokens. An input is either an arbitrary token, or claims that are signed with the valid key.
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use orbweb::node::{Environment, Node};
+use orbweb_config::{Config, SecretString};
+use orbweb_gateway::PATH;
 use orbweb_gateway::token::{LEEWAY_SECONDS, TokenVerifier, USER_BYTES_MAX};
 use ring::hmac;
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use tungstenite::Message;
 
 use super::{outcome, seeds::string_literals, size_bucket};
 
-const KEY: &[u8] = b"k";
+const KEY: &str = "k";
+const HEADER: &[u8] = br#"{"alg":"HS256","typ":"JWT"}"#;
 const NOW: u64 = 1_000;
 /// The first byte of inputs that are claims to be signed. Other inputs are whole tokens.
 const CLAIMS: u8 = b'{';
 
 pub(crate) fn run(input: &[u8]) -> u64 {
     let token = match input.first() {
-        Some(&CLAIMS) => sign(br#"{"alg":"HS256","typ":"JWT"}"#, input),
+        Some(&CLAIMS) => sign(HEADER, input),
         _ => String::from_utf8_lossy(input).into_owned(),
     };
-    let verified = TokenVerifier::new(KEY).verify(&token, NOW);
+    let verified = TokenVerifier::new(KEY.as_bytes()).verify(&token, NOW);
     let Ok(claims) = &verified else { return outcome(verified.map_err(|e| e.to_string()).err()) };
     assert!(is_signed(&token), "accepted without our signature");
-    assert!(claims.user.len() <= USER_BYTES_MAX);
+    // The limit is a setting, so a session enforces it after the verifier.
+    assert!(
+        claims.user.len() <= USER_BYTES_MAX || !is_admitted(&claims.user),
+        "a node admits a user id of {} bytes",
+        claims.user.len()
+    );
     assert!(
         claims.lifetime.expires_at.is_none_or(|time| time.saturating_add(LEEWAY_SECONDS) > NOW),
         "accepted after its expiry"
@@ -35,6 +50,37 @@ pub(crate) fn run(input: &[u8]) -> u64 {
     outcome((shape, size_bucket(claims.channels.len())))
 }
 
+/// Whether a node with the highest `client.user_bytes_max` admits this user. It gets a token without times, because its
+/// clock isn't at [`NOW`].
+fn is_admitted(user: &str) -> bool {
+    let token = sign(HEADER, json!({ "sub": user }).to_string().as_bytes());
+    let mut config = Config { listen: ([127, 0, 0, 1], 0).into(), ..Config::default() };
+    config.client.shards = 1;
+    config.client_limits.user_bytes_max = USER_BYTES_MAX as u32;
+    config.token.hmac_secret = Some(SecretString::new(KEY));
+
+    let runtime = orbweb_runtime::linger::runtime(Duration::ZERO).expect("a runtime");
+    runtime.block_on(async {
+        let environment = Environment::bind(&config).expect("a free port");
+        let address = environment.local_address;
+        let node = Node::start(config, environment).await.expect("a node");
+        let reply = spawn_blocking(move || connect(address, &token)).await.expect("no panic");
+        node.stop(Duration::from_secs(1)).await;
+        reply.is_some_and(|reply| reply.get("connect").is_some())
+    })
+}
+
+/// Returns the reply to `connect`, or `None` if the node closes the connection instead.
+fn connect(address: SocketAddr, token: &str) -> Option<Value> {
+    let (mut socket, _) =
+        tungstenite::connect(format!("ws://{address}{PATH}")).expect("an upgrade");
+    let command = json!({ "id": 1, "connect": { "token": token } });
+    socket.send(Message::text(command.to_string())).ok()?;
+
+    let Ok(Message::Text(replies)) = socket.read() else { return None };
+    Some(replies.lines().next()?.parse().expect("a reply in JSON"))
+}
+
 /// Whether this is JSON other than `null`. `Value` can't represent numbers beyond `f64` or lone surrogates.
 fn is_json(text: &[u8]) -> bool {
     const UNREPRESENTABLE: [&str; 3] =
@@ -47,13 +93,14 @@ fn is_json(text: &[u8]) -> bool {
 
 fn sign(header: &[u8], claims: &[u8]) -> String {
     let message = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY), message.as_bytes());
+    let signature =
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, KEY.as_bytes()), message.as_bytes());
     format!("{message}.{}", BASE64.encode(signature))
 }
 
 fn is_signed(token: &str) -> bool {
     let Some((message, signature)) = token.rsplit_once('.') else { return false };
-    let key = hmac::Key::new(hmac::HMAC_SHA256, KEY);
+    let key = hmac::Key::new(hmac::HMAC_SHA256, KEY.as_bytes());
     BASE64
         .decode(signature)
         .is_ok_and(|signature| hmac::verify(&key, message.as_bytes(), &signature).is_ok())
@@ -75,4 +122,11 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         .chain(tokens)
         .chain(others)
         .collect()
+}
+
+#[test]
+fn a_node_admits_user_ids_up_to_the_limit() {
+    let longest = "u".repeat(USER_BYTES_MAX);
+    assert!(is_admitted(&longest));
+    assert!(!is_admitted(&format!("{longest}u")));
 }
