@@ -11,11 +11,17 @@ use super::kill_owner::check_positions_recovered;
 use crate::whole_nodes::Cluster;
 
 const ROUNDS: u64 = 2;
-/// How long the clients stall: longer than their backlogs take to overflow.
+/// If only clients in quiet channels have stalled, and briefly, more rounds follow until a backlog overflows.
+const ROUNDS_MAX: u64 = 5;
+/// How long the clients stall: longer than most backlogs take to overflow.
 const STALL_MS: (u64, u64) = (3_000, 6_000);
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
-    for _ in 0..ROUNDS {
+    for round in 0..ROUNDS_MAX {
+        if round >= ROUNDS && cluster.history.borrow().closed > 0 {
+            break;
+        }
+
         let traffic_ms = cluster.rng.random_range(500..=1_500);
         sleep(Duration::from_millis(traffic_ms)).await;
         cluster.stall_clients();
