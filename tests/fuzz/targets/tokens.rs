@@ -1,5 +1,6 @@
 //! Fuzzes connection tokens. An input is either an arbitrary token, or claims that are signed with the valid key.
-use std::net::SocketAddr;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -11,13 +12,15 @@ use orbweb_gateway::token::{LEEWAY_SECONDS, TokenVerifier, USER_BYTES_MAX};
 use ring::hmac;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
-use tungstenite::Message;
+use tungstenite::{Error, Message};
 
 use super::{outcome, seeds::string_literals, size_bucket};
 
 const KEY: &str = "k";
 const HEADER: &[u8] = br#"{"alg":"HS256","typ":"JWT"}"#;
 const NOW: u64 = 1_000;
+/// Long enough for a fuzzer that runs at the lowest priority on a busy machine.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The first byte of inputs that are claims to be signed. Other inputs are whole tokens.
 const CLAIMS: u8 = b'{';
 
@@ -70,15 +73,23 @@ fn is_admitted(user: &str) -> bool {
     })
 }
 
-/// Returns the reply to `connect`, or `None` if the node closes the connection instead.
+/// Returns the reply to `connect`, or `None` if the node closes the connection instead. Panics if it does neither.
 fn connect(address: SocketAddr, token: &str) -> Option<Value> {
-    let (mut socket, _) =
-        tungstenite::connect(format!("ws://{address}{PATH}")).expect("an upgrade");
-    let command = json!({ "id": 1, "connect": { "token": token } });
-    socket.send(Message::text(command.to_string())).ok()?;
+    let stream = TcpStream::connect(address).expect("a connection");
+    stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a timeout above zero");
+    let url = format!("ws://{address}{PATH}");
+    let (mut socket, _) = tungstenite::client(url, stream).expect("an upgrade");
 
-    let Ok(Message::Text(replies)) = socket.read() else { return None };
-    Some(replies.lines().next()?.parse().expect("a reply in JSON"))
+    let command = json!({ "id": 1, "connect": { "token": token } });
+    match socket.send(Message::text(command.to_string())).and_then(|()| socket.read()) {
+        Ok(Message::Text(replies)) => {
+            Some(replies.lines().next().unwrap_or_default().parse().expect("a reply in JSON"))
+        }
+        Ok(Message::Close(_)) => None,
+        // The node may refuse an oversized command before it has read all of it.
+        Err(Error::Io(error)) if matches!(error.kind(), ConnectionReset | BrokenPipe) => None,
+        other => panic!("neither a reply nor a close: {other:?}"),
+    }
 }
 
 /// Whether this is JSON other than `null`. `Value` can't represent numbers beyond `f64` or lone surrogates.
@@ -129,4 +140,5 @@ fn a_node_admits_user_ids_up_to_the_limit() {
     let longest = "u".repeat(USER_BYTES_MAX);
     assert!(is_admitted(&longest));
     assert!(!is_admitted(&format!("{longest}u")));
+    assert!(!is_admitted(&longest.repeat(68)), "the size of the fuzzer's largest input");
 }
