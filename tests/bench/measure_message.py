@@ -49,8 +49,8 @@ NOT_COUNTED = (*(f"--toggle-collect={function}" for function in PERIODIC), "--co
 SETTINGS = (*RARE_PINGS, *setting("gossip_interval=1s", "slots=256", "inbox.allow_publish=true"))
 NO_HISTORY = tuple(setting("inbox.history_size=0", "inbox.history_ttl=0s", "inbox.recovery=false"))
 PAYLOAD = "x" * 126
-# Longer than QUIC's ACK delay, so no ACK shares a packet with the next message. Under callgrind, a commit takes about as
-# long as that delay. So the machine's speed decides whether the owner's ACK shares a packet with its reply.
+# Longer than QUIC's ACK delay, so no ACK shares a packet with the next message. Under callgrind, replication takes about
+# as long as that delay. So the machine's speed decides whether the owner's ACK shares a packet with its reply.
 PAUSE_S = 0.015
 # Enough to fill a history, so that each later message evicts one.
 WARM_UP_MESSAGES = 150

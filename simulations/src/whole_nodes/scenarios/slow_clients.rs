@@ -11,7 +11,7 @@ use super::kill_owner::check_positions_recovered;
 use crate::whole_nodes::Cluster;
 
 const ROUNDS: u64 = 2;
-/// If only clients in quiet channels have stalled, and briefly, more rounds follow until a backlog overflows.
+/// A short stall with light traffic overflows no backlog. So more rounds follow until a client has seen a close.
 const ROUNDS_MAX: u64 = 5;
 /// How long the clients stall: longer than most backlogs take to overflow.
 const STALL_MS: (u64, u64) = (3_000, 6_000);
